@@ -52,11 +52,11 @@ def problem(image: MetadataImage, asked: v1.PartitionReassignment) -> PenstockEr
         text = f"partition {asked.partition}: give either replicas, the preferred leader first, or cancel"
         return PenstockError(Reason.INVALID_ARGUMENT, text)
     info = image.partition(asked.topic_id, asked.partition)
-    present = () if info is None else info.replicas
+    current_replicas = () if info is None else info.replicas
     down = [node for node in asked.replicas if node in image.nodes and not is_live(image.nodes, node)]
-    absent = [node for node in down if node not in present]
-    if absent:
-        text = f"partition {asked.partition} cannot be moved to nodes {absent}, which are down: start them first"
+    new_and_down = [node for node in down if node not in current_replicas]
+    if new_and_down:
+        text = f"partition {asked.partition} cannot be moved to nodes {new_and_down}, which are down: start them first"
         return PenstockError(Reason.INVALID_ARGUMENT, text)
     return None
 
@@ -125,18 +125,18 @@ async def elect_preferred_leaders(
 
 def led_by_others(image: MetadataImage) -> list[common.TopicPartition]:
     """Return the partitions whose leader is not the preferred one, internal ones included, up to the limit."""
-    found = [
+    partitions = [
         common.TopicPartition(topic_id=topic.topic_id, partition=info.partition)
         for topic in image.topics.values()
         for info in topic.partitions
         if info.leader != info.replicas[0]
     ]
-    return found[:MAX_PARTITIONS]
+    return partitions[:MAX_PARTITIONS]
 
 
 def _merged(
-    first: list[PenstockError | None], others: list[PenstockError | None], version: int
+    local_errors: list[PenstockError | None], later_errors: list[PenstockError | None], version: int
 ) -> PartitionChangeResults:
-    """Fill the slots of `first` that have no error with the later results."""
-    rest = iter(others)
-    return PartitionChangeResults([error if error is not None else next(rest) for error in first], version)
+    """Fill the slots of `local_errors` that have no error with the later results."""
+    rest = iter(later_errors)
+    return PartitionChangeResults([error if error is not None else next(rest) for error in local_errors], version)

@@ -27,12 +27,14 @@ from penstock.raft.addressee import IdentityCheckedPeerChannel, NodeAddressee, a
 from penstock.raft.metadata.image import MetadataImage
 
 LAST_CALLS_S = 30.0
+"""How long calls in progress may go on when their channel is replaced by one to the same address."""
 FAILING_S = 2.0
 """A channel that cannot connect, or reached the wrong node, is replaced at this age, to resolve its name again.
 
 gRPC pauses up to 2 minutes after a failed lookup, and never resolves a name again while it is connected.
 """
 GREETING_S = 0.1
+"""How long to wait for the first bytes that a gRPC server sends on a new connection."""
 CONNECT_MS = 500
 """The timeout of one connection attempt. It exceeds the time that a busy node needs to send its greeting."""
 KEEPALIVE_TIME_MS = 2_000
@@ -201,14 +203,14 @@ class PeerChannelPool:
 
     def present(self, node_id: int) -> grpc.aio.Channel | None:
         """Like `to`, but synchronous."""
-        peer, known = self._find(node_id), self._channels.get(node_id)
+        peer, cached = self._find(node_id), self._channels.get(node_id)
         if peer is None:
             return None
         credentials = self._credentials()
-        if known is not None:
-            if known.is_good_for(peer, credentials):
-                return known.channel
-            self._end_later(known.channel, LAST_CALLS_S if known.peer.endpoint == peer.endpoint else None)
+        if cached is not None:
+            if cached.is_good_for(peer, credentials):
+                return cached.channel
+            self._end_later(cached.channel, LAST_CALLS_S if cached.peer.endpoint == peer.endpoint else None)
         channel = self._open(node_id, peer.endpoint, credentials)
         self._channels[node_id] = _CachedPeerChannel(peer, credentials, channel, loop_s())
         return channel
@@ -229,7 +231,7 @@ class PeerChannelPool:
 
     async def close(self) -> None:
         """Close all channels. Calls in progress are cancelled."""
-        channels = [known.channel for known in self._channels.values()]
+        channels = [cached.channel for cached in self._channels.values()]
         self._channels.clear()
         for task in list(self._ending):
             task.cancel()

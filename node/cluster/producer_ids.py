@@ -59,9 +59,9 @@ class ProducerIdManager:
                 self._modulus, self._by_remainder = modulus, {}
             if not self._by_remainder.get(remainder):
                 block = await self._new_block(max(BLOCK, modulus), deadline)
-                for first in block[:modulus]:
-                    if first % modulus == remainder or not self._by_remainder.get(first % modulus):
-                        self._by_remainder[first % modulus] = block[first - block[0] :: modulus]
+                for first_id in block[:modulus]:
+                    if first_id % modulus == remainder or not self._by_remainder.get(first_id % modulus):
+                        self._by_remainder[first_id % modulus] = block[first_id - block[0] :: modulus]
             ids = self._by_remainder[remainder]
             self._by_remainder[remainder] = ids[1:]
             return base + ids[0]

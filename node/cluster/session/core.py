@@ -85,10 +85,12 @@ class BrokerLifecycleCore:
         self._latest_node_epoch = 0
         """The node's latest known registration, perhaps by a former process, or 0 if there is none."""
         self._heard_ms: int | None = None
+        """When the latest answered request was sent."""
         self._sent_ms: int | None = None
         self._due_ms: int | None = None
         self._is_urgent = False
         self._in_view: RegistrationInMetadata | None = None
+        """Equals `(node_epoch, True)` if the current registration is fenced, `(node_epoch, False)` if it is not."""
         self._time_due_ms: int | None = None
         """While this node waits for the cluster's time: when it gives up."""
         self._version = 0
@@ -280,8 +282,9 @@ class BrokerLifecycleCore:
     def _on_fenced(self, now_ms: int) -> None:
         if self.is_registered and not self.draining:
             self._relapses.on_failed(now_ms)
-            sessions = min(2**self._relapses.count // 8, LONGEST_PAUSE_SESSIONS)
-            self._resume_ms = now_ms + sessions * self._session_timeout_ms
+            # The pause is 0 up to the second relapse, then one session timeout, and doubles from there.
+            pause_sessions = min(2**self._relapses.count // 8, LONGEST_PAUSE_SESSIONS)
+            self._resume_ms = now_ms + pause_sessions * self._session_timeout_ms
         self._register_again(now_ms)
 
     def _register_again(self, now_ms: int) -> None:

@@ -160,7 +160,7 @@ class BrokerLifecycleManager:
         self.store_state = lambda: common_pb2.STORE_STATE_UNSPECIFIED
         self._core = BrokerLifecycleCore(limits.session_timeout_ms, limits.heartbeat_interval_ms)
         self._announced: tuple[int | None, bool] = (None, False)
-        self._told = ""
+        self._logged_refusal = ""
         self._has_time = False
         self._changed = asyncio.Event()
         self._tasks: dict[asyncio.Task[None], None] = {}
@@ -277,9 +277,9 @@ class BrokerLifecycleManager:
     def _is_refusal(self, error: PenstockError) -> bool:
         """Return whether the controller refused the request. Each new reason is logged once."""
         refused = error.reason not in _NOT_REFUSALS
-        if refused and str(error) != self._told:
+        if refused and str(error) != self._logged_refusal:
             _log.error("the controller refuses this node: %s", error)
-        self._told = str(error) if refused else self._told
+        self._logged_refusal = str(error) if refused else self._logged_refusal
         return refused
 
     async def _register(self, previous_node_epoch: int) -> None:
@@ -335,6 +335,7 @@ class BrokerLifecycleManager:
         is_final = bool(cluster_ms and response.wall_time_ms)
         cluster_ms = cluster_ms or response.wall_time_ms
         if cluster_ms and (response.wall_time_ms or not self._has_time):  # a few clocks are better than ours alone
+            # The two flags say that the nodes' clocks do not agree, and that this is the only node.
             self._call(self.on_cluster_time, cluster_ms, at_ms, not is_agreed, len(image.nodes) < 2)
         if is_final:
             self._has_time = True
@@ -364,10 +365,10 @@ class BrokerLifecycleManager:
             _log.warning("the setting `%s` has no effect until all nodes are upgraded", setting)
 
     def _announce(self) -> None:
-        present = (self.node_epoch, self.serving)
-        if present != self._announced:
-            self._announced = present
-            self._call(self.on_change, *present)
+        state = (self.node_epoch, self.serving)
+        if state != self._announced:
+            self._announced = state
+            self._call(self.on_change, *state)
 
     def _call(self, callbacks: list[Callable[..., None]], *arguments: object) -> None:
         for callback in list(callbacks):

@@ -20,6 +20,7 @@ NOTICE_SHARE = 0.2
 FILES_SHARE = 0.8
 """The share of the open-file limit at which a warning is raised."""
 STILL_REACHED_PERCENT = 98
+"""A limit that was reached is reported as reached until the count falls below this share of it."""
 NAMED_PARTITIONS, FAILING_FILES, HOUR_MS = 20, 3, 3_600_000
 
 
@@ -66,14 +67,16 @@ def of_clock(node_id: int, trust: ClockSkewDetector) -> Iterator[HealthCondition
 
 def of_certificates(node_id: int, files: Iterable[CertificateStatus], now: dt.datetime) -> Iterator[HealthCondition]:
     """Yield conditions for certificates that expire soon, have expired, are unsuitable, or are new and unusable."""
-    for one in files:
-        own = next(iter(one.validities))
-        for number, (begins, ends) in (one.further or {}).items():
+    for status in files:
+        own_path = next(iter(status.validities))
+        for number, (begins, ends) in (status.further or {}).items():
             if _ends_soon(begins, ends, now):
-                name = f"certificate number {number} in {own} of broker {node_id}"
+                name = f"certificate number {number} in {own_path} of broker {node_id}"
                 text = f"{name} {'ended' if ends <= now else 'ends'} on {ends:%Y-%m-%d %H:%M} UTC"
-                yield HealthCondition("CERTIFICATE_ENDS", f"{text}; it is a CA's, which not all clients need", str(own))
-        for path, (begins, ends) in one.validities.items():
+                yield HealthCondition(
+                    "CERTIFICATE_ENDS", f"{text}; it is a CA's, which not all clients need", str(own_path)
+                )
+        for path, (begins, ends) in status.validities.items():
             name, day = f"the certificate {path} of broker {node_id}", f"{ends:%Y-%m-%d %H:%M} UTC"
             if ends <= now:
                 yield HealthCondition("CERTIFICATE_ENDED", f"{name} ended on {day}", str(path), is_problem=True)
@@ -81,11 +84,11 @@ def of_certificates(node_id: int, files: Iterable[CertificateStatus], now: dt.da
                 yield HealthCondition("CERTIFICATE_ENDED", f"{name} {problem}", str(path), is_problem=True)
             elif _ends_soon(begins, ends, now):
                 yield HealthCondition("CERTIFICATE_ENDS", f"{name} ends in {_span(ends - now)}, on {day}", str(path))
-        if one.flaw:
-            yield HealthCondition("CERTIFICATE_UNSUITABLE", f"on broker {node_id}, {one.flaw}", str(own))
-        if one.refusal:
-            text = f"broker {node_id} goes on with the certificate that it read before: {one.refusal}"
-            yield HealthCondition("CERTIFICATE_UNUSABLE", text, str(own))
+        if status.flaw:
+            yield HealthCondition("CERTIFICATE_UNSUITABLE", f"on broker {node_id}, {status.flaw}", str(own_path))
+        if status.refusal:
+            text = f"broker {node_id} goes on with the certificate that it read before: {status.refusal}"
+            yield HealthCondition("CERTIFICATE_UNUSABLE", text, str(own_path))
 
 
 def _ends_soon(begins: dt.datetime, ends: dt.datetime, now: dt.datetime) -> bool:
@@ -103,17 +106,17 @@ def of_damage(
     node_id: int, ranges: Iterable[DamagedRange], under_way: Iterable[DamagedRange] = ()
 ) -> Iterator[HealthCondition]:
     """Yield a problem for each partition whose repair has failed or is `under_way`, those with lost records first."""
-    found: dict[tuple[str, int], list[DamagedRange]] = {}
+    by_partition: dict[tuple[str, int], list[DamagedRange]] = {}
     for one in sorted((one for one in ranges if one.why_unrepaired), key=lambda one: not one.lost):
-        found.setdefault((one.topic, one.partition), []).append(one)
+        by_partition.setdefault((one.topic, one.partition), []).append(one)
     for one in under_way:
-        found.setdefault((one.topic, one.partition), [one])
-    for (topic, index), (one, *more) in list(found.items())[:NAMED_PARTITIONS]:
+        by_partition.setdefault((one.topic, one.partition), [one])
+    for (topic, index), (one, *more) in list(by_partition.items())[:NAMED_PARTITIONS]:
         text = f"broker {node_id} cannot repair offsets {one.start_offset} to {one.end_offset - 1} of partition {index}"
         text += f" of {topic!r} in {one.file}{f' and {len(more)} more ranges' * bool(more)}: {one.why_unrepaired}"
         if not one.why_unrepaired:
             text = f"broker {node_id} is repairing partition {index} of {topic!r}, now at offset {one.start_offset}"
-        text += f" (one of {len(found)} such partitions)" * (len(found) > NAMED_PARTITIONS)
+        text += f" (one of {len(by_partition)} such partitions)" * (len(by_partition) > NAMED_PARTITIONS)
         about = (("replica", f"{topic}/{index}"), ("topic", topic), ("partition", str(index)))
         yield HealthCondition("RECORDS_LOST" if one.lost else "REPLICA_DAMAGED", text, is_problem=True, about=about)
 

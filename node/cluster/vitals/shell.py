@@ -40,6 +40,7 @@ class HealthMonitorDependencies:
     others: Callable[[], Sequence[HealthCondition]] = tuple
     """What other monitors have found. Called at each tick."""
     of_store: Callable[[], Iterable[HealthCondition]] = tuple
+    """Returns the store's conditions. Called with the other costly checks."""
 
 
 class ActiveHealthCondition(NamedTuple):
@@ -79,35 +80,35 @@ class NodeHealthMonitor:
         return list(self._lasting.values())
 
     def _run_costly_checks(self, now_ms: int) -> None:
-        parts, now = self._dependencies, dt.datetime.fromtimestamp(machine_ms() / 1000, dt.UTC)
+        sources, now = self._dependencies, dt.datetime.fromtimestamp(machine_ms() / 1000, dt.UTC)
         self._due_ms = now_ms + FILES_INTERVAL_MS
         self._costly_conditions = [
-            *conditions.of_certificates(parts.node_id, [files.in_use() for files in parts.certificates], now),
-            *conditions.of_files(parts.node_id, *parts.open_files()),
-            *parts.of_store(),
+            *conditions.of_certificates(sources.node_id, [files.in_use() for files in sources.certificates], now),
+            *conditions.of_files(sources.node_id, *sources.open_files()),
+            *sources.of_store(),
         ]
-        former = {one.condition.limit: one.condition.reason for one in self._lasting.values()}
-        for count in parts.counts():
-            self._costly_conditions += conditions.of_count(count, former.get(count.limit.label, ""))
+        reason_by_limit = {one.condition.limit: one.condition.reason for one in self._lasting.values()}
+        for count in sources.counts():
+            self._costly_conditions += conditions.of_count(count, reason_by_limit.get(count.limit.label, ""))
 
     def _conditions(self) -> Iterator[HealthCondition]:
-        parts = self._dependencies
-        yield from conditions.of_pace(parts.node_id, self._loop, self.disk)
-        yield from conditions.of_clock(parts.node_id, parts.clock)
+        sources = self._dependencies
+        yield from conditions.of_pace(sources.node_id, self._loop, self.disk)
+        yield from conditions.of_clock(sources.node_id, sources.clock)
         yield from self._costly_conditions
-        yield from parts.others()
+        yield from sources.others()
 
     def _follow(self, now_ms: int) -> None:
-        former, present = self._lasting, {_key(one): one for one in self._conditions()}
-        for key, condition in present.items():
-            if key not in former:
+        previous, current = self._lasting, {_key(one): one for one in self._conditions()}
+        for key, condition in current.items():
+            if key not in previous:
                 _log.warning("%s: %s. For clients: %s", key[0], condition.message, ADVICE[condition.reason].effect)
-        for key, ended in former.items():
-            if key not in present:
+        for key, ended in previous.items():
+            if key not in current:
                 _log.info("%s is over after %d s", " of ".join(filter(None, key)), (now_ms - ended.since_ms) // 1000)
         self._lasting = {
-            key: ActiveHealthCondition(one, former[key].since_ms if key in former else now_ms - one.unreported_ms)
-            for key, one in present.items()
+            key: ActiveHealthCondition(one, previous[key].since_ms if key in previous else now_ms - one.unreported_ms)
+            for key, one in current.items()
         }
 
 

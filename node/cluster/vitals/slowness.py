@@ -79,12 +79,12 @@ class EventLoopLagDetector:
     def text(self) -> str:
         """Describe how late the event loop runs, and whether its own work or its machine is the cause."""
         first, last = self._ticks[0], self._ticks[-1]
-        share = (last.busy_ms - first.busy_ms) / max(1, last.at_ms - first.at_ms)
+        busy_share = (last.busy_ms - first.busy_ms) / max(1, last.at_ms - first.at_ms)
         late_ms = median(tick.late_ms for tick in self._ticks if tick.late_ms >= self._slow_ms)
-        if share >= BUSY_SHARE:
-            cause = f"it is busy with its clients and partitions for {share:.0%} of the time"
+        if busy_share >= BUSY_SHARE:
+            cause = f"it is busy with its clients and partitions for {busy_share:.0%} of the time"
         else:
-            cause = f"it runs for only {share:.0%} of the time, so its machine lacks processor time or memory"
+            cause = f"it runs for only {busy_share:.0%} of the time, so its machine lacks processor time or memory"
         return f"it does its work {late_ms:.0f} ms late; {cause}"
 
 

@@ -74,6 +74,7 @@ class GroupCoordinatorDependencies:
 
     image: Callable[[], MetadataImage]
     ends: LogEndOffsetSource
+    """The source of the high watermarks that committed offsets must not exceed."""
     wall: RetentionClock
     new_membership: "Callable[[GroupCoordinator], GroupMembershipManager]"
     """Creates the manager of the members of the coordinator's groups."""
@@ -127,28 +128,28 @@ class GroupCoordinator(BaseCoordinator):
         log = self._log = OffsetsLogWriter(table, self._append, self._on_log_lost)
         self._housekeeping = OffsetHousekeeper(table, log)
         self._staged = table.staged
-        node = self._dependencies
+        dependencies = self._dependencies
         self._committer = OffsetCommitHandler(
-            log, node.ends, node.image, self._spawn, timeout_ms=node.commit_timeout_ms
+            log, dependencies.ends, dependencies.image, self._spawn, timeout_ms=dependencies.commit_timeout_ms
         )
-        self.membership = self._committer.membership = node.new_membership(self)
+        self.membership = self._committer.membership = dependencies.new_membership(self)
         self.membership.on_fault = self.fail
         self._staging = TransactionalOffsetManager(
-            log, table.staged, self._committer, self.membership, node.registrar, node.image
+            log, table.staged, self._committer, self.membership, dependencies.registrar, dependencies.image
         )
         self.client_assigned = ClientAssignedGroupManager(
             self._client_assigned_groups(table), self._save_client_assigned, monotonic_ms
         )
         self.membership.client_assigned_members = self.client_assigned.count
         self.state = CoordinatorState.ACTIVE
-        self._housekeeping.delete_orphans(node.image())
+        self._housekeeping.delete_orphans(dependencies.image())
         self._housekeeping.record_missing_rebalances(self._groups())
-        self.mirrors = MirrorStateManager(table.mirrors, log, node.image, node.wall.now_ms)
+        self.mirrors = MirrorStateManager(table.mirrors, log, dependencies.image, dependencies.wall.now_ms)
         LOG.debug("coordinating the groups of partition %s in epoch %d", self.partition.name, self.leader_epoch)
 
     def _client_assigned_groups(self, table: CommittedOffsetTable) -> dict[str, SavedClassicGroup]:
-        groups, present = table.client_assigned.items(), self._dependencies.image().groups
-        return {group_id: record.group for group_id, record in groups if record.group and group_id in present}
+        groups, existing_groups = table.client_assigned.items(), self._dependencies.image().groups
+        return {group_id: record.group for group_id, record in groups if record.group and group_id in existing_groups}
 
     def _save_client_assigned(self, group_id: str, group: SavedClassicGroup, done: Callable[[bool], None]) -> None:
         self._housekeeping.save_client_assigned(
@@ -275,9 +276,9 @@ class GroupCoordinator(BaseCoordinator):
         if not request.member_id or not self.client_assigned.has_members(request.group_id):
             return request, False
         self.client_assigned.check_commit(request.group_id, request.member_id, request.generation)
-        checked = deepcopy(request)
-        checked.member_id = ""
-        return checked, True
+        stripped = deepcopy(request)
+        stripped.member_id = ""
+        return stripped, True
 
     async def end_transaction(self, group_id: str, transaction: TransactionKey, *, committed: bool) -> None:
         """Commit what a transaction has staged in a group, or drop it. See TransactionalOffsetManager.end."""
@@ -318,8 +319,8 @@ class GroupCoordinator(BaseCoordinator):
     ) -> dict[GroupPartition, pb.CommittedOffset]:
         """Return the group's committed offsets, in order. `asked`: only these partitions."""
         commits = self._housekeeping.of_group(group_id)
-        chosen = commits.keys() if asked is None else commits.keys() & asked
-        return {partition: committed_message(commits[partition]) for partition in sorted(chosen)}
+        partitions = commits.keys() if asked is None else commits.keys() & asked
+        return {partition: committed_message(commits[partition]) for partition in sorted(partitions)}
 
     def groups_in(self, topic_id: bytes) -> list[str]:
         """Return the groups that have committed offsets in a topic."""
@@ -428,13 +429,14 @@ class GroupCoordinator(BaseCoordinator):
                 expired[group_id] = self._housekeeping.expire(
                     partial(self._unused_group, group_id), now_ms, retention_ms
                 )
+        # The unary plus drops the groups with a count of 0.
         if expired := +expired:
             text = "%d offset(s) of %d group(s) expire, without members or commits for offsets_retention_ms (%d): %s"
-            named = ", ".join(f"{count} of {name!r}" for name, count in expired.most_common(NAMED_GROUPS))
-            LOG.info(text, expired.total(), len(expired), retention_ms, named)
+            group_list = ", ".join(f"{count} of {name!r}" for name, count in expired.most_common(NAMED_GROUPS))
+            LOG.info(text, expired.total(), len(expired), retention_ms, group_list)
         for first in range(0, len(deletable), EXPIRING_GROUPS):
-            some = deletable[first : first + EXPIRING_GROUPS]
-            await asyncio.wait([self._spawn(self._delete_expired(group_id, now_ms, idle_ms)) for group_id in some])
+            group_ids = deletable[first : first + EXPIRING_GROUPS]
+            await asyncio.wait([self._spawn(self._delete_expired(group_id, now_ms, idle_ms)) for group_id in group_ids])
 
     def _group(self, group_id: str) -> ConsumerGroupMetadata | None:
         return self._dependencies.image().groups.get(group_id)

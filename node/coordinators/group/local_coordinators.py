@@ -43,13 +43,13 @@ class LocalGroupCoordinators(Local[GroupCoordinator]):
         topic = self.topic
         if topic is None:
             return {}
-        here = {one.index: one.client_assigned for one in self.all() if one.state is CoordinatorState.ACTIVE}
-        found = {}
+        managers = {one.index: one.client_assigned for one in self.all() if one.state is CoordinatorState.ACTIVE}
+        cores = {}
         for group in self._host.image().groups_led_by(self.node_id):
-            groups = here.get(offsets_index(group.group_id, len(topic.partitions)))
-            if groups is not None and (core := groups.find(group.group_id)) is not None and core.member_count:
-                found[group.group_id] = core
-        return found
+            manager = managers.get(offsets_index(group.group_id, len(topic.partitions)))
+            if manager is not None and (core := manager.find(group.group_id)) is not None and core.member_count:
+                cores[group.group_id] = core
+        return cores
 
     async def end_transaction(self, group_id: str, transaction: TransactionKey, *, committed: bool) -> None:
         """End a transaction in a group that this node coordinates.

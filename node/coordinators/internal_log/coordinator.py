@@ -65,10 +65,10 @@ class BaseCoordinator(ABC):
         """Close the coordinator. All waiting calls get `error`."""
         if self.state is CoordinatorState.CLOSED:
             return
-        former, self.state = self.state, CoordinatorState.CLOSED
+        old_state, self.state = self.state, CoordinatorState.CLOSED
         for task in self._tasks:
             task.cancel()
-        if former is CoordinatorState.ACTIVE:
+        if old_state is CoordinatorState.ACTIVE:
             self._stop_serving(error)
 
     def fail(self, fault: BaseException) -> None:

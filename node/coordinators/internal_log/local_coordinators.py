@@ -189,18 +189,18 @@ class LocalCoordinators(Generic[Coordinator]):
     def _not_here(self, topic: TopicInfo, index: int) -> PenstockError:
         """Return NOT_COORDINATOR with the coordinator's address, or LEADER_NOT_AVAILABLE if there is none."""
         info = topic.partitions[index]
-        where = {"leader_epoch": str(info.leader_epoch), self._kind.index_key: str(index)}
+        metadata = {"leader_epoch": str(info.leader_epoch), self._kind.index_key: str(index)}
         name, things = f"partition {index} of {self._kind.topic}", self._kind.things
         if info.leader in {NO_LEADER, self._host.node_id}:
             what = "has no leader now" if info.leader == NO_LEADER else "will soon be led by this node"
             text = f"{name} {what}, so its {things} have no coordinator yet; try again"
-            return PenstockError(Reason.LEADER_NOT_AVAILABLE, text, where)
-        where["coordinator"] = str(info.leader)
+            return PenstockError(Reason.LEADER_NOT_AVAILABLE, text, metadata)
+        metadata["coordinator"] = str(info.leader)
         node = self._host.image().nodes.get(info.leader)
         if node is not None:
-            where |= {"host": node.client_address.host, "port": str(node.client_address.port)}
+            metadata |= {"host": node.client_address.host, "port": str(node.client_address.port)}
         text = f"this node does not coordinate these {things}; node {info.leader} does, as the leader of {name}"
-        return PenstockError(Reason.NOT_COORDINATOR, text, where)
+        return PenstockError(Reason.NOT_COORDINATOR, text, metadata)
 
     # ---- creating and closing coordinators
 

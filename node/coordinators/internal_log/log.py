@@ -157,6 +157,7 @@ class CoordinatorLogWriter(Generic[Record]):
         """Failed writes that must be written before anything else, in order."""
         self._busy = False
         self._halted = False
+        """Whether an append has failed with an error of LOG_LOST."""
         self._closed_by: PenstockError | None = None
 
     def submit(self, write: CoordinatorLogWrite[Record]) -> None:
@@ -252,6 +253,7 @@ def append_request(keys: Sequence[bytes | None], values: Sequence[bytes | None],
 
     It has no deadline, because its outcome must become known.
     """
+    # The records have no headers, and all have the timestamp `now_ms`.
     record_set = encode_record_set(values, keys, {}, [(0, now_ms)])
     header = BatchHeader(
         record_pb2.COMPRESSION_NONE, len(keys), 0, now_ms, now_ms, *NOT_STAMPED, transactional=False, control=False

@@ -223,21 +223,21 @@ class ClientAssignedGroupCore:
         refusal = self._refusal(request)
         if refusal is not None:
             return [JoinOrSyncRefusal(request.member_id, refusal)]
-        present = self._members.get(request.member_id)
+        member = self._members.get(request.member_id)
         must_assign = (
             self.phase is ClassicGroupPhase.STABLE and request.member_id == self.leader
         )  # the leader rejoins to ask for a rebalance
-        is_same = present is not None and present.request.protocols == request.protocols
+        is_same = member is not None and member.request.protocols == request.protocols
         if (
-            present is not None
+            member is not None
             and is_same
             and self.phase in {ClassicGroupPhase.SYNCING, ClassicGroupPhase.STABLE}
             and not must_assign
         ):
-            present.request, present.heard_ms, present.connection_id = request, now_ms, request.connection_id
+            member.request, member.heard_ms, member.connection_id = request, now_ms, request.connection_id
             return [self._joined(request.member_id)]
-        if present is not None:
-            present.waits = False  # this request replaces the one that waits
+        if member is not None:
+            member.waits = False  # this request replaces the one that waits
         outputs = self._replace_instance(request)
         outputs += self._begin_joining(now_ms)
         self._members[request.member_id] = _ClientAssignedMember(
@@ -247,16 +247,18 @@ class ClientAssignedGroupCore:
         return outputs + self._complete_join(now_ms)
 
     def _refusal(self, request: ClassicJoinRequest) -> ClassicMemberStatus | None:
-        others = [member.request for member_id, member in self._members.items() if member_id != request.member_id]
+        other_requests = [
+            member.request for member_id, member in self._members.items() if member_id != request.member_id
+        ]
         if request.is_member and self.is_replaced(request.member_id, request.instance_id):
             return ClassicMemberStatus.FENCED
         if self._is_in_use(request):
             return ClassicMemberStatus.IN_USE
-        if any(other.protocol_type != request.protocol_type for other in others):
+        if any(other.protocol_type != request.protocol_type for other in other_requests):
             return ClassicMemberStatus.INCONSISTENT
-        if not _shared([*others, request]):
+        if not _shared([*other_requests, request]):
             return ClassicMemberStatus.INCONSISTENT
-        if len(others) >= self._max_members or sum(map(_size, [*others, request])) > MAX_BYTES:
+        if len(other_requests) >= self._max_members or sum(map(_size, [*other_requests, request])) > MAX_BYTES:
             return ClassicMemberStatus.FULL
         return None
 
@@ -273,9 +275,11 @@ class ClientAssignedGroupCore:
         holder = self._holder(request.instance_id)
         outputs = [] if holder in {"", request.member_id} else self._remove(holder, ClassicMemberStatus.FENCED)
         stored = () if self._stored is None else self._stored.members
-        former = next((one.member_id for one in stored if one.instance_id == request.instance_id), request.member_id)
-        if self._stored is not None and former != request.member_id:
-            self._stored = _taken_over(self._stored, former, request.member_id)
+        stored_holder = next(
+            (one.member_id for one in stored if one.instance_id == request.instance_id), request.member_id
+        )
+        if self._stored is not None and stored_holder != request.member_id:
+            self._stored = _taken_over(self._stored, stored_holder, request.member_id)
             outputs += self._store_takeover()
         return outputs
 
@@ -364,17 +368,17 @@ class ClientAssignedGroupCore:
 
     def tick(self, now_ms: int) -> Outputs:
         """Time passed."""
-        silent = [
+        timed_out = [
             member_id
             for member_id, member in self._members.items()
             if not member.waits and now_ms >= member.heard_ms + member.request.session_timeout_ms
         ]
         if now_ms >= self._deadline_ms:
-            silent += [member_id for member_id in self._late() if member_id not in silent]
-        outputs = [output for member_id in silent for output in self._remove(member_id, ClassicMemberStatus.UNKNOWN)]
+            timed_out += [member_id for member_id in self._late() if member_id not in timed_out]
+        outputs = [output for member_id in timed_out for output in self._remove(member_id, ClassicMemberStatus.UNKNOWN)]
         if self._must_store_takeover:
             outputs += self._store_takeover()
-        return outputs + (self._go_on(now_ms) if silent else self._complete_join(now_ms))
+        return outputs + (self._go_on(now_ms) if timed_out else self._complete_join(now_ms))
 
     def _late(self) -> list[str]:
         if self.phase is ClassicGroupPhase.JOINING:
@@ -408,21 +412,21 @@ class ClientAssignedGroupCore:
 
     def _complete_join(self, now_ms: int) -> Outputs:
         """Begin a generation if everybody has joined."""
-        everybody = self._members.values()
+        members = self._members.values()
         if (
             self.phase is not ClassicGroupPhase.JOINING
             or now_ms < self._open_ms
-            or not all(member.waits for member in everybody)
+            or not all(member.waits for member in members)
         ):
             return []
         if self._takeover is not None or self._must_store_takeover:
             return []
-        requests = [member.request for member in everybody]
+        requests = [member.request for member in members]
         self.phase, self.generation = ClassicGroupPhase.SYNCING, self.generation + 1
         self.protocol_type, self.protocol = requests[0].protocol_type, _chosen(requests)
         self.leader = self.leader if self.leader in self._members else requests[0].member_id
         self._deadline_ms = now_ms + max(request.rebalance_timeout_ms for request in requests)
-        for member in everybody:
+        for member in members:
             member.waits, member.has_synced, member.assignment, member.heard_ms = False, False, b"", now_ms
         return [self._joined(member_id) for member_id in self._members]
 
@@ -468,6 +472,7 @@ def _taken_over(group: SavedClassicGroup, former: str, successor: str) -> SavedC
 def _saved(member: _ClientAssignedMember, protocol: str) -> SavedClassicMember:
     request = member.request
     metadata = next((metadata for name, metadata in request.protocols if name == protocol), b"")
+    # Both tuples begin with the same six fields, from `member_id` to `rebalance_timeout_ms`.
     return SavedClassicMember(*request[:6], metadata, member.assignment)
 
 

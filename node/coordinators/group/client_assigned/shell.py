@@ -164,10 +164,10 @@ class ClientAssignedGroupManager:
 
     def tick(self, now_ms: int, *, is_serving: bool = True) -> None:
         """Called every few hundred ms. No session expires while this node refuses heartbeats, or is stalled."""
-        passed_ms, self._ticked_ms = now_ms - self._ticked_ms, now_ms
+        elapsed_ms, self._ticked_ms = now_ms - self._ticked_ms, now_ms
         for group_id, core in list(self._cores.items()):
-            if not is_serving or passed_ms > PAUSE_MS:
-                core.on_pause(passed_ms, now_ms)
+            if not is_serving or elapsed_ms > PAUSE_MS:
+                core.on_pause(elapsed_ms, now_ms)
             self._perform(group_id, core.tick(now_ms))
 
     def close(self, error: PenstockError) -> None:

@@ -35,7 +35,7 @@ def sticky(
 ) -> Held:
     """Return each member's partitions. `subscribers` has the sorted members of each topic, at least one."""
     held, free = _kept(subscribers, members, partitions, previous)
-    if all(len(those) == len(members) for those in subscribers.values()):
+    if all(len(topic_members) == len(members) for topic_members in subscribers.values()):
         _level(held, free, leaving)
     else:
         _balance(held, free, subscribers, leaving)
@@ -50,7 +50,7 @@ def _kept(
 ) -> tuple[Held, list[GroupPartition]]:
     """Return the partitions that members may keep, and the free ones, in order."""
     free = {GroupPartition(topic_id, index) for topic_id in subscribers for index in range(partitions[topic_id])}
-    eligible = {topic_id: frozenset(those) for topic_id, those in subscribers.items()}
+    eligible = {topic_id: frozenset(topic_members) for topic_id, topic_members in subscribers.items()}
     held: Held = {}
     for member in members:
         kept = {p for p in previous.get(member, ()) if p in free and member in eligible[p.topic_id]}
@@ -66,20 +66,20 @@ def _level(held: Held, free: list[GroupPartition], leaving: Leaving) -> None:
     """
     if not held:
         return
-    each, more = divmod(len(free) + sum(map(len, held.values())), len(held))
+    base_count, remainder = divmod(len(free) + sum(map(len, held.values())), len(held))
     order = sorted(held, key=lambda member: -len(held[member]))  # the sort is stable, so ties keep the members' order
-    quotas = {member: each + (rank < more) for rank, member in enumerate(order)}
+    quotas = {member: base_count + (rank < remainder) for rank, member in enumerate(order)}
     for member, kept in held.items():
         for partition in sorted(kept, key=lambda p: (p in leaving, p))[quotas[member] :]:
             kept.remove(partition)
             free.append(partition)
     free.sort(reverse=True)
-    needy = [member for member in held if len(held[member]) < quotas[member]]
+    below_quota = [member for member in held if len(held[member]) < quotas[member]]
     while free:  # in turn, so that the partitions of a topic are spread
-        for member in needy:
+        for member in below_quota:
             if free:
                 held[member].add(free.pop())
-        needy = [member for member in needy if len(held[member]) < quotas[member]]
+        below_quota = [member for member in below_quota if len(held[member]) < quotas[member]]
 
 
 def _balance(
@@ -89,18 +89,18 @@ def _balance(
     in_turn = sorted(free, key=lambda p: (len(subscribers[p.topic_id]), p))
     for topic_id, partitions in groupby(in_turn, key=lambda p: p.topic_id):
         _deal(partitions, subscribers[topic_id], held)
-    of_topic = {member: Counter(p.topic_id for p in those) for member, those in held.items()}
-    fresh = {*free, *leaving}
+    topic_counts = {member: Counter(p.topic_id for p in those) for member, those in held.items()}
+    cheap_to_move = {*free, *leaving}
     moved = True
     while moved:  # each move lowers the sum of squared loads, so this ends
         moved = False
         for topic_id, those in subscribers.items():
-            moved = _even_out(topic_id, those, held, of_topic, fresh) or moved
+            moved = _even_out(topic_id, those, held, topic_counts, cheap_to_move) or moved
 
 
-def _deal(partitions: Iterable[GroupPartition], those: Sequence[str], held: Held) -> None:
+def _deal(partitions: Iterable[GroupPartition], subscribers: Sequence[str], held: Held) -> None:
     """Give each partition to the subscriber with the fewest partitions; a tie goes to the first one."""
-    heap = [(len(held[member]), rank, member) for rank, member in enumerate(those)]
+    heap = [(len(held[member]), rank, member) for rank, member in enumerate(subscribers)]
     heapify(heap)
     for partition in partitions:
         load, rank, member = heap[0]
@@ -109,23 +109,27 @@ def _deal(partitions: Iterable[GroupPartition], those: Sequence[str], held: Held
 
 
 def _even_out(
-    topic_id: bytes, those: Sequence[str], held: Held, of_topic: dict[str, Counter[bytes]], fresh: set[GroupPartition]
+    topic_id: bytes,
+    subscribers: Sequence[str],
+    held: Held,
+    topic_counts: dict[str, Counter[bytes]],
+    cheap_to_move: set[GroupPartition],
 ) -> bool:
     """Move partitions of a topic to subscribers that have at least two fewer. Return whether any moved."""
     moved = False
     while True:
-        holders = [member for member in those if of_topic[member][topic_id]]
-        most = max(holders, key=lambda member: len(held[member]))
-        least = min(those, key=lambda member: len(held[member]))
-        if len(held[most]) - len(held[least]) < 2:
+        holders = [member for member in subscribers if topic_counts[member][topic_id]]
+        fullest = max(holders, key=lambda member: len(held[member]))
+        emptiest = min(subscribers, key=lambda member: len(held[member]))
+        if len(held[fullest]) - len(held[emptiest]) < 2:
             return moved
-        of_this = [p for p in held[most] if p.topic_id == topic_id]
+        movable = [p for p in held[fullest] if p.topic_id == topic_id]
         # prefer a partition that the member did not have before, or is giving up
-        partition = min(of_this, key=lambda p: (p not in fresh, -p.partition))
-        held[most].remove(partition)
-        held[least].add(partition)
-        of_topic[most][topic_id] -= 1
-        of_topic[least][topic_id] += 1
+        partition = min(movable, key=lambda p: (p not in cheap_to_move, -p.partition))
+        held[fullest].remove(partition)
+        held[emptiest].add(partition)
+        topic_counts[fullest][topic_id] -= 1
+        topic_counts[emptiest][topic_id] += 1
         moved = True
 
 
@@ -169,10 +173,10 @@ def _range(
     del previous, leaving
     shares: dict[str, set[GroupPartition]] = {member: set() for member in subscriptions}
     for topic_id, members in _subscribers(subscriptions, partitions).items():
-        each, more = divmod(partitions[topic_id], len(members))
+        base_count, remainder = divmod(partitions[topic_id], len(members))
         start = 0
         for rank, member in enumerate(members):
-            end = start + each + (rank < more)
+            end = start + base_count + (rank < remainder)
             shares[member].update(GroupPartition(topic_id, index) for index in range(start, end))
             start = end
     return _frozen(shares)
@@ -274,24 +278,24 @@ def topic_change_causes(
 
 
 def _topic_cause(topic_id: bytes, targeted: int, catalog: SubscribableTopics, former_names: Mapping[bytes, str]) -> str:
-    known = catalog.names.get(topic_id) or former_names.get(topic_id)
-    name = f"topic {known}" if known else "a topic"
-    present = catalog.counts.get(topic_id, 0)
-    if not present:
+    topic_name = catalog.names.get(topic_id) or former_names.get(topic_id)
+    name = f"topic {topic_name}" if topic_name else "a topic"
+    partition_count = catalog.counts.get(topic_id, 0)
+    if not partition_count:
         return f"{name} was deleted"
     if not targeted:
         return f"{name} was created"
-    return f"partitions were added to {name}" if targeted < present else f"no member subscribes to {name}"
+    return f"partitions were added to {name}" if targeted < partition_count else f"no member subscribes to {name}"
 
 
 def _selections(catalog: SubscribableTopics) -> Callable[[MemberSubscription], frozenset[bytes]]:
     """Return a function that evaluates each distinct subscription once: most members have the same one."""
-    found: dict[MemberSubscription, frozenset[bytes]] = {}
+    cache: dict[MemberSubscription, frozenset[bytes]] = {}
 
     def selects(subscription: MemberSubscription) -> frozenset[bytes]:
-        if subscription not in found:
-            found[subscription] = subscription.selected(catalog)
-        return found[subscription]
+        if subscription not in cache:
+            cache[subscription] = subscription.selected(catalog)
+        return cache[subscription]
 
     return selects
 

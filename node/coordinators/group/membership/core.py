@@ -80,39 +80,39 @@ class InFlightGroupChange:
         self.hold_ms = 0
         """No decision is made before this time."""
         self.is_under_way = False
-        self._is_over = False
+        self._is_deposed = False
         """Another node coordinates the group, or is about to."""
-        self._has_moved = False
+        self._metadata_changed = False
         """The group's metadata has changed since the change was sent."""
         self._joins: tuple[str, ...] = ()
 
     @property
     def admits(self) -> bool:
         """Whether the change in flight adds members, even if they have disconnected since."""
-        return self.is_under_way and bool(self._joins) and not self._has_moved
+        return self.is_under_way and bool(self._joins) and not self._metadata_changed
 
     def is_possible(self, now_ms: int) -> bool:
         """Return whether a change may be sent now."""
-        return not self._is_over and not self.is_under_way and now_ms >= self.hold_ms
+        return not self._is_deposed and not self.is_under_way and now_ms >= self.hold_ms
 
     def begin(self, joins: Iterable[str]) -> None:
         """Note that a change is sent. `joins`: the members that join with it."""
-        self.is_under_way, self._has_moved = True, False
+        self.is_under_way, self._metadata_changed = True, False
         self._joins = tuple(joins)
 
     def on_group(self) -> None:
         """Note that the group's metadata has changed."""
-        self._has_moved = True
+        self._metadata_changed = True
         self.hold_ms = 0
 
     def end(self, result: pb.ChangeResult | None, now_ms: int) -> PenstockError | None:
         """Take the answer, or None if there was none. Return the error if the change is refused for good."""
         self.is_under_way = False
         refusal = None if result is None else result.refusal
-        self._is_over = self._is_over or refusal == pb.REFUSAL_NOT_COORDINATOR
-        if not self._has_moved:
+        self._is_deposed = self._is_deposed or refusal == pb.REFUSAL_NOT_COORDINATOR
+        if not self._metadata_changed:
             self.hold_ms = now_ms + (RETRY_MS if refusal is None else SHOWN_WITHIN_MS)
-        if result is None or refusal in _AWAITED or self._is_over:
+        if result is None or refusal in _AWAITED or self._is_deposed:
             return None
         if refusal == pb.REFUSAL_LIMIT:
             return PenstockError(Reason.GROUP_FULL, result.detail)
@@ -150,13 +150,13 @@ class InFlightOffsetCommits:
 
     def ended(self, partitions: Iterable[GroupPartition]) -> bool:
         """Count finished commits. Return whether a decision was waiting for one of these partitions."""
-        free = False
+        was_awaited = False
         for partition in partitions:
             self._counts[partition] -= 1
             if self._counts[partition] <= 0:
                 del self._counts[partition]
-                free = free or partition in self._awaited
-        return free
+                was_awaited = was_awaited or partition in self._awaited
+        return was_awaited
 
     def wait_for(self, partitions: Iterable[GroupPartition]) -> None:
         """Note the partitions that the latest decision left unchanged because of commits."""
@@ -285,11 +285,13 @@ class ConsumerGroupCore:
         member, session = self.group.members.get(member_id), self.sessions.get(member_id)
         if member is None or session is None or session.removal is not None:
             return None
-        has = [(p, granted) for p, granted in member.owned.items() if p in member.target and p not in session.released]
+        readable = [
+            (p, granted) for p, granted in member.owned.items() if p in member.target and p not in session.released
+        ]
         left_ms = member.rebalance_timeout_ms
         if session.revoked:
             left_ms = max(0, min(session.revoked.values()) + left_ms - now_ms)
-        return MemberAssignment(self.group.generation, sorted(has), sorted(session.revoked), left_ms)
+        return MemberAssignment(self.group.generation, sorted(readable), sorted(session.revoked), left_ms)
 
     def check_commit(
         self, member_id: str, generation: int, partitions: Iterable[GroupPartition]
@@ -334,14 +336,14 @@ class ConsumerGroupCore:
         if client_assigned_members := self._client_assigned_members():
             raise taken_by_client_assigned(self.group_id, client_assigned_members)
         self._check_topics(request, None)
-        former = self._joins.get(member_id)
-        if former is None and not self._has_room(request.member):
+        earlier_join = self._joins.get(member_id)
+        if earlier_join is None and not self._has_room(request.member):
             raise group_full(self.group_id, self._limits.max_members)
         self._claim_instance(request.member)
         self._joins[member_id] = _PendingJoin(request, stream)
         self._left_early.pop(member_id, None)
         self.is_dirty = True
-        return [] if former is None else [EndMemberStream(former.stream, stream_replaced(request.member))]
+        return [] if earlier_join is None else [EndMemberStream(earlier_join.stream, stream_replaced(request.member))]
 
     def on_client_assigned_join(self) -> Outputs:
         """A member with client-side assignment joins. Raises GROUP_NOT_EMPTY if the group has members of another kind.
@@ -501,7 +503,7 @@ class ConsumerGroupCore:
 
     def on_group(self, group: ConsumerGroupMetadata | None, now_ms: int) -> Outputs:
         """The group's metadata changed. `group` is None if it was deleted."""
-        former, self.group = self.group, group or ConsumerGroupMetadata(self.group_id, group_epoch=0)
+        old_group, self.group = self.group, group or ConsumerGroupMetadata(self.group_id, group_epoch=0)
         self._change.on_group()
         self.is_dirty = True
         if self.exists:
@@ -509,11 +511,11 @@ class ConsumerGroupCore:
         if not self.exists or self.group.members:
             self._is_deleting = False
         outputs: Outputs = []
-        for member_id, member in former.members.items():
+        for member_id, member in old_group.members.items():
             if member_id not in self.group.members:
                 outputs += self._on_removed(member)
         for member_id, member in self.group.members.items():
-            if former.members.get(member_id) is not member or former.generation != self.group.generation:
+            if old_group.members.get(member_id) is not member or old_group.generation != self.group.generation:
                 outputs += self._on_changed(member, now_ms)
         self._left_early.clear()
         return outputs
@@ -608,7 +610,7 @@ class ConsumerGroupCore:
         outputs: Outputs = (
             [] if session.stream == NO_STREAM else [EndMemberStream(session.stream, stream_replaced(member))]
         )
-        outputs += self._refuse_heirs(member)
+        outputs += self._refuse_successors(member)
         session.stream, session.returning, session.is_awaited = stream, False, False
         session.polled_ms = max(session.polled_ms, now_ms)  # polls could not be reported without a stream
         session.heartbeat(session.polls, now_ms)
@@ -624,14 +626,14 @@ class ConsumerGroupCore:
         instances = {member.instance_id for member in self.group.members.values()}
         return bool(newcomer.instance_id) and newcomer.instance_id in instances
 
-    def _refuse_heirs(self, member: GroupMemberInfo) -> Outputs:
+    def _refuse_successors(self, member: GroupMemberInfo) -> Outputs:
         """Refuse the processes that wait to replace a static member, now that it has reached this coordinator."""
-        heirs = [
+        successors = [
             member_id
             for member_id, join in self._joins.items()
             if member.instance_id and join.request.member.instance_id == member.instance_id
         ]
-        return [EndMemberStream(self._joins.pop(member_id).stream, instance_in_use(member)) for member_id in heirs]
+        return [EndMemberStream(self._joins.pop(member_id).stream, instance_in_use(member)) for member_id in successors]
 
     def _claim_instance(self, newcomer: GroupMemberInfo) -> None:
         """Fence the current member of this instance. Raises INSTANCE_IN_USE if it is connected.
@@ -687,12 +689,12 @@ class ConsumerGroupCore:
         session.on_metadata(member, now_ms)
 
     def _check_topics(self, request: MembershipRequest, present: GroupMemberInfo | None) -> None:
-        wanted = request.subscription
-        error = missing_topic(wanted, () if present is None else present.topics, self._catalog)
-        if error is None and (present is None or subscription_of(present) != wanted):
+        subscription = request.subscription
+        error = missing_topic(subscription, () if present is None else present.topics, self._catalog)
+        if error is None and (present is None or subscription_of(present) != subscription):
             members = [*self.group.members.values(), *(join.request.member for join in self._joins.values())]
-            others = {subscription_of(one) for one in members if one.member_id != request.member.member_id}
-            error = too_many_partitions(wanted, others, self._catalog)
+            other_subscriptions = {subscription_of(one) for one in members if one.member_id != request.member.member_id}
+            error = too_many_partitions(subscription, other_subscriptions, self._catalog)
         if error is not None:
             raise error
 

@@ -59,8 +59,10 @@ class RebalanceDecision:
     def change(self, coordinator: int, leader_epoch: int) -> pb.GroupChange | None:
         """Return the decision as part of a command, or None if nothing changes."""
         group = self.facts.group
-        put = [member for member_id, member in self.members.items() if group.members.get(member_id) != member]
-        if not put and not self.removed and self.generation == group.generation:
+        changed_members = [
+            member for member_id, member in self.members.items() if group.members.get(member_id) != member
+        ]
+        if not changed_members and not self.removed and self.generation == group.generation:
             return None
         change = pb.GroupChange(
             group_id=group.group_id,
@@ -68,7 +70,7 @@ class RebalanceDecision:
             leader_epoch=leader_epoch,
             group_epoch=group.group_epoch,
             generation=self.generation,
-            put=[member_record(member) for member in put],
+            put=[member_record(member) for member in changed_members],
             removed=self.removed,
             time_ms=self.facts.wall_ms,
         )
@@ -82,8 +84,8 @@ def decide(facts: RebalanceInputs) -> RebalanceDecision:
     """Return the group's next state."""
     group = facts.group
     decision = RebalanceDecision(facts, dict(group.members), group.generation, group.assignor)
-    gone = _remove_members(decision)
-    _add_members(decision, gone)
+    removed_members = _remove_members(decision)
+    _add_members(decision, removed_members)
     _update_subscriptions(decision)
     _take_released(decision)
     _assign_targets(decision)
@@ -94,7 +96,7 @@ def decide(facts: RebalanceInputs) -> RebalanceDecision:
 def _remove_members(decision: RebalanceDecision) -> dict[str, GroupMemberInfo]:
     """Remove members whose session has certainly ended, unless one of their commits is in flight (rule 31)."""
     facts = decision.facts
-    gone = {}
+    removed_members = {}
     for member_id, session in facts.sessions.items():
         member = decision.members.get(member_id)
         if member is None or session.removal is None or facts.now_ms < session.removal.removable_ms:
@@ -103,36 +105,36 @@ def _remove_members(decision: RebalanceDecision) -> dict[str, GroupMemberInfo]:
         if committing:
             decision.blocked |= committing
             continue
-        gone[member_id] = decision.members.pop(member_id)
+        removed_members[member_id] = decision.members.pop(member_id)
         decision.removed.append(member_id)
-    heirs = {request.member.instance_id for request in facts.joins.values()}
-    for member_id, member in gone.items():
-        if not member.instance_id or member.instance_id not in heirs:
+    joining_instances = {request.member.instance_id for request in facts.joins.values()}
+    for member_id, member in removed_members.items():
+        if not member.instance_id or member.instance_id not in joining_instances:
             removal = facts.sessions[member_id].removal
             decision.causes.append(f"{describe_member(member)} {removal.cause if removal else 'is gone'}")
             decision.must_reassign = True
-    return gone
+    return removed_members
 
 
-def _add_members(decision: RebalanceDecision, gone: Mapping[str, GroupMemberInfo]) -> None:
+def _add_members(decision: RebalanceDecision, removed_members: Mapping[str, GroupMemberInfo]) -> None:
     """Add the members that want to join.
 
     A static member that replaces a former member of its instance gets that member's target, so no partition moves.
     """
-    former = {member.instance_id: member for member in gone.values() if member.instance_id}
+    removed_by_instance = {member.instance_id: member for member in removed_members.values() if member.instance_id}
     holders = {member.instance_id for member in decision.members.values() if member.instance_id}
     for member_id, request in decision.facts.joins.items():
         member = replace(request.member, joined_ms=decision.facts.wall_ms)
         if member_id in decision.members or member.instance_id in holders:
             continue  # the instance's former member is still in the group
-        heir_of = former.get(member.instance_id) if member.instance_id else None
-        if heir_of is None:
+        predecessor = removed_by_instance.get(member.instance_id) if member.instance_id else None
+        if predecessor is None:
             decision.causes.append(f"{describe_member(member)} joined")
             decision.must_reassign = True
         else:
-            member = replace(member, target=heir_of.target)
-            decision.causes.append(f"{describe_member(member)} took over from {describe_member(heir_of)}")
-            decision.must_reassign = decision.must_reassign or _subscription_differs(heir_of, member)
+            member = replace(member, target=predecessor.target)
+            decision.causes.append(f"{describe_member(member)} took over from {describe_member(predecessor)}")
+            decision.must_reassign = decision.must_reassign or _subscription_differs(predecessor, member)
         decision.members[member_id] = member
 
 
@@ -141,9 +143,9 @@ def _update_subscriptions(decision: RebalanceDecision) -> None:
         member = decision.members.get(member_id)
         if member is None or not _subscription_differs(member, request.member):
             continue
-        wanted = request.member
+        requested = request.member
         decision.members[member_id] = replace(
-            member, topics=wanted.topics, pattern=wanted.pattern, assignor=wanted.assignor
+            member, topics=requested.topics, pattern=requested.pattern, assignor=requested.assignor
         )
         decision.causes.append(f"{describe_member(member)} changed its subscription")
         decision.must_reassign = True
@@ -163,13 +165,13 @@ def _take_released(decision: RebalanceDecision) -> None:
     for member_id, member in list(decision.members.items()):
         session = facts.sessions.get(member_id)
         released = session.released if session is not None else {}
-        is_away = session is not None and session.returning
+        is_restarting = session is not None and session.returning
         given_up = {
             partition
             for partition, granted in member.owned.items()
             if released.get(partition) == granted
             or partition.topic_id not in facts.catalog.counts
-            or (is_away and partition not in member.target)
+            or (is_restarting and partition not in member.target)
         }
         blocked = {partition for partition in given_up if partition in facts.committing}
         decision.blocked |= blocked

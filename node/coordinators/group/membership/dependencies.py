@@ -15,6 +15,7 @@ from penstock.v1 import group_service_pb2 as pb
 
 _log = logging.getLogger("penstock.node.coordinators.group.membership.pauses")
 SILENT_S = 1.0
+"""After a pause is logged, no other is logged for this long."""
 
 Groups = Mapping[str, ConsumerGroupMetadata]
 
@@ -33,7 +34,7 @@ class GroupMetadataDeltaCache:
     def __init__(self) -> None:
         self._old: Groups = {}
         self._new: Groups = {}
-        self._difference = GroupMetadataDelta()
+        self._delta = GroupMetadataDelta()
 
     def of(self, old: Groups, new: Groups) -> GroupMetadataDelta:
         """Return the difference."""
@@ -42,8 +43,8 @@ class GroupMetadataDeltaCache:
         if old is not self._old or new is not self._new:
             changed = tuple(group_id for group_id, group in new.items() if old.get(group_id) is not group)
             deleted = tuple(group_id for group_id in old if group_id not in new)
-            self._old, self._new, self._difference = old, new, GroupMetadataDelta(changed, deleted)
-        return self._difference
+            self._old, self._new, self._delta = old, new, GroupMetadataDelta(changed, deleted)
+        return self._delta
 
 
 class ProcessPauseLogger:

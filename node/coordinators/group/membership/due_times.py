@@ -16,8 +16,8 @@ class GroupDeadlineHeap:
 
     def put(self, group_id: str, due_ms: int | None) -> None:
         """Check the group at that time, or earlier if it has an earlier entry."""
-        present = self._entries.get(group_id)
-        if due_ms is not None and (present is None or due_ms < present):
+        earliest_ms = self._entries.get(group_id)
+        if due_ms is not None and (earliest_ms is None or due_ms < earliest_ms):
             self._entries[group_id] = due_ms
             heapq.heappush(self._heap, (due_ms, group_id))
 

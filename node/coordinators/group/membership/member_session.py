@@ -103,17 +103,17 @@ class MemberSession:
             return None
         if member.max_poll_interval_ms and now_ms >= self.polled_ms + member.max_poll_interval_ms:
             return f"did not poll for {duration(member.max_poll_interval_ms)}"
-        late = [p for p, since_ms in self.revoked.items() if now_ms >= since_ms + member.rebalance_timeout_ms]
-        if late:
-            what = "1 partition" if len(late) == 1 else f"{len(late)} partitions"
+        overdue = [p for p, since_ms in self.revoked.items() if now_ms >= since_ms + member.rebalance_timeout_ms]
+        if overdue:
+            what = "1 partition" if len(overdue) == 1 else f"{len(overdue)} partitions"
             return f"did not give up {what} within {duration(member.rebalance_timeout_ms)}"
         return None
 
     def on_metadata(self, member: GroupMemberInfo, now_ms: int) -> None:
         """The member's metadata changed."""
         self.released = {p: granted for p, granted in self.released.items() if member.owned.get(p) == granted}
-        asked = [p for p in member.owned if p not in member.target and p not in self.released]
-        self.revoked = {p: self.revoked.get(p, now_ms) for p in asked}
+        to_release = [p for p in member.owned if p not in member.target and p not in self.released]
+        self.revoked = {p: self.revoked.get(p, now_ms) for p in to_release}
 
 
 def duration(time_ms: int) -> str:
@@ -140,9 +140,9 @@ def describe_member(member: GroupMemberInfo) -> str:
 
 def combine_causes(causes: Iterable[str]) -> str:
     """Return several causes as one text."""
-    every = list(dict.fromkeys(causes))
-    text = "; ".join(cause[:CAUSE_CHARACTERS] for cause in every[:CAUSES_TOLD])
-    return text + (f"; and {len(every) - CAUSES_TOLD} more" if every[CAUSES_TOLD:] else "")
+    distinct = list(dict.fromkeys(causes))
+    text = "; ".join(cause[:CAUSE_CHARACTERS] for cause in distinct[:CAUSES_TOLD])
+    return text + (f"; and {len(distinct) - CAUSES_TOLD} more" if distinct[CAUSES_TOLD:] else "")
 
 
 class MemberRemovalHistory:

@@ -18,7 +18,8 @@ class AuthorizedPatternResolver:
     """The resolver of one member's pattern. Remembers the answer until the topics, the ACLs or the pattern change."""
 
     def __init__(self) -> None:
-        self._asked: tuple[str, SubscribableTopics, object] | None = None
+        self._cache_key: tuple[str, SubscribableTopics, object] | None = None
+        """The pattern, the catalog and the `permissions.basis` for which `_names` was computed."""
         self._names: tuple[str, ...] | None = None
 
     def resolve(
@@ -28,21 +29,21 @@ class AuthorizedPatternResolver:
 
         Only the pattern is changed: names must have been checked. Raises INVALID_SUBSCRIPTION.
         """
-        wanted = tuple(names)
-        found = self._matches(pattern, permissions, catalog) if pattern else None
-        if found is None:
-            return wanted, pattern
-        selected = tuple(sorted({*wanted, *found}))
+        named = tuple(names)
+        readable = self._matches(pattern, permissions, catalog) if pattern else None
+        if readable is None:
+            return named, pattern
+        selected = tuple(sorted({*named, *readable}))
         return selected, "" if selected else NO_TOPIC
 
     def _matches(
         self, pattern: str, permissions: CallerPermissions, catalog: SubscribableTopics
     ) -> tuple[str, ...] | None:
         """Return the topics that match and may be read, or None if all may be read, including future ones."""
-        asked = self._asked
-        if asked is None or asked[0] != pattern or asked[1] is not catalog or asked[2] is not permissions.basis:
+        key = self._cache_key
+        if key is None or key[0] != pattern or key[1] is not catalog or key[2] is not permissions.basis:
             self._names = _readable(TopicPatternMatcher(pattern), permissions, catalog)
-            self._asked = pattern, catalog, permissions.basis
+            self._cache_key = pattern, catalog, permissions.basis
         return self._names
 
 

@@ -58,7 +58,7 @@ TOPIC_WAIT_S = 1.0
 
 
 Result = metadata_pb2.ChangeResult
-_Asked = list[tuple[ConsumerGroupCore, metadata_pb2.GroupChange]]
+_Proposals = list[tuple[ConsumerGroupCore, metadata_pb2.GroupChange]]
 
 
 class GroupChangeSender:
@@ -82,7 +82,7 @@ class GroupChangeSender:
         self._at_limit: dict[str, str] = {}
         """The groups whose last change was refused because of a limit, each with the message that was logged."""
 
-    def _tell(self, group_id: str, result: Result) -> None:
+    def _log_refusal(self, group_id: str, result: Result) -> None:
         """Log a refusal. A group at a limit stays unchanged and retries, so its refusal is logged only once."""
         if result.refusal != metadata_pb2.REFUSAL_LIMIT:
             self._at_limit.pop(group_id, None)
@@ -102,18 +102,18 @@ class GroupChangeSender:
         while True:
             await self._due.wait()
             self._due.clear()
-            asked = await self._gather()
-            if asked:
-                await self._propose(asked)
+            proposals = await self._gather()
+            if proposals:
+                await self._propose(proposals)
 
-    async def _gather(self) -> _Asked:
+    async def _gather(self) -> _Proposals:
         """Ask the scheduled groups for their changes, in turn.
 
         A group without a change is scheduled again when its core becomes due or something happens to it.
         """
-        asked: _Asked = []
+        proposals: _Proposals = []
         size = 0
-        while self._scheduled and len(asked) < CHANGES_PER_REQUEST and size < BYTES_PER_REQUEST:
+        while self._scheduled and len(proposals) < CHANGES_PER_REQUEST and size < BYTES_PER_REQUEST:
             group_id = next(iter(self._scheduled))
             if (core := self._cores.get(group_id)) is not None:
                 await self._dependencies.pace.admit(core.decision_items)
@@ -121,34 +121,34 @@ class GroupChangeSender:
             core = self._cores.get(group_id)
             change = None if core is None else core.decide(self._dependencies.now_ms(), self._dependencies.wall_ms())
             if core is not None and change is not None:
-                asked.append((core, change))
+                proposals.append((core, change))
                 size += change.ByteSize()
         if self._scheduled:
             self._due.set()
-        return asked
+        return proposals
 
-    async def _propose(self, asked: _Asked) -> None:
-        results: Sequence[Result | None] = [None] * len(asked)
-        refused: PenstockError | None = None
+    async def _propose(self, proposals: _Proposals) -> None:
+        results: Sequence[Result | None] = [None] * len(proposals)
+        definite_error: PenstockError | None = None
         try:
-            results = await self._dependencies.propose([change for _, change in asked])
+            results = await self._dependencies.propose([change for _, change in proposals])
         except PenstockError as error:
-            _log.info("sending the changes of %s failed: %s", _groups(asked), error.message)
-            refused = error if error.outcome is Outcome.DEFINITE else None
+            _log.info("sending the changes of %s failed: %s", _groups(proposals), error.message)
+            definite_error = error if error.outcome is Outcome.DEFINITE else None
         except TimeoutError:
-            _log.info("the changes of %s were not confirmed in time; they are retried", _groups(asked))
+            _log.info("the changes of %s were not confirmed in time; they are retried", _groups(proposals))
         except Exception:  # noqa: BLE001  the loop must go on, or no group could change any more
-            _log.exception("sending the changes of %s failed; they are retried", _groups(asked))
-        for (core, change), result in zip(asked, results, strict=True):
+            _log.exception("sending the changes of %s failed; they are retried", _groups(proposals))
+        for (core, change), result in zip(proposals, results, strict=True):
             if result is not None:
-                self._tell(change.group_id, result)
+                self._log_refusal(change.group_id, result)
             outputs = core.on_answer(result, self._dependencies.now_ms())
-            self._perform(core, outputs if refused is None else [*outputs, *core.on_refused(refused)])
+            self._perform(core, outputs if definite_error is None else [*outputs, *core.on_refused(definite_error)])
 
 
-def _groups(asked: _Asked) -> str:
-    first = f"group {asked[0][1].group_id!r}"
-    return first if len(asked) == 1 else f"{first} and {len(asked) - 1} more"
+def _groups(proposals: _Proposals) -> str:
+    first = f"group {proposals[0][1].group_id!r}"
+    return first if len(proposals) == 1 else f"{first} and {len(proposals) - 1} more"
 
 
 class GroupMembershipManager:
@@ -549,11 +549,11 @@ class GroupMembershipManager:
 
     def _check_pause(self, now_ms: int) -> None:
         pause_ms = now_ms - self._ticked_ms - TICK_MS
-        self._ticked_ms, lost_ms, self._not_serving_ms = now_ms, self._not_serving_ms, 0
+        self._ticked_ms, extension_ms, self._not_serving_ms = now_ms, self._not_serving_ms, 0
         if pause_ms > PAUSE_MS:
-            lost_ms += pause_ms
+            extension_ms += pause_ms
             if self._cores:
                 self._dependencies.pauses.tell(pause_ms)
-        if lost_ms:
+        if extension_ms:
             for core in self._cores.values():
-                core.on_pause(lost_ms)  # its entry among the due times comes too early now, which does no harm
+                core.on_pause(extension_ms)  # its entry among the due times comes too early now, which does no harm

@@ -121,7 +121,7 @@ class JoinStreamWriter:
         self.has_left = False
         self._joined: SendJoinResponse | None = None
         self._is_joined = False
-        self._acknowledged: int | None = None
+        self._ack_sequence: int | None = None
         self._must_assign = False
         self._commits: deque[tuple[int, asyncio.Future[list[pb.OffsetCommitResult]]]] = deque()
         self._ended = False
@@ -150,7 +150,7 @@ class JoinStreamWriter:
 
     def acknowledge(self, sequence: int) -> None:
         """Acknowledge a heartbeat, and with it all earlier ones."""
-        self._acknowledged = sequence
+        self._ack_sequence = sequence
         self._changed.set()
 
     def check_room(self) -> None:
@@ -188,8 +188,8 @@ class JoinStreamWriter:
         if self._joined is not None:
             joined, self._joined = self._joined, None
             await send(_joined_response(joined))
-        if self._acknowledged is not None:
-            sequence, self._acknowledged = self._acknowledged, None
+        if self._ack_sequence is not None:
+            sequence, self._ack_sequence = self._ack_sequence, None
             await send(pb.JoinResponse(heartbeat_ack=pb.HeartbeatAck(sequence=sequence)).SerializeToString())
         if self._must_assign:
             self._must_assign = False
@@ -256,8 +256,8 @@ class JoinStreamReader:
             self._commit(request.commit)
         elif kind == "release":
             core = self._shell.serving_core(self._stream.group_id)
-            given_up = [GroupPartition(p.topic_id, p.partition) for p in request.release.partitions]
-            core.on_release(self._stream.member_id, request.release.generation, given_up)
+            released = [GroupPartition(p.topic_id, p.partition) for p in request.release.partitions]
+            core.on_release(self._stream.member_id, request.release.generation, released)
             self._shell.perform(core, [])
         elif kind == "subscribe":
             await self._subscribe(request.subscribe)

@@ -64,13 +64,13 @@ class SubscribableTopics:
 
     def matching(self, pattern: str) -> frozenset[bytes]:
         """Return the ids of the topics that a checked or stored pattern selects. Raises INVALID_SUBSCRIPTION."""
-        found = self._matched.get(pattern)
-        if found is None:
+        topic_ids = self._matched.get(pattern)
+        if topic_ids is None:
             matches, beginning = _compiled_as_stored(pattern).fullmatch, TopicPatternMatcher(pattern).beginning
-            found = frozenset(one for name, one in self.ids.items() if name.startswith(beginning) and matches(name))
+            topic_ids = frozenset(one for name, one in self.ids.items() if name.startswith(beginning) and matches(name))
             if len(self._matched) < MATCHED_PATTERNS:
-                self._matched[pattern] = found
-        return found
+                self._matched[pattern] = topic_ids
+        return topic_ids
 
     def changed_since(self, former: "SubscribableTopics") -> frozenset[str]:
         """Return the names of the topics that were created or deleted, or got more partitions."""
@@ -93,8 +93,8 @@ class SubscribableTopicsCache:
         """Return the catalog of these topics."""
         if topics is not self._topics:
             self._topics = topics
-            made = SubscribableTopics.of(topics.values())
-            self._catalog = self._catalog if made == self._catalog else made
+            new_catalog = SubscribableTopics.of(topics.values())
+            self._catalog = self._catalog if new_catalog == self._catalog else new_catalog
         return self._catalog
 
 
@@ -119,14 +119,14 @@ class TopicPatternMatcher(NamedTuple):
     @property
     def beginning(self) -> str:
         """A prefix that all selected names share, though perhaps not the longest."""
-        found = ""
+        prefix = ""
         if "|" in self.pattern:
-            return found
+            return prefix
         for part in _LITERALS.findall(self.pattern.removeprefix("^")):
             if not part:
                 break
-            found += part[-1]
-        return found
+            prefix += part[-1]
+        return prefix
 
     def has(self, name: str) -> bool:
         """Return whether the pattern selects this name. Raises INVALID_SUBSCRIPTION."""
@@ -160,12 +160,12 @@ def too_many_partitions(
     """
     if sum(catalog.counts.values()) <= MAX_GROUP_PARTITIONS:  # avoids matching the patterns
         return None
-    own = wanted.selected(catalog)
-    total = sum(catalog.counts[topic_id] for topic_id in own.union(*(one.selected(catalog) for one in others)))
+    topic_ids = wanted.selected(catalog)
+    total = sum(catalog.counts[topic_id] for topic_id in topic_ids.union(*(one.selected(catalog) for one in others)))
     if total <= MAX_GROUP_PARTITIONS:
         return None
-    count = sum(catalog.counts[topic_id] for topic_id in own)
-    text = f"the subscription selects {len(own)} topics with {count} partitions, so the group would have {total}"
+    count = sum(catalog.counts[topic_id] for topic_id in topic_ids)
+    text = f"the subscription selects {len(topic_ids)} topics with {count} partitions, so the group would have {total}"
     return _invalid(f"{text}; the limit is {MAX_GROUP_PARTITIONS}: select fewer topics, or divide them among groups")
 
 

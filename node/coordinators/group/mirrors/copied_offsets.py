@@ -108,9 +108,9 @@ class CopiedOffsetsWrite:
             partition, commit = call.partitions[index], call.commits[index]
             if index in self._refused:
                 continue
-            present = offsets.committed(call.group_id, partition)
-            if present is not None and not may_replace(present, commit):
-                call.kept[index] = present.offset if present.origin == offsets_pb2.COMMIT_ORIGIN_FINAL else None
+            stored = offsets.committed(call.group_id, partition)
+            if stored is not None and not may_replace(stored, commit):
+                call.kept[index] = stored.offset if stored.origin == offsets_pb2.COMMIT_ORIGIN_FINAL else None
             elif partition in staged:
                 self._refused[index] = in_transaction(call.group_id)
             else:

@@ -106,8 +106,8 @@ class _MirrorStateDeletion:
     def build(self, view: object) -> Sequence[MirrorStateRecord]:
         """Return the next tombstones."""
         del view
-        left = (GroupPartition(one, index) for one in self._topic_ids for index in self._states.get(one, ()))
-        return [MirrorStateRecord(partition, None) for partition in islice(left, PART_PARTITIONS)]
+        remaining = (GroupPartition(one, index) for one in self._topic_ids for index in self._states.get(one, ()))
+        return [MirrorStateRecord(partition, None) for partition in islice(remaining, PART_PARTITIONS)]
 
     def on_result(self, error: PenstockError | None) -> bool:
         """Go on while states are left. Return whether the write must be retried."""
@@ -155,5 +155,5 @@ class MirrorStateManager:
 
     def _delete(self, candidates: Iterable[bytes]) -> None:
         image = self._image()
-        if ended := [topic_id for topic_id in candidates if not is_mirrored(image, topic_id)]:
-            self._log.submit_internal(_MirrorStateDeletion(ended, self._states, self._log))
+        if no_longer_mirrored := [topic_id for topic_id in candidates if not is_mirrored(image, topic_id)]:
+            self._log.submit_internal(_MirrorStateDeletion(no_longer_mirrored, self._states, self._log))

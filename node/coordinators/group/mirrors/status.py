@@ -16,6 +16,7 @@ OVERDUE_INTERVALS = 3
 INCOMPLETE_MS = 60_000
 """A copy is incomplete when its lag exceeds both this and OVERDUE_INTERVALS report intervals."""
 _LARGEST = 2**63 - 1
+"""The largest signed 64-bit integer, at which the reported lags are capped."""
 
 
 def mirror_status(
@@ -23,8 +24,8 @@ def mirror_status(
 ) -> pb.MirroredTopic:
     """Describe a mirrored topic. `states`: by the index of the partition. `now_ms`: wall time."""
     origin = mirror_of(topic).origin
-    ordered = [states.get(index, NO_STATE) for index in range(len(topic.partitions))]
-    reports = [state.report for state in ordered if state.report is not None]
+    partition_states = [states.get(index, NO_STATE) for index in range(len(topic.partitions))]
+    reports = [state.report for state in partition_states if state.report is not None]
     stopped = [report for report in reports if report.stop_cause]
     problems = (*(one.problem for one in (*stopped, *reports)), *(one.left_out for one in reports))
     return pb.MirroredTopic(
@@ -35,10 +36,10 @@ def mirror_status(
         status=_status(topic, reports, now_ms),
         behind_records=min(_LARGEST, sum(map(behind_records, reports))),
         behind_ms=min(_LARGEST, max((behind_ms(report, now_ms) for report in reports), default=0)),
-        partition_count=len(ordered),
+        partition_count=len(partition_states),
         stopped_partitions=len(stopped),
         problem=next(filter(None, problems), ""),
-        partitions=[state_message(state, now_ms) for state in ordered] if with_partitions else (),
+        partitions=[state_message(state, now_ms) for state in partition_states] if with_partitions else (),
     )
 
 

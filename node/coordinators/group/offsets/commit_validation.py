@@ -65,6 +65,7 @@ def _offset_error(
         return error
     if item.offset < 0 and not may_delete:
         return PenstockError(Reason.INVALID_ARGUMENT, f"offset {item.offset} is negative")
+    # A character takes at most 4 bytes in UTF-8, so short metadata need not be encoded to be measured.
     if len(item.metadata) * 4 > MAX_OFFSET_METADATA and len(item.metadata.encode()) > MAX_OFFSET_METADATA:
         size = len(item.metadata.encode())
         return PenstockError(

@@ -30,6 +30,7 @@ from penstock.v1 import group_service_pb2 as pb
 
 PART_OFFSETS = 500
 PART_METADATA_BYTES = 512 * 1024
+"""A request is written in parts. A part ends at PART_OFFSETS offsets, or at this much metadata."""
 WAITING_CALLS = 10_000
 """The maximum number of unanswered commit requests. Further requests are refused."""
 ASK_TIMEOUT_S = 1.0
@@ -143,8 +144,8 @@ class PendingOffsetCommit:
         """Answer OUTCOME_UNKNOWN for every offset that has no result yet: the request timed out."""
         if self.answer.done():
             return
-        unknown = PenstockError(Reason.OUTCOME_UNKNOWN, self.late)
-        errors = [unknown if index in self._unsettled else error for index, error in enumerate(self._errors)]
+        timeout_error = PenstockError(Reason.OUTCOME_UNKNOWN, self.late)
+        errors = [timeout_error if index in self._unsettled else error for index, error in enumerate(self._errors)]
         self.answer.set_result([_result(error) for error in errors])
 
 
@@ -297,8 +298,8 @@ class OffsetCommitHandler:
         partitions = [call.partitions[index] for index in indexes]
         if not partitions:
             return
-        found = self.membership.check_commit(request.group_id, request.member_id, request.generation, partitions)
-        refused = {index: error for index, error in zip(indexes, found, strict=True) if error is not None}
+        errors = self.membership.check_commit(request.group_id, request.member_id, request.generation, partitions)
+        refused = {index: error for index, error in zip(indexes, errors, strict=True) if error is not None}
         if beside_members:
             refused = {index: error for index, error in refused.items() if error.reason is not Reason.GROUP_NOT_EMPTY}
         accepted = [call.partitions[index] for index in indexes if index not in refused]
@@ -307,9 +308,9 @@ class OffsetCommitHandler:
         call.refuse(refused, in_flight=False)
 
     def _route(self, call: PendingOffsetCommit) -> None:
-        held = self._waiting_for_ends.get(call.group_id)
-        if held is not None:
-            held.append(call)
+        waiting_calls = self._waiting_for_ends.get(call.group_id)
+        if waiting_calls is not None:
+            waiting_calls.append(call)
         elif self._possibly_above_end(call):
             self._waiting_for_ends[call.group_id] = deque((call,))
             self._spawn(self._check_ends_in_order(call.group_id))
@@ -333,15 +334,18 @@ class OffsetCommitHandler:
         All requests that wait at that time share one lookup, so a leader that does not answer delays the group only
         once.
         """
-        held = self._waiting_for_ends[group_id]
-        while held:
-            beyond = [self._possibly_above_end(call) for call in held]
-            unknown = list(dict.fromkeys(partition for one in beyond for partition in one.values()))
+        waiting_calls = self._waiting_for_ends[group_id]
+        while waiting_calls:
+            unchecked_by_call = [self._possibly_above_end(call) for call in waiting_calls]
+            unknown = list(
+                dict.fromkeys(partition for call_offsets in unchecked_by_call for partition in call_offsets.values())
+            )
             ends = await self._ends.ask(unknown) if unknown else {}
-            for one in beyond:
-                call = held.popleft()
+            for call_offsets in unchecked_by_call:
+                call = waiting_calls.popleft()
                 call.refuse(
-                    _above_end_errors(call, one, ends) | _deleted_topic_errors(call, self._image()), in_flight=True
+                    _above_end_errors(call, call_offsets, ends) | _deleted_topic_errors(call, self._image()),
+                    in_flight=True,
                 )
                 self._submit(call)
         self._waiting_for_ends.pop(group_id, None)
@@ -363,8 +367,8 @@ class OffsetCommitHandler:
 
     def close(self, error: PenstockError) -> None:
         """Refuse what has not reached the log, and answer the remaining requests. The log is closed already."""
-        for held in self._waiting_for_ends.values():
-            for call in held:
+        for waiting_calls in self._waiting_for_ends.values():
+            for call in waiting_calls:
                 call.refuse(dict.fromkeys(call.unsettled(), error), in_flight=True)
         self._waiting_for_ends.clear()
         for _, call in self._calls:
@@ -433,19 +437,19 @@ class LogEndOffsetCache:
     async def ask(self, partitions: Sequence[GroupPartition]) -> dict[GroupPartition, int]:
         """Return the high watermarks of the partitions whose leader answers."""
         now_ms = monotonic_ms()
-        asked = [partition for partition in partitions if self._silent_until_ms.get(partition, 0) <= now_ms]
-        if not asked:
+        to_query = [partition for partition in partitions if self._silent_until_ms.get(partition, 0) <= now_ms]
+        if not to_query:
             return {}
-        found = await self._find([end_query(partition) for partition in asked], ASK_TIMEOUT_S)
-        answered = {}
-        for partition, answer in zip(asked, found, strict=True):
+        answers = await self._find([end_query(partition) for partition in to_query], ASK_TIMEOUT_S)
+        high_watermarks = {}
+        for partition, answer in zip(to_query, answers, strict=True):
             if isinstance(answer, PenstockError):
                 _remember(self._silent_until_ms, partition, now_ms + SILENT_MS)
                 continue
             self._silent_until_ms.pop(partition, None)
-            answered[partition] = answer.offset
+            high_watermarks[partition] = answer.offset
             _remember(self._last_known, partition, answer.offset)
-        return answered
+        return high_watermarks
 
 
 def end_query(partition: GroupPartition) -> consumer_service_pb2.OffsetQuery:

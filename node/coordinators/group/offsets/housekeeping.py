@@ -147,11 +147,11 @@ class OffsetHousekeeper:
         """Delete a group's offsets of these partitions, and call `then`."""
 
         def tombstones() -> list[OffsetsRecord]:
-            present = self._table.of_group(group_id)
+            committed = self._table.of_group(group_id)
             return [
                 OffsetCommitRecord(group_id, partition, None)
                 for partition in sorted(partitions)
-                if partition in present
+                if partition in committed
             ]
 
         self._log.submit_internal(_HousekeepingWrite(tombstones, then, must_retry=True))
@@ -182,8 +182,8 @@ class OffsetHousekeeper:
         """Begin to delete an empty group's expired offsets, and count them. `group` returns the group as it is then."""
 
         def expired_offsets() -> Sequence[OffsetsRecord]:
-            present = group()
-            return [] if present is None else self._table.expired_offsets(present, now_ms, retention_ms)
+            current_group = group()
+            return [] if current_group is None else self._table.expired_offsets(current_group, now_ms, retention_ms)
 
         if count := len(expired_offsets()):
             self._log.submit_internal(_HousekeepingWrite(expired_offsets, must_retry=False))

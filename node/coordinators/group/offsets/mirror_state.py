@@ -29,6 +29,7 @@ class MirrorReport(NamedTuple):
 
 
 _REPORTED = MirrorReport._fields[1:]
+"""The fields that the mirror reports: all except `arrived_ms`."""
 
 
 class MirrorState(NamedTuple):

@@ -145,12 +145,12 @@ def records_of(batch: LogBatch) -> Iterator[tuple[record_pb2.Record, OffsetsReco
     _, message = parse(batch.payload)
     for record in read_records(message):
         try:
-            known = decode(record.key, record.value if record.HasField("value") else None)
+            decoded = decode(record.key, record.value if record.HasField("value") else None)
         except InvalidOffsetsRecordError as error:
             _log_unreadable(f"at offset {batch.base_offset + record.offset_delta}", error)
             continue
-        if known is not None:
-            yield record, known
+        if decoded is not None:
+            yield record, decoded
 
 
 def _log_unreadable(where: str, error: InvalidOffsetsRecordError) -> None:

@@ -154,9 +154,11 @@ OffsetsRecord = (
 
 def rebalance_of(group: ConsumerGroupMetadata) -> RebalanceRecord:
     """Return the history's entry for a group's current generation."""
-    shares = tuple(MemberPartitionCount(m.member_id, m.client_id, len(m.target)) for m in group.members.values())
+    partition_counts = tuple(
+        MemberPartitionCount(m.member_id, m.client_id, len(m.target)) for m in group.members.values()
+    )
     return RebalanceRecord(
-        group.group_id, group.generation, RebalanceHistoryEntry(group.rebalanced_ms, group.cause, shares)
+        group.group_id, group.generation, RebalanceHistoryEntry(group.rebalanced_ms, group.cause, partition_counts)
     )
 
 
@@ -226,17 +228,19 @@ def _staged_value(staged: StagedTransactionOffsets | None) -> bytes | None:
 def _rebalance_value(rebalance: RebalanceHistoryEntry | None) -> bytes | None:
     if rebalance is None:
         return None
-    shares = [pb.RebalanceShare(member_id=m, client_id=c, partitions=n) for m, c, n in rebalance.members]
-    return pb.RebalanceValue(time_ms=rebalance.time_ms, cause=rebalance.cause, members=shares).SerializeToString()
+    partition_counts = [pb.RebalanceShare(member_id=m, client_id=c, partitions=n) for m, c, n in rebalance.members]
+    return pb.RebalanceValue(
+        time_ms=rebalance.time_ms, cause=rebalance.cause, members=partition_counts
+    ).SerializeToString()
 
 
 def decode(key: bytes, value: bytes | None) -> OffsetsRecord | None:
     """Decode a record; None if this version does not know its kind. Raises InvalidOffsetsRecordError."""
     try:
-        known = _read_key(key)
-        if known is None:
+        decoded_key = _read_key(key)
+        if decoded_key is None:
             return _read_groupless(key, value)
-        group_id, subject = known
+        group_id, subject = decoded_key
         if isinstance(subject, GroupPartition):
             return OffsetCommitRecord(group_id, subject, None if value is None else _read_commit(value))
         if isinstance(subject, _StagedOffsetsKey):
@@ -310,7 +314,7 @@ def _commit_of(message: pb.CommitValue) -> OffsetCommitValue:
 
 def _read_rebalance(value: bytes) -> RebalanceHistoryEntry:
     message = pb.RebalanceValue.FromString(value)
-    shares = tuple(
+    partition_counts = tuple(
         MemberPartitionCount(share.member_id, share.client_id, share.partitions) for share in message.members
     )
-    return RebalanceHistoryEntry(message.time_ms, message.cause, shares)
+    return RebalanceHistoryEntry(message.time_ms, message.cause, partition_counts)

@@ -120,27 +120,27 @@ class StagedOffsetsWrite:
     def build(self, offsets: GroupOffsetsView) -> Sequence[OffsetsRecord]:
         """Return the record with all that the transaction has staged, unless the transaction has ended."""
         call, (group_id, transaction) = self._call, self._call.group_txn
-        known = offsets.staged(group_id, transaction.producer_id)
-        error = refusal_to_stage(known, transaction)
+        entry = offsets.staged(group_id, transaction.producer_id)
+        error = refusal_to_stage(entry, transaction)
         if error is not None:
             if error.reason is Reason.TRANSACTION_ENDING:
                 call.owner.blocked(call.group_txn)
             return self._refuse(self._indexes, error)
-        fresh, staged_before = {}, {} if known is None else dict(known.offsets)
+        accepted, staged_before = {}, {} if entry is None else dict(entry.offsets)
         for index in self._indexes:
             partition, commit = call.partitions[index], call.commits[index]
             if is_late(staged_before.get(partition), offsets.committed(group_id, partition), commit):
                 text = f"offsets with a higher sequence than {commit.sequence} have already been accepted"
                 self._refuse([index], PenstockError(Reason.STALE_COMMIT, text))
             else:
-                fresh[partition] = commit
-        if not fresh:
+                accepted[partition] = commit
+        if not accepted:
             return []
-        staged = stage(known, transaction, fresh, call.now_ms)
+        staged = stage(entry, transaction, accepted, call.now_ms)
         error = size_refusal(staged)
         if error is not None:
             return self._refuse(self._indexes, error)
-        self._added = [partition for partition in fresh if partition not in staged_before]
+        self._added = [partition for partition in accepted if partition not in staged_before]
         return [StagedOffsetsRecord(group_id, transaction.producer_id, staged)]
 
     def _refuse(self, indexes: Sequence[int], error: PenstockError) -> Sequence[OffsetsRecord]:
@@ -186,9 +186,9 @@ class TransactionEndWrite:
 
     def build(self, offsets: GroupOffsetsView) -> Sequence[OffsetsRecord]:
         """Return the next plain commits, if the transaction is committed, and at last its end record (rule 39)."""
-        known = offsets.staged(self._group_txn.group_id, self._group_txn.transaction.producer_id)
-        settled = self._part.settled if known is self._staged else None  # else a late request has staged something
-        self._staged = known
+        entry = offsets.staged(self._group_txn.group_id, self._group_txn.transaction.producer_id)
+        settled = self._part.settled if entry is self._staged else None  # else a late request has staged something
+        self._staged = entry
         try:
             self._part = self._next_part(offsets, settled or 0)
         except PenstockError as error:
@@ -271,10 +271,10 @@ class TransactionalOffsetManager:
         """
         check_room(self._table, request.group_id, request.producer_id)
         group_txn = OpenGroupTransaction(request.group_id, TransactionKey(request.producer_id, request.producer_epoch))
-        released = self._membership.commit_ended
+        on_settled = self._membership.commit_ended
         return self._committer.begin(
             request,
-            lambda: PendingTxnOffsetCommit(request, client_id, wall_ms(), released, group_txn, self),
+            lambda: PendingTxnOffsetCommit(request, client_id, wall_ms(), on_settled, group_txn, self),
             beside_members=beside_members,
         )
 
@@ -298,8 +298,8 @@ class TransactionalOffsetManager:
         """See StagingWriteListener."""
         entry = self._table.open_in(group_txn.group_id).get(group_txn.transaction.producer_id)
         if entry is not None:
-            present = group_txn.transaction._replace(producer_epoch=entry.producer_epoch)
-            self._open.ask_again(group_txn._replace(transaction=present))
+            open_transaction = group_txn.transaction._replace(producer_epoch=entry.producer_epoch)
+            self._open.ask_again(group_txn._replace(transaction=open_transaction))
 
     def _report(self, group_txn: OpenGroupTransaction, error: PenstockError | None) -> None:
         for call, indexes in self._waiting.pop(group_txn, ()):
@@ -315,14 +315,14 @@ class TransactionalOffsetManager:
         participant = TransactionGroupParticipant(group_txn.group_id)
         self._registrar.ask(group_txn.transaction, participant, partial(self._answered, group_txn))
 
-    def _answered(self, group_txn: OpenGroupTransaction, standing: TransactionRegistrationStatus) -> None:
+    def _answered(self, group_txn: OpenGroupTransaction, status: TransactionRegistrationStatus) -> None:
         if self._is_closed:
             return
-        self._open.answered(group_txn, standing)
-        if standing is TransactionRegistrationStatus.REGISTERED:
+        self._open.answered(group_txn, status)
+        if status is TransactionRegistrationStatus.REGISTERED:
             self._report(group_txn, None)
-        elif standing is not TransactionRegistrationStatus.UNKNOWN:
-            self._settle(group_txn, committed=standing is TransactionRegistrationStatus.COMMITTED)
+        elif status is not TransactionRegistrationStatus.UNKNOWN:
+            self._settle(group_txn, committed=status is TransactionRegistrationStatus.COMMITTED)
 
     def tick(self, now_ms: int) -> None:
         """Poll the transactions that are due, and abort those of removed members (rule 42)."""

@@ -88,9 +88,9 @@ def stage(
     now_ms: int,
 ) -> StagedTransactionOffsets:
     """Return the producer's entry after `offsets` are added. The transaction must not be refused."""
-    former = {} if known is None or known.ended else dict(known.offsets)
+    staged_before = {} if known is None or known.ended else dict(known.offsets)
     return StagedTransactionOffsets(
-        transaction.producer_epoch, tuple((former | dict(offsets)).items()), updated_ms=now_ms
+        transaction.producer_epoch, tuple((staged_before | dict(offsets)).items()), updated_ms=now_ms
     )
 
 
@@ -148,15 +148,15 @@ def end(
     lack staged offsets. Since it cannot commit the fence, it cannot give a wrong answer.
     """
     group_id, transaction = group_txn
-    known = view.staged(group_id, transaction.producer_id)
-    if known is None or (known.ended and known.producer_epoch < transaction.producer_epoch):
+    entry = view.staged(group_id, transaction.producer_id)
+    if entry is None or (entry.ended and entry.producer_epoch < transaction.producer_epoch):
         return TransactionEndRecords([fence(group_txn, now_ms)])
-    if known.ended or transaction.producer_epoch < known.producer_epoch:
+    if entry.ended or transaction.producer_epoch < entry.producer_epoch:
         return TransactionEndRecords([])
-    if known.producer_epoch < transaction.producer_epoch:
-        raise earlier_is_open(known, transaction)
+    if entry.producer_epoch < transaction.producer_epoch:
+        raise earlier_is_open(entry, transaction)
     records: list[OffsetsRecord] = []
-    for partition, commit in known.offsets[settled:] if committed else ():
+    for partition, commit in entry.offsets[settled:] if committed else ():
         if len(records) == END_OFFSETS:
             return TransactionEndRecords(records, settled)
         settled += 1
@@ -208,59 +208,59 @@ class GroupTransactionTracker:
     """What is known of each open transaction, in one leadership. Times are monotonic."""
 
     def __init__(self) -> None:
-        self._inquiries: dict[OpenGroupTransaction, _TransactionStatusPoll] = {}
+        self._polls: dict[OpenGroupTransaction, _TransactionStatusPoll] = {}
 
     def began(self, group_txn: OpenGroupTransaction, now_ms: int, *, is_named: bool = False) -> bool:
         """Offsets were found staged, or are being staged. Return whether to ask now: the transaction was not known.
 
         `is_named` means that the producer lists the group when it ends the transaction, so the poll can wait.
         """
-        known = self._inquiries.get(group_txn)
-        if known is not None:
-            known.is_named |= is_named
+        poll = self._polls.get(group_txn)
+        if poll is not None:
+            poll.is_named |= is_named
             return False
-        self._inquiries[group_txn] = _TransactionStatusPoll(
+        self._polls[group_txn] = _TransactionStatusPoll(
             now_ms + (ASK_NAMED_MS if is_named else ASK_AGAIN_MS), is_named=is_named
         )
         return not is_named
 
     def may_answer(self, group_txn: OpenGroupTransaction) -> bool:
         """Return whether the transaction's coordinator knows of the group, or will be told of it (rule 33)."""
-        inquiry = self._inquiries.get(group_txn)
-        return inquiry is not None and inquiry.is_known
+        poll = self._polls.get(group_txn)
+        return poll is not None and poll.is_known
 
     def answered(self, group_txn: OpenGroupTransaction, standing: TransactionRegistrationStatus) -> None:
         """Take an answer. After UNKNOWN the next `due` returns the transaction again."""
-        inquiry = self._inquiries.get(group_txn)
-        if inquiry is not None and standing is TransactionRegistrationStatus.REGISTERED:
-            inquiry.is_registered = True
+        poll = self._polls.get(group_txn)
+        if poll is not None and standing is TransactionRegistrationStatus.REGISTERED:
+            poll.is_registered = True
         if standing is TransactionRegistrationStatus.UNKNOWN:
             self.ask_again(group_txn)
 
     def ask_again(self, group_txn: OpenGroupTransaction) -> None:
         """Something waits for the end of this transaction, or its end could not be written: ask soon."""
-        inquiry = self._inquiries.get(group_txn)
-        if inquiry is not None:
-            inquiry.ask_ms = 0
+        poll = self._polls.get(group_txn)
+        if poll is not None:
+            poll.ask_ms = 0
 
     def ended(self, group_txn: OpenGroupTransaction) -> None:
         """The transaction has ended in the group."""
-        self._inquiries.pop(group_txn, None)
+        self._polls.pop(group_txn, None)
 
     def forget_all_but(self, is_open: Callable[[OpenGroupTransaction], bool]) -> None:
         """Forget transactions of which nothing was staged in the end."""
-        for group_txn in [group_txn for group_txn in self._inquiries if not is_open(group_txn)]:
-            del self._inquiries[group_txn]
+        for group_txn in [group_txn for group_txn in self._polls if not is_open(group_txn)]:
+            del self._polls[group_txn]
 
     def due(self, now_ms: int) -> list[OpenGroupTransaction]:
         """Return the transactions to ask about now."""
-        asked = []
-        for group_txn, inquiry in self._inquiries.items():
-            if inquiry.ask_ms <= now_ms:
-                inquiry.ask_ms = now_ms + ASK_AGAIN_MS
-                inquiry.is_aborting = False
-                asked.append(group_txn)
-        return asked
+        due_transactions = []
+        for group_txn, poll in self._polls.items():
+            if poll.ask_ms <= now_ms:
+                poll.ask_ms = now_ms + ASK_AGAIN_MS
+                poll.is_aborting = False
+                due_transactions.append(group_txn)
+        return due_transactions
 
     def to_abort(
         self,
@@ -272,17 +272,21 @@ class GroupTransactionTracker:
         `removals` has the members of a group that are being removed, each with a phrase that gives the reason after its
         name.
         """
-        found, known = [], dict[str, Mapping[str, str]]()
+        aborts, removals_by_group = [], dict[str, Mapping[str, str]]()
         for group_txn, entry in staged:
-            if group_txn.group_id not in known:  # asked for once, because a group can have thousands of members
-                known[group_txn.group_id] = removals(group_txn.group_id)
-            removed = known[group_txn.group_id]
-            inquiry = self._inquiries.get(group_txn)
-            if not removed or inquiry is None or not inquiry.is_known or inquiry.is_aborting:
+            if (
+                group_txn.group_id not in removals_by_group
+            ):  # asked for once, because a group can have thousands of members
+                removals_by_group[group_txn.group_id] = removals(group_txn.group_id)
+            removed = removals_by_group[group_txn.group_id]
+            poll = self._polls.get(group_txn)
+            if not removed or poll is None or not poll.is_known or poll.is_aborting:
                 continue  # unacknowledged offsets block nobody for long
-            lost = next((commit.member_id for _, commit in entry.offsets if commit.member_id in removed), None)
-            if lost is not None:
-                inquiry.is_aborting = True
-                text = f"member {lost!r} of group {group_txn.group_id!r} {removed[lost]}"
-                found.append((group_txn, text[:CAUSE_CHARACTERS]))
-        return found
+            removed_member = next(
+                (commit.member_id for _, commit in entry.offsets if commit.member_id in removed), None
+            )
+            if removed_member is not None:
+                poll.is_aborting = True
+                text = f"member {removed_member!r} of group {group_txn.group_id!r} {removed[removed_member]}"
+                aborts.append((group_txn, text[:CAUSE_CHARACTERS]))
+        return aborts

@@ -197,12 +197,12 @@ class CommittedOffsetTable:
         if len(commits) != before:
             self._count(record.partition.topic_id, record.group_id, len(commits) - before)
 
-    def _count(self, topic_id: bytes, group_id: str, more: int) -> None:
-        readers = self._groups_by_topic.setdefault(topic_id, Counter())
-        readers[group_id] += more
-        if not readers[group_id]:
-            del readers[group_id]
-        if not readers:
+    def _count(self, topic_id: bytes, group_id: str, delta: int) -> None:
+        groups = self._groups_by_topic.setdefault(topic_id, Counter())
+        groups[group_id] += delta
+        if not groups[group_id]:
+            del groups[group_id]
+        if not groups:
             del self._groups_by_topic[topic_id]
 
     def records(self) -> Iterator[OffsetsRecord]:
@@ -245,14 +245,14 @@ class CommittedOffsetTable:
 
     def tombstones_of_group(self, group_id: str) -> list[OffsetsRecord]:
         """Return the records that delete a group: tombstones, and fences for its open transactions."""
-        others: list[OffsetsRecord] = [*self.staged.fences_of_group(group_id)]
+        other_records: list[OffsetsRecord] = [*self.staged.fences_of_group(group_id)]
         if group_id in self.client_assigned:
-            others.append(ClientAssignedGroupRecord(group_id, None))
+            other_records.append(ClientAssignedGroupRecord(group_id, None))
         group = self._groups.get(group_id)
         if group is None:
-            return others
+            return other_records
         rebalances = (RebalanceRecord(group_id, generation, None) for generation in sorted(group.generations))
-        return [*self._tombstones(group_id, list(group.commits)), *rebalances, *others]
+        return [*self._tombstones(group_id, list(group.commits)), *rebalances, *other_records]
 
     def outdated_rebalances(self, group_id: str, generation: int) -> list[OffsetsRecord]:
         """Return tombstones for the rebalances to delete once `generation` is in the log.
@@ -260,18 +260,18 @@ class CommittedOffsetTable:
         The latest GENERATIONS_KEPT stay.
         """
         group = self._groups.get(group_id)
-        known = set() if group is None else group.generations
-        old = sorted(known | {generation})[:-GENERATIONS_KEPT]
-        return [RebalanceRecord(group_id, gone, None) for gone in old if gone in known]
+        logged = set() if group is None else group.generations
+        old = sorted(logged | {generation})[:-GENERATIONS_KEPT]
+        return [RebalanceRecord(group_id, gone, None) for gone in old if gone in logged]
 
     def tombstones_of_topics(self, topic_ids: Collection[bytes], most: int | None = None) -> list[OffsetsRecord]:
         """Return tombstones for the offsets of deleted topics, at most `most`.
 
         Looks only at the groups that have such offsets.
         """
-        readers = {group_id for topic_id in topic_ids for group_id in self._groups_by_topic.get(topic_id, ())}
-        found = (tombstone for group_id in sorted(readers) for tombstone in self._of_topics(group_id, topic_ids))
-        return list(islice(found, most))
+        groups = {group_id for topic_id in topic_ids for group_id in self._groups_by_topic.get(topic_id, ())}
+        tombstones = (tombstone for group_id in sorted(groups) for tombstone in self._of_topics(group_id, topic_ids))
+        return list(islice(tombstones, most))
 
     def _of_topics(self, group_id: str, topic_ids: Collection[bytes]) -> list[OffsetsRecord]:
         commits = self._groups[group_id].commits
