@@ -59,6 +59,7 @@ class ProducerIdManager:
                 self._modulus, self._by_remainder = modulus, {}
             if not self._by_remainder.get(remainder):
                 block = await self._new_block(max(BLOCK, modulus), deadline)
+                # Divide the block by remainder. Where a remainder still has ids, its share of this block is dropped.
                 for first_id in block[:modulus]:
                     if first_id % modulus == remainder or not self._by_remainder.get(first_id % modulus):
                         self._by_remainder[first_id % modulus] = block[first_id - block[0] :: modulus]

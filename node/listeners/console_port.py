@@ -33,8 +33,10 @@ def console_listener(parts: BrokerComponents, servers: GrpcServers, address: End
     sessions = LoginSessions(parts.access.authorizer.is_revoked)
     authenticator = ConsoleAuthenticator(guard, sessions, f"penstock-{config.node_id}-{address.port}", machine_ms)
     gateway = JsonGrpcGateway(_methods(parts, servers), guard, lambda: parts.view.image, parts.quotas)
-    named = (one.host for listener in config.listeners.values() for one in listener.advertise.values())
-    site = OriginPolicy(frozenset({address.host, config.client_advertise.host, *named}), config.console_advertise)
+    listener_hosts = (one.host for listener in config.listeners.values() for one in listener.advertise.values())
+    site = OriginPolicy(
+        frozenset({address.host, config.client_advertise.host, *listener_hosts}), config.console_advertise
+    )
     shared = ConsoleListenerState(static_files(), authenticator, gateway, site)
     return ConsoleListener(shared, address, parts.tls, parts.budget)
 
@@ -42,7 +44,7 @@ def console_listener(parts: BrokerComponents, servers: GrpcServers, address: End
 def _methods(parts: BrokerComponents, servers: GrpcServers) -> Mapping[str, GatewayMethod]:
     """Return the console's calls that gRPC handlers serve."""
     reader = MetadataReader(parts.view, parts.has_served, check_serving=parts.locator.check_serving)
-    own = ConsoleService(
+    console_service = ConsoleService(
         ConsoleDependencies(parts.config.node_id, parts.locator, parts.groups.leaders, parts.reads, parts.quotas)
     )
     producer = ProducerService(parts.locator, parts.publisher, parts.producer_ids, parts.config.limits, parts.quotas)
@@ -55,7 +57,7 @@ def _methods(parts: BrokerComponents, servers: GrpcServers) -> Mapping[str, Gate
         "SchemaService": SchemaService(servers.schemas),
     }
     handlers = {"Publish": producer.publish, "ListMirrors": parts.groups.mirror_service(reader).list_mirrors}
-    owners = (own, ConsoleNodesService(parts, servers.figures))
+    owners = (console_service, ConsoleNodesService(parts, servers.figures))
     methods = {name: _method(OWN, name, getattr(one, name)) for one in owners for name in RULES if hasattr(one, name)}
     for full_name in PUBLIC:
         service, _, name = full_name.partition("/")

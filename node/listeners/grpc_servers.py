@@ -64,13 +64,13 @@ class GrpcServers:
     def __init__(self, parts: BrokerComponents, stack: contextlib.AsyncExitStack) -> None:
         """Create the servers. The stack closes what they need."""
         self._parts = parts
-        named = {at.port: name for name, one in parts.config.listeners.items() for at in one.listen.values()}
+        listener_by_port = {at.port: name for name, one in parts.config.listeners.items() for at in one.listen.values()}
         interceptors = (
             GrpcRequestCounter(parts.replicas.counters),
             ClientTargetCheckInterceptor(lambda: parts.raft.addressee(parts.config.node_id)),
             *parts.access.interceptors(RequestReader(parts.config.limits.request_objects)),
             QuotaInterceptor(parts.quotas),
-            *([ReaddressingInterceptor(named, lambda: parts.view.image)] if named else []),
+            *([ReaddressingInterceptor(listener_by_port, lambda: parts.view.image)] if listener_by_port else []),
             AddresseeForwardingInterceptor(parts.config.node_id, parts.locator, parts.forwarder, self._runs),
         )
         addressee = PeerTargetCheckInterceptor(lambda: parts.raft.addressee(parts.config.node_id))
@@ -79,8 +79,8 @@ class GrpcServers:
         self.client = parts.platform.server(interceptors, options_for_clients(parts.config.limits))
         self._share_budget()
         reader = MetadataReader(parts.view, parts.has_served, parts.raft.barrier, parts.locator.check_serving)
-        groups, passed_on = parts.groups.handlers(reader)
-        self._add_peer_services(passed_on)
+        groups, forwarded_groups = parts.groups.handlers(reader)
+        self._add_peer_services(forwarded_groups)
         self.cluster_service = self._new_cluster_service(reader)
         """The owner of this object must close it."""
         self.figures = FiguresService(parts, self.cluster_service.usage)
@@ -104,8 +104,8 @@ class GrpcServers:
         memory = CallMemory(max(limits.produce_node_bytes, LEAST_REQUEST_BYTES), limits.response_node_bytes)
         is_open = not parts.access.authorizer.enforces
         self.client.admit_by(Admission(parts.budget, lambda _: is_open, memory, MAX_CALLS + 2 * limits.subscribers))
-        own = NodeBudget()  # other nodes never wait behind clients
-        self.peer.admit_by(Admission(own, partial(is_node, parts.config.peer_tls)))
+        peer_budget = NodeBudget()  # other nodes never wait behind clients
+        self.peer.admit_by(Admission(peer_budget, partial(is_node, parts.config.peer_tls)))
 
     def _add_peer_services(self, groups: grpc.GenericRpcHandler) -> None:
         parts, peer = self._parts, self._peer_services

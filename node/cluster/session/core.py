@@ -16,6 +16,8 @@ A node whose metadata stays behind what others have applied would send clients t
 timeout it stops serving and sending heartbeats until it has caught up, so it is fenced (rule 71).
 
 A node that is fenced again and again waits ever longer before it registers, unless it is needed (rule 72).
+
+Rule numbers refer to docs/replication-rules.md.
 """
 
 from dataclasses import dataclass

@@ -1,6 +1,8 @@
 """Runs this node's session with the controller, like Kafka's BrokerLifecycleManager. Loop thread only.
 
 `core` decides. This module sends its registrations and heartbeats, watches the metadata, and reports changes.
+
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio

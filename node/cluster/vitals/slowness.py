@@ -1,7 +1,7 @@
 """Notices that a node's event loop or its disk has been slow for a while. Pure cores.
 
 A single stall does not count. Each condition ends at a lower threshold than it begins at (hysteresis), so it does not
-flap while the measurements are near the limit.
+flap while the measurements are near the limit. Rule numbers refer to docs/replication-rules.md.
 """
 
 from collections import deque

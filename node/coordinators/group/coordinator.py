@@ -4,7 +4,7 @@ Owns the table of committed offsets, the log writer and the managers of the grou
 "staged" until it ends. Loop thread only.
 
 Invariant, besides those of `internal_log.coordinator`: when a group is deleted, its committed offsets are deleted
-before a new group of that name can see them.
+before a new group of that name can see them. Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio

@@ -1,6 +1,8 @@
 """Creates and closes the coordinators of this node, and finds the one of a group, transactional id or queue.
 
 Each such id belongs to a partition of an internal topic, whose leader coordinates it. Loop thread only.
+
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio

@@ -71,31 +71,41 @@ async def describe(at: QueueCoordinator, request: v1.DescribeQueueRequest, _: fl
 async def list_leases(at: QueueCoordinator, request: v1.ListLeasesRequest, _: float) -> v1.ListLeasesResponse:
     """See QueueService."""
     operations.check_count("as its page_size", request.page_size, MAX_PAGE)
-    size, after = request.page_size or DEFAULT_PAGE, _read_token(request.page_token, JobPosition("", 0, -1))
-    found = list(islice(operations.leases(_queue(at, request.queue), request, after, monotonic_ms()), size + 1))
-    token = json.dumps([(last := found[size - 1]).topic, last.partition, last.offset]) if len(found) > size else ""
-    return v1.ListLeasesResponse(leases=found[:size], next_page_token=token, all_open=request.all_open)
+    page_size, after = request.page_size or DEFAULT_PAGE, _read_token(request.page_token, JobPosition("", 0, -1))
+    leases = list(islice(operations.leases(_queue(at, request.queue), request, after, monotonic_ms()), page_size + 1))
+    token = (
+        json.dumps([(last := leases[page_size - 1]).topic, last.partition, last.offset])
+        if len(leases) > page_size
+        else ""
+    )
+    return v1.ListLeasesResponse(leases=leases[:page_size], next_page_token=token, all_open=request.all_open)
 
 
-def _read_token(token: str, first: Position) -> Position:
+def _read_token(token: str, start: Position) -> Position:
     """Read a page token."""
     if not token:
-        return first
+        return start
     values: Any = None
     if len(token) < TOKEN_CHARACTERS and token.count("[") == 1:
         with contextlib.suppress(ValueError):
             values = json.loads(token)
-    is_list = isinstance(values, list) and len(values) == len(first) and isinstance(values[0], str)
-    if not is_list or not all(isinstance(one, int | type(own)) for one, own in zip(values[1:], first[1:], strict=True)):
+    is_list = isinstance(values, list) and len(values) == len(start) and isinstance(values[0], str)
+    if not is_list or not all(
+        isinstance(one, int | type(default)) for one, default in zip(values[1:], start[1:], strict=True)
+    ):
         text = "page_token is invalid: use next_page_token of the previous response"
         raise PenstockError(Reason.INVALID_ARGUMENT, text)
-    return type(first)(*values)
+    return type(start)(*values)
 
 
 async def read_state(at: QueueCoordinator, request: v1.ReadQueueStateRequest, _: float) -> v1.ReadQueueStateResponse:
     """See QueueService."""
-    page, following = operations.read_state(_queue(at, request.queue), _read_token(request.page_token, StatePosition()))
-    return v1.ReadQueueStateResponse(state=page, next_page_token="" if following is None else json.dumps(following))
+    page, next_position = operations.read_state(
+        _queue(at, request.queue), _read_token(request.page_token, StatePosition())
+    )
+    return v1.ReadQueueStateResponse(
+        state=page, next_page_token="" if next_position is None else json.dumps(next_position)
+    )
 
 
 async def check_unused(at: QueueCoordinator, request: v1.DeleteQueueRequest, _: float) -> v1.DeleteQueueResponse:
@@ -144,8 +154,8 @@ def _resolved(at: QueueCoordinator, offsets: Sequence[v1.QueueOffset]) -> list[v
         if one.offset < 0 or (one.topic, one.partition) in resolved:
             what = f"offset {one.offset} is negative" if one.offset < 0 else "it is named twice"
             raise PenstockError(Reason.INVALID_ARGUMENT, f"partition {one.partition} of {one.topic!r}: {what}")
-        own = v1.QueueOffset(topic=one.topic, topic_id=topic.topic_id, partition=one.partition, offset=one.offset)
-        resolved[one.topic, one.partition] = own
+        with_id = v1.QueueOffset(topic=one.topic, topic_id=topic.topic_id, partition=one.partition, offset=one.offset)
+        resolved[one.topic, one.partition] = with_id
     return [resolved[key] for key in sorted(resolved)]
 
 
@@ -262,13 +272,13 @@ async def retry(at: QueueCoordinator, request: v1.RetryJobsRequest, timeout_s: f
                 return response
             with after_write(may_have_written=response.retried > 0 and not request.validate_only):
                 letters, next_offset = await read_letters(at, dlq, position, end)
-                most = (request.max_jobs or MAX_OPEN_JOBS) - response.retried
-                piece = RetryPiece(dlq, None if request.validate_only else stored, letters, next_offset, most)
-                done = await at.operate(info, partial(operations.retry, piece))
-            response.retried += done.retried
-            response.skipped += done.skipped
-            stored = position = done.position
-            if done.is_stopped:
+                max_jobs = (request.max_jobs or MAX_OPEN_JOBS) - response.retried
+                piece = RetryPiece(dlq, None if request.validate_only else stored, letters, next_offset, max_jobs)
+                result = await at.operate(info, partial(operations.retry, piece))
+            response.retried += result.retried
+            response.skipped += result.skipped
+            stored = position = result.position
+            if result.is_stopped:
                 response.more = True
                 break
     return response
@@ -282,24 +292,30 @@ async def change_jobs(at: QueueCoordinator, request: v1.ChangeJobsRequest, timeo
         raise PenstockError(Reason.INVALID_ARGUMENT, f"action is {request.action[:20]!r}, not drop, retry or release")
     for job in request.jobs:
         job.topic_id = _resolved(at, [job])[0].topic_id
-    own = await at.operate(info, lambda queue: [(job, operations.partition_of(job, queue)) for job in request.jobs])
-    for job, one in sorted(own, key=lambda pair: -pair[0].offset) if request.action != "release" else ():
+    job_partitions = await at.operate(
+        info, lambda queue: [(job, operations.partition_of(job, queue)) for job in request.jobs]
+    )
+    for job, one in sorted(job_partitions, key=lambda pair: -pair[0].offset) if request.action != "release" else ():
         while one.cursor <= job.offset and loop_s() < deadline_s and not one.is_full:
             read = QueueRead(one, one.generation, ReadKind.AHEAD, one.cursor, one.cursor_epoch, BACKLOG_BYTES)
-            found = await at.dependencies.reader.read(read._replace(is_backlog=True))
-            first, room = max(one.cursor, found.log_start_offset), info.settings.max_open - one.queue.open_jobs
-            if found.next_offset < 0 or job.offset >= min(found.end_offset, first + room):
+            read_result = await at.dependencies.reader.read(read._replace(is_backlog=True))
+            first, free_slots = (
+                max(one.cursor, read_result.log_start_offset),
+                info.settings.max_open - one.queue.open_jobs,
+            )
+            if read_result.next_offset < 0 or job.offset >= min(read_result.end_offset, first + free_slots):
                 break
-            await at.operate(info, partial(operations.open_through, job, read, found))
-    closed = {(job.partition, job.offset) for job, one in own if one.cursor > job.offset not in one.entries}
+            await at.operate(info, partial(operations.open_through, job, read, read_result))
+    # A job that the cursor has passed, and that has no entry, is finished or was given up.
+    closed = {(job.partition, job.offset) for job, one in job_partitions if one.cursor > job.offset not in one.entries}
     letters: dict[TopicPartition, list[Letter]] = {}
     for dlq, end in (await _letter_ends(at, info, timeout_s) if closed else {}).items():
         position = _queue(at, info.name).retried.get(dlq, 0)
         while position < end:
             if loop_s() >= deadline_s:
                 raise PenstockError(Reason.QUEUE_LIMIT, "the dead letters could not all be searched in time")
-            some, position = await read_letters(at, dlq, position, end)
-            letters.setdefault(dlq, []).extend(one for one in some if (one.partition, one.offset) in closed)
+            batch, position = await read_letters(at, dlq, position, end)
+            letters.setdefault(dlq, []).extend(one for one in batch if (one.partition, one.offset) in closed)
     return await at.operate(info, partial(operations.change_jobs, request, letters))
 
 
@@ -307,15 +323,15 @@ async def read_letters(
     at: QueueCoordinator, dlq: TopicPartition, offset: int, end: int, *, restoring: bool = False
 ) -> tuple[list[Letter], int]:
     """Return some dead letters from an offset on, and the offset that follows them."""
-    found = await at.dependencies.reader.records(*dlq, offset, restoring=restoring)
-    next_offset = min(end, max(found.next_offset, found.log_start_offset))
+    read_result = await at.dependencies.reader.records(*dlq, offset, restoring=restoring)
+    next_offset = min(end, max(read_result.next_offset, read_result.log_start_offset))
     if next_offset <= offset:
         raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the dead-letter topic cannot be read now; try again")
-    if len(found.contents) > RETRY_LETTERS:
-        next_offset = min(next_offset, found.contents[RETRY_LETTERS].offset)
+    if len(read_result.contents) > RETRY_LETTERS:
+        next_offset = min(next_offset, read_result.contents[RETRY_LETTERS].offset)
     letters = [
         Letter(content.offset, *origin, content.size, key_hash(content.key))
-        for content in found.contents
+        for content in read_result.contents
         if content.offset < next_offset and (origin := origin_of(content)) is not None
     ]
     return letters, next_offset

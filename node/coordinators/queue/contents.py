@@ -78,23 +78,23 @@ class BatchSplitter:
 
     def pieces(self, data: bytes, first_offset: int) -> Iterator[list[JobContent]]:
         """Yield the records from this offset on, in pieces that take some milliseconds at most."""
-        base, span, former = self._batch.base_offset, self._batch.last_offset - self._batch.base_offset, -1
+        base, span, previous_delta = self._batch.base_offset, self._batch.last_offset - self._batch.base_offset, -1
         for rows in self._kafka_rows(data) if self._record_batch is None else self._record_set_rows(data):
             for row in rows:  # nobody has checked what a producer has compressed
-                if not former < row[0] <= span:
-                    raise InvalidBatchError(f"a record of the batch has offset delta {row[0]} after {former}")
-                former = row[0]
+                if not previous_delta < row[0] <= span:
+                    raise InvalidBatchError(f"a record of the batch has offset delta {row[0]} after {previous_delta}")
+                previous_delta = row[0]
             yield self._contents([row for row in rows if base + row[0] >= first_offset])
 
     def _kafka_rows(self, data: bytes) -> Iterator[list[_Row]]:
         position = 0
         for done in range(0, self._count, PIECE_RECORDS):
             count = min(PIECE_RECORDS, self._count - done)
-            (deltas, stamps, keys, values, encoded), position = decode_some(data, position, count)
+            (deltas, time_deltas, keys, values, encoded), position = decode_some(data, position, count)
             headers: list[Headers] = [()] * count
-            for number, own in encoded.items():
-                headers[number] = text_headers_of(own)
-            yield list(zip(deltas, stamps, keys, values, headers, strict=True))
+            for number, raw_headers in encoded.items():
+                headers[number] = text_headers_of(raw_headers)
+            yield list(zip(deltas, time_deltas, keys, values, headers, strict=True))
         if position != len(data):
             raise InvalidBatchError(f"{self._count} records have {position} bytes, but the batch has {len(data)}")
 
@@ -106,20 +106,20 @@ class BatchSplitter:
                 yield _rows_of(piece)
             else:
                 keys: Sequence[bytes | None] = [None] * count if columns.keys is None else columns.keys
-                stamps = unrolled(columns.stamps, count)
-                yield list(zip(range(done, done + count), stamps, keys, columns.values, [()] * count, strict=True))
+                time_deltas = unrolled(columns.stamps, count)
+                yield list(zip(range(done, done + count), time_deltas, keys, columns.values, [()] * count, strict=True))
             done += count
 
     def _contents(self, rows: list[_Row]) -> list[JobContent]:
         batch, base_ms, contents = self._batch, self._base_ms, []
         base, epoch, appended_ms = batch.base_offset, batch.leader_epoch, batch.append_time_ms
-        is_stamped = batch.timestamp_type == TIMESTAMP_TYPE_APPEND
-        for delta, stamp, key, value, headers in rows:
+        uses_append_time = batch.timestamp_type == TIMESTAMP_TYPE_APPEND
+        for delta, time_delta, key, value, headers in rows:
             size, due_ms = OVERHEAD_BYTES + (len(key) if key else 0) + (len(value) if value else 0), 0
             if headers:
                 size += sum(OVERHEAD_BYTES + len(name) + len(content or b"") for name, content in headers)
                 due_ms = _due_ms(headers)
-            time_ms = appended_ms if is_stamped else base_ms + stamp
+            time_ms = appended_ms if uses_append_time else base_ms + time_delta
             if time_ms not in _INT64:
                 time_ms = NO_TIMESTAMP
             if size > MAX_JOB_BYTES:

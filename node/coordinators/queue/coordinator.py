@@ -6,7 +6,7 @@ The core works in steps. Each step handles the calls that have arrived, and yiel
 - The core's state has already changed when a batch is built. So a refused batch is retried unchanged, and nobody is
   served meanwhile. If its outcome is unknown, the leadership ends.
 
-Loop thread only.
+Loop thread only. Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -173,9 +173,9 @@ class QueueCoordinator(BaseCoordinator):
         arrived_ms = monotonic_ms()
         if request.max_jobs:
             queue = self.core.queues.get(request.queue_id)
-            met = () if queue is None else queue.partitions
+            started_topics = () if queue is None else queue.partitions
             topic_ids = (*request.topic_ids, *(topic_id for topic_id, _ in request.partitions))
-            if new := [topic_id for topic_id in topic_ids if topic_id not in met]:
+            if new := [topic_id for topic_id in topic_ids if topic_id not in started_topics]:
                 await self.meet(request.queue, new, timeout_s)
         self._check_open()
         future: asyncio.Future[WorkerResponse] = asyncio.get_running_loop().create_future()
@@ -260,15 +260,15 @@ class QueueCoordinator(BaseCoordinator):
         if self.state is not CoordinatorState.ACTIVE:
             return
         dependencies = self.dependencies
-        others = [other.core.context for other in self._neighbours() if other is not self]
+        other_contexts = [other.core.context for other in self._neighbours() if other is not self]
         step = self._writing = self.core.step(
             StepInput(
                 dependencies.image(),
                 monotonic_ms(),
                 *self._time(),
                 self.partition.log_end_offset,
-                dependencies.cache_bytes - sum(other.cached_bytes for other in others),
-                dependencies.open_jobs - sum(other.open_jobs for other in others),
+                dependencies.cache_bytes - sum(other.cached_bytes for other in other_contexts),
+                dependencies.open_jobs - sum(other.open_jobs for other in other_contexts),
                 self._stalls.observe(monotonic_ms()),
             )
         )
@@ -380,20 +380,22 @@ class QueueCoordinator(BaseCoordinator):
         """Publish a parcel: a batch of dead letters. Its request_id makes a repetition harmless (rule 54)."""
         parcel, dependencies = order.parcel, self.dependencies
         contents = {job.offset: job.content for job in order.jobs if job.content is not None}
-        lacking = [job.offset for job in order.jobs if job.content is None]
-        while lacking:
+        missing_offsets = [job.offset for job in order.jobs if job.content is None]
+        while missing_offsets:
             try:
-                found = await dependencies.reader.records(parcel.source.topic_id, parcel.source.index, lacking[0])
+                read_result = await dependencies.reader.records(
+                    parcel.source.topic_id, parcel.source.index, missing_offsets[0]
+                )
             except PenstockError as error:
                 if error.reason is not Reason.OFFSET_ABOVE_END:
                     raise
                 break
-            covered = max(found.next_offset, found.log_start_offset)
-            if covered <= lacking[0]:
+            read_up_to = max(read_result.next_offset, read_result.log_start_offset)
+            if read_up_to <= missing_offsets[0]:
                 raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the record of a dead letter cannot be read yet")
-            wanted = set(lacking)
-            contents |= {content.offset: content for content in found.contents if content.offset in wanted}
-            lacking = [offset for offset in lacking if offset >= covered]
+            wanted = set(missing_offsets)
+            contents |= {content.offset: content for content in read_result.contents if content.offset in wanted}
+            missing_offsets = [offset for offset in missing_offsets if offset >= read_up_to]
         target = dependencies.image().topics.get(parcel.target_id)
         if target is None:
             raise PenstockError(Reason.UNKNOWN_TOPIC, "the dead-letter topic was deleted")

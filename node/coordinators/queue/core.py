@@ -3,6 +3,8 @@
 It works in steps. A step handles the calls that have arrived, changes the state at once, and returns one log record and
 the answers. The shell (`coordinator`) appends the record, and sends the answers when it is committed (rule 47). Until
 then no other step is made, and whatever arrives waits. To "restate" is to write the whole state to the log again.
+
+Rule numbers refer to docs/replication-rules.md.
 """
 
 from collections import deque
@@ -225,8 +227,8 @@ class QueueCoordinatorCore:
         while self._inputs and context.changes < STEP_CHANGES:
             self._inputs.popleft().run()
         # A settlement that has arrived in time counts, however long it has waited for its step.
-        heard_ms = next((one.arrived_ms for one in self._inputs if one.arrived_ms is not None), given.now_ms)
-        for entry in context.leases.take_due(min(heard_ms, given.now_ms - given.lease_lag_ms), STEP_CHANGES):
+        oldest_call_ms = next((one.arrived_ms for one in self._inputs if one.arrived_ms is not None), given.now_ms)
+        for entry in context.leases.take_due(min(oldest_call_ms, given.now_ms - given.lease_lag_ms), STEP_CHANGES):
             self._touch(entry.partition.queue.info.queue_id)
             entry.partition.expire(entry)
         for timers, time_ms in ((context.backoffs, given.now_ms), (context.delays, context.trusted_ms)):
@@ -244,9 +246,9 @@ class QueueCoordinatorCore:
         context.trusted_ms = given.wall_ms if given.is_clock_trusted else 0
         context.cache_limit, context.open_limit, context.changes = given.cache_limit, given.open_limit, 0
         self._steps, self._lease_lag_ms = self._steps + 1, given.lease_lag_ms
-        former, image = context.image, given.image
+        old_image, image = context.image, given.image
         context.image = image
-        if image.queues is not former.queues or image.topics is not former.topics:
+        if image.queues is not old_image.queues or image.topics is not old_image.topics:
             for queue_id, queue in list(self.queues.items()):
                 info = image.queues.get(queue.info.name)
                 if info is not None and info.queue_id == queue_id:
@@ -304,6 +306,7 @@ class QueueCoordinatorCore:
         if self._restating is None and (self.must_restate or self._is_log_long()):
             self._restating, self._restated_from, self._log_bytes = self._pieces(), log_end_offset, 0
             self.must_restate = False
+        # `_pieces` yields None after each piece, so True means that it has finished.
         if self._restating is None or next(self._restating, True) is None:
             return None
         self._restating = None
@@ -312,12 +315,12 @@ class QueueCoordinatorCore:
     def _is_log_long(self) -> bool:
         if self._log_bytes <= max(RESTATE_BYTES, 2 * self._restated_bytes):
             return False
-        partitions = sum(len(own) for queue in self.queues.values() for own in queue.partitions.values())
+        partitions = sum(len(of_topic) for queue in self.queues.values() for of_topic in queue.partitions.values())
         return self._log_bytes > RESTATE_FACTOR * (ENTRY_BYTES * self.context.open_jobs + PARTITION_BYTES * partitions)
 
     def _pieces(self) -> Iterator[None]:
         """Mark all values as changed, and yield after each piece. What changes meanwhile is written anyway."""
-        room = RESTATED_ENTRIES
+        entries_left = RESTATED_ENTRIES
         for queue_id in list(self.queues):
             if (queue := self._touch(queue_id)) is None:
                 continue
@@ -326,26 +329,26 @@ class QueueCoordinatorCore:
             for partition in queue.all_partitions():
                 offsets = list(partition.entries)
                 for first in range(0, len(offsets) + 1, RESTATED_ENTRIES):
-                    if room <= 0:
-                        room = RESTATED_ENTRIES
+                    if entries_left <= 0:
+                        entries_left = RESTATED_ENTRIES
                         yield
                     if self._touch(queue_id) is not None and queue.has(partition):
                         piece = offsets[first : first + RESTATED_ENTRIES]
                         partition.restate(piece)
-                        room -= 1 + len(piece)
+                        entries_left -= 1 + len(piece)
 
     def _finish(self, log_start_offset: int | None) -> Step:
         context, record = self.context, pb.QueueLogRecord(metadata_version=self.context.image.version)
-        waited = self._waits.take_due(context.now_ms, WAITING_INPUTS)
-        ending = {self._touch(call.request.queue_id) for call in waited}
+        due_calls = self._waits.take_due(context.now_ms, WAITING_INPUTS)
+        due_queues = {self._touch(call.request.queue_id) for call in due_calls}
         touched = self._touched
         for queue in touched:
             queue.serve()
-            if queue in ending:  # with a full cache only a waiting call causes a read, and some calls never wait
+            if queue in due_queues:  # with a full cache only a waiting call causes a read, and some calls never wait
                 self._reads += queue.reads.plan()
-        for call in waited:
-            if (own := self.queues.get(call.request.queue_id)) is not None:
-                own.on_waited(call)
+        for call in due_calls:
+            if (call_queue := self.queues.get(call.request.queue_id)) is not None:
+                call_queue.on_waited(call)
         parcels: list[ParcelOrder] = []
         dropped: list[Entry] = []
         for queue in touched:

@@ -21,6 +21,7 @@ class Deadlines(Generic[Item]):
 
     def add(self, item: Item, due_ms: int) -> int:
         """Add an item. Return its rounded time."""
+        # Round up to a multiple of `grain_ms`.
         due_ms += -due_ms % self._grain_ms
         items = self._items.get(due_ms)
         if items is None:

@@ -2,6 +2,8 @@
 
 A record is needed while its job is unfinished, or has a dead letter ("letter") that can still be retried. The
 dead-letter topic is scanned in ranges of offsets, whose results are cached. Loop thread only.
+
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -33,15 +35,20 @@ class LetterRange:
 
     def is_outdated(self, start: int) -> bool:
         """Return whether the range ends below `start`, or one of its lowest letters, or their records, is gone."""
-        is_gone = (one.letter_offset < start or one.offset < own.lowest_offset for own, one in self.lowest.items())
+        is_gone = (
+            letter.letter_offset < start or letter.offset < partition.lowest_offset
+            for partition, letter in self.lowest.items()
+        )
         return self.next_offset <= start or any(is_gone)
 
 
 async def find_holds(at: QueueCoordinator, request: QueueHolds, timeout_s: float) -> QueueHolds:
     """Return the queue's holds. Open jobs are read first, as a job stays open until its dead letter is committed."""
     info = queue_info(at, request.queue)
-    look = partial(_of_jobs, request)
-    queue, retried, found = await at.operate(info, look) if request.committed else look(at.core.view(info))
+    read_open_jobs = partial(_of_jobs, request)
+    queue, retried, found = (
+        await at.operate(info, read_open_jobs) if request.committed else read_open_jobs(at.core.view(info))
+    )
     name, holds = queue.info.settings.dead_letter_topic, {(one.topic_id, one.partition): one for one in found.holds}
     topics = [name] if holds and name in at.dependencies.image().topic_ids else []
     try:
@@ -60,33 +67,35 @@ async def find_holds(at: QueueCoordinator, request: QueueHolds, timeout_s: float
 
 
 def _of_jobs(request: QueueHolds, queue: Queue) -> tuple[Queue, object, QueueHolds]:
-    found = QueueHolds(queue=request.queue)
+    response = QueueHolds(queue=request.queue)
     for one in (partition for topic_id in request.topic_ids for partition in queue.partitions.get(topic_id, ())):
-        hold = found.holds.add(topic_id=one.topic_id, partition=one.index, offset=min(one.entries, default=one.cursor))
+        hold = response.holds.add(
+            topic_id=one.topic_id, partition=one.index, offset=min(one.entries, default=one.cursor)
+        )
         hold.last_epoch, hold.cause = one.cursor_epoch, "has not finished the job there"
-    return queue, dict(queue.retried), found
+    return queue, dict(queue.retried), response
 
 
 async def _given_up(at: QueueCoordinator, queue: Queue, dlq: TopicPartition) -> list[tuple[QueuePartition, Letter]]:
     """Return the lowest retryable letters of each range. Progress is cached, even if the call is cancelled."""
-    log, first = at.dependencies.image().partition(*dlq), queue.retried.get(dlq, 0)
-    basis = log and log.leader_epoch, dict(queue.retried), [(one, one.floor) for one in queue.all_partitions()]
-    if dlq not in queue.letter_scans or queue.letter_scans[dlq][0] != basis:  # other letters may count now
-        queue.letter_scans[dlq] = basis, {}
+    log, retried_below = at.dependencies.image().partition(*dlq), queue.retried.get(dlq, 0)
+    cache_key = log and log.leader_epoch, dict(queue.retried), [(one, one.floor) for one in queue.all_partitions()]
+    if dlq not in queue.letter_scans or queue.letter_scans[dlq][0] != cache_key:  # other letters may count now
+        queue.letter_scans[dlq] = cache_key, {}
     ranges: dict[int, LetterRange] = queue.letter_scans[dlq][1]
-    offset = max((one.next_offset for one in ranges.values()), default=first)
+    offset = max((one.next_offset for one in ranges.values()), default=retried_below)
     ends = await at.dependencies.reader.ask(QueueReadRequest(topic_id=dlq[0], partition=dlq[1], offset=offset))
-    start = max(first, ends.log_start_offset)
-    for base in [base for base, known in ranges.items() if known.is_outdated(start)]:
+    start = max(retried_below, ends.log_start_offset)
+    for base in [base for base, scan in ranges.items() if scan.is_outdated(start)]:
         del ranges[base]
     minima: list[tuple[QueuePartition, Letter]] = []
     for base in range(start - start % RANGE_OFFSETS, ends.high_watermark, RANGE_OFFSETS):
-        known, end = ranges.setdefault(base, LetterRange(max(base, start))), base + RANGE_OFFSETS
-        while known.next_offset < min(end, ends.high_watermark):  # this raises if an open transaction hides letters
-            letters, offset = await read_letters(at, dlq, known.next_offset, end)
+        scan, end = ranges.setdefault(base, LetterRange(max(base, start))), base + RANGE_OFFSETS
+        while scan.next_offset < min(end, ends.high_watermark):  # this raises if an open transaction hides letters
+            letters, offset = await read_letters(at, dlq, scan.next_offset, end)
             for _, letter, partition in retryable(queue, {dlq: letters}):
-                if partition is not None and letter.offset <= known.lowest.get(partition, letter).offset:
-                    known.lowest[partition] = letter
-            known.next_offset = max(known.next_offset, offset)  # the calls of several leaders may read at once
-        minima += known.lowest.items()
+                if partition is not None and letter.offset <= scan.lowest.get(partition, letter).offset:
+                    scan.lowest[partition] = letter
+            scan.next_offset = max(scan.next_offset, offset)  # the calls of several leaders may read at once
+        minima += scan.lowest.items()
     return minima

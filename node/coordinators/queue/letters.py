@@ -10,6 +10,7 @@ from penstock.v1.producer_service_pb2 import PublishRecord
 
 PREFIX = "penstock.dead-letter."
 _DIGITS = 18
+"""The digit limit that makes a partition number or an offset fit into 64 bits."""
 
 
 class DyingJob(NamedTuple):
@@ -36,7 +37,7 @@ def letter_of(origin: LetterOrigin, job: DyingJob) -> PublishRecord:
     """Return the dead letter of a job. Without content it has only these headers."""
     content = job.content
     letter = PublishRecord() if content is None else PublishRecord(key=content.key, value=content.value)
-    told = {
+    origin_headers = {
         "topic": origin.topic,
         "partition": str(origin.partition),
         "offset": str(job.offset),
@@ -49,17 +50,17 @@ def letter_of(origin: LetterOrigin, job: DyingJob) -> PublishRecord:
     }
     for name, value in () if content is None else content.headers:
         letter.headers.add(key=name, value=value)
-    for name, text in told.items():
+    for name, text in origin_headers.items():
         letter.headers.add(key=PREFIX + name, value=text.encode())
     return letter
 
 
 def origin_of(letter: JobContent) -> tuple[bytes, int, int] | None:
     """Return the source, partition and offset that a dead letter names, or None if no queue wrote it."""
-    told = dict(letter.headers)  # a record that has failed twice has them twice, and the last ones count
-    source, partition, offset = (told.get(PREFIX + name) or b"" for name in ("source", "partition", "offset"))
+    headers = dict(letter.headers)  # a record that has failed twice has them twice, and the last ones count
+    source, partition, offset = (headers.get(PREFIX + name) or b"" for name in ("source", "partition", "offset"))
     are_numbers = all(one.isdigit() and len(one) <= _DIGITS for one in (partition, offset))
-    if told.get(PREFIX + "stage") != b"queue" or not are_numbers:
+    if headers.get(PREFIX + "stage") != b"queue" or not are_numbers:
         return None
     try:
         return bytes.fromhex(source.decode()), int(partition), int(offset)

@@ -1,6 +1,8 @@
 """The messages between a queue's coordinator and its workers, for any protocol, and their encoding. Pure.
 
 A queue is Kafka's share group, a worker its consumer, a job an acquired record, and a settlement an acknowledgement.
+
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import struct
@@ -101,8 +103,10 @@ class WorkerResponse(NamedTuple):
 
 def putting_back(request: WorkerRequest, response: WorkerResponse) -> WorkerRequest:
     """Return the request that puts back the jobs of an answer which has reached nobody."""
-    back = [Settlement(job.topic_id, job.partition, job.offset, response.lease, UNTOUCHED) for job in response.jobs]
-    return WorkerRequest(request.queue, request.queue_id, "", back)
+    settlements = [
+        Settlement(job.topic_id, job.partition, job.offset, response.lease, UNTOUCHED) for job in response.jobs
+    ]
+    return WorkerRequest(request.queue, request.queue_id, "", settlements)
 
 
 def unknown_queue(name: str) -> PenstockError:

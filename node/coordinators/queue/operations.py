@@ -2,7 +2,7 @@
 
 Each runs within one step of the coordinator, and raises PenstockError before it changes anything. `partition` explains
 cursors and open jobs. A "letter" is a dead letter, and a retry opens its job again. A letter that must not be retried
-is "retired" by a "note": a row in `Queue.retried`.
+is "retired" by a "note": a row in `Queue.retried`. Rule numbers refer to docs/replication-rules.md.
 """
 
 import struct
@@ -75,7 +75,11 @@ def shortened(reason: str) -> str:
 
 def _named(queue: Queue) -> list[tuple[str, QueuePartition]]:
     topics = sorted(queue.topics.items())
-    return [(name, partition) for name, met in topics for partition in queue.partitions.get(met.topic_id, ())]
+    return [
+        (name, partition)
+        for name, queue_topic in topics
+        for partition in queue.partitions.get(queue_topic.topic_id, ())
+    ]
 
 
 # ---- reading
@@ -85,7 +89,9 @@ def describe(queue: Queue, now_ms: int, wall_ms: int, *, with_details: bool) -> 
     """Return a queue's description without its settings. The details are its partitions and workers."""
     response = v1.DescribeQueueResponse()
     summary, ages = response.summary, list[int]()
-    summary.topics.extend(sorted(name for name, met in queue.topics.items() if met.topic_id in queue.partitions))
+    summary.topics.extend(
+        sorted(name for name, queue_topic in queue.topics.items() if queue_topic.topic_id in queue.partitions)
+    )
     summary.full = queue.context.is_full
     summary.warnings.extend(text for _, text in queue.warnings())
     if 2 * len(queue.retried) >= MAX_RETIRED:
@@ -102,9 +108,9 @@ def describe(queue: Queue, now_ms: int, wall_ms: int, *, with_details: bool) -> 
         age_ms = None if oldest_ms is None else max(0, wall_ms - oldest_ms)
         ages += () if age_ms is None else (age_ms,)
         if with_details:
-            shown = response.partitions.add(topic=name, topic_id=partition.topic_id, partition=partition.index)
-            _show(partition, partition.cursor if first is None else first, shown)
-            _fill(shown.counts, counts, age_ms)
+            message = response.partitions.add(topic=name, topic_id=partition.topic_id, partition=partition.index)
+            _show(partition, partition.cursor if first is None else first, message)
+            _fill(message.counts, counts, age_ms)
     _fill(summary.counts, sums, max(ages, default=None))
     workers = _workers(queue, now_ms)
     summary.workers = len(workers)
@@ -139,23 +145,23 @@ def _oldest_ms(partition: QueuePartition, first: int | None) -> int | None:
     return partition.next_append_time_ms if partition.unread else None
 
 
-def _show(partition: QueuePartition, start_offset: int, shown: v1.QueuePartition) -> None:
-    shown.full = partition.is_full
+def _show(partition: QueuePartition, start_offset: int, message: v1.QueuePartition) -> None:
+    message.full = partition.is_full
     if start_offset != LOG_START:
-        shown.start_offset = start_offset
+        message.start_offset = start_offset
     if partition.end_offset is not None:
-        shown.end_offset = max(partition.end_offset, partition.read_offset)
+        message.end_offset = max(partition.end_offset, partition.read_offset)
     if partition.error is not None:
-        shown.error.CopyFrom(to_status(partition.error))
+        message.error.CopyFrom(to_status(partition.error))
 
 
 def _workers(queue: Queue, now_ms: int) -> list[v1.QueueWorker]:
-    held = Counter(
+    lease_counts = Counter(
         entry.lease.worker for partition in queue.all_partitions() for entry in partition.leased.values() if entry.lease
     )
     idle = {worker: now_ms - seen_ms for worker, seen_ms in queue.workers.items() if now_ms - seen_ms < IDLE_MS}
     idle |= {call.request.worker: 0 for call in queue.waiting_calls()}
-    workers = [v1.QueueWorker(worker=name, leased=held[name]) for name in sorted({*held, *idle})]
+    workers = [v1.QueueWorker(worker=name, leased=lease_counts[name]) for name in sorted({*lease_counts, *idle})]
     for worker in workers:
         if worker.worker in idle:
             worker.idle.FromMilliseconds(idle[worker.worker])
@@ -172,9 +178,9 @@ class JobPosition(NamedTuple):
 
 def _ascending(queue: Queue, partition: QueuePartition, entries: Mapping[int, Entry], first: int) -> Iterator[Entry]:
     """Yield entries from an offset on. Only the first page sorts them, so later pages may miss newer entries."""
-    listed = partition, partition.generation, entries is partition.leased
-    if first <= 0 or queue.listing[0] != listed:
-        queue.listing = listed, sorted(entries)
+    listing_key = partition, partition.generation, entries is partition.leased
+    if first <= 0 or queue.listing[0] != listing_key:
+        queue.listing = listing_key, sorted(entries)
     offsets = queue.listing[1]
     yield from filter(None, (entries.get(offsets[at]) for at in range(bisect_left(offsets, first), len(offsets))))
     queue.listing = None, []
@@ -233,9 +239,12 @@ def _retired(queue: Queue, only: Container[int] | None = None) -> dict[TopicPart
     letters_id = queue.context.coordinator.image.topic_ids.get(queue.info.settings.dead_letter_topic)
     rows: dict[TopicPartition, list[v1.RetiredLetters]] = defaultdict(list)
     for (key, index), end in queue.retried.items():
+        # A note's key begins with the 16-byte id of the dead-letter topic. The id alone is the key of a retry position.
         if (only is None or index in only) and key[:16] == letters_id != key:
-            _, topic_id, own, offset, onward = _RECORDS.unpack(key)
-            rows[topic_id, own] += [v1.RetiredLetters(offset=offset, onward=onward, letter_partition=index, below=end)]
+            _, topic_id, source_index, offset, onward = _RECORDS.unpack(key)
+            rows[topic_id, source_index] += [
+                v1.RetiredLetters(offset=offset, onward=onward, letter_partition=index, below=end)
+            ]
     return rows
 
 
@@ -252,12 +261,14 @@ def reset(
     image = queue.context.coordinator.image
     topics = [topic_named(image, *named) for named in {(one.topic, one.topic_id): None for one in offsets}]
     queue.check_room(topics)
-    left = [one for name in forgotten for one in queue.partitions.get(image.topic_ids.get(name, b""), ())]
-    indexes = [one.index for one in left] + [one.partition for one in offsets]
+    forgotten_partitions = [
+        one for name in forgotten for one in queue.partitions.get(image.topic_ids.get(name, b""), ())
+    ]
+    indexes = [one.index for one in forgotten_partitions] + [one.partition for one in offsets]
     _check_notes(queue, sum(len(_ends_of(search, index)) for index in indexes))
     if validate_only:
         return
-    for partition in left:
+    for partition in forgotten_partitions:
         retire(queue, partition, 0, _ends_of(search, partition.index), onward=True)
     for name in forgotten:
         queue.forget(name)
@@ -307,7 +318,7 @@ def retryable(
     deleted_first = sorted(queue.topics.values(), key=lambda met: met.topic_id in queue.partitions)
     sources = {met.source: queue.partitions.get(met.topic_id, []) for met in deleted_first}
     retired = _retired(queue, {index for _, index in letters})
-    onward = {at: [row for row in own if row.onward] for at, own in retired.items()}
+    onward = {at: [row for row in notes if row.onward] for at, notes in retired.items()}
     own_letters = ((dlq, one) for dlq, found in letters.items() for one in found if one.source in sources)
     for dlq, letter in own_letters:  # others are of another queue, or a former topic
         partition = next(iter(sources[letter.source][letter.partition : letter.partition + 1]), None)
@@ -322,8 +333,8 @@ def retryable(
 
 
 def _reopen(partition: QueuePartition, letter: Letter) -> None:
-    hashed = letter.key_hash if partition.queue.info.settings.ordered else 0
-    entry = Entry(partition, letter.offset, letter.size, hashed, partition.queue.coordinator.wall_ms)
+    ordering_key = letter.key_hash if partition.queue.info.settings.ordered else 0
+    entry = Entry(partition, letter.offset, letter.size, ordering_key, partition.queue.coordinator.wall_ms)
     entry.has_expired = True  # a Kafka client may still hold an earlier delivery (rule 56)
     partition.add(entry)
 
@@ -374,8 +385,8 @@ def open_through(job: v1.QueueOffset, read: QueueRead, found: ReadResult, queue:
         for one in (one for one in found.contents if one.offset >= partition.cursor):
             if partition.cursor > job.offset or partition.is_full or len(partition.changed) >= STEP_CHANGES:
                 break
-            hashed = key_hash(one.key) if queue.info.settings.ordered else 0
-            entry = Entry(partition, one.offset, one.size, hashed, one.append_time_ms)
+            ordering_key = key_hash(one.key) if queue.info.settings.ordered else 0
+            entry = Entry(partition, one.offset, one.size, ordering_key, one.append_time_ms)
             entry.due_ms, partition.cursor, partition.cursor_epoch = one.due_ms, one.offset + 1, one.leader_epoch
             partition.add(entry)
         else:
@@ -395,18 +406,18 @@ def change_jobs(
     _check_notes(queue, sum(map(len, dead.values())))
     response, (change, states) = v1.ChangeJobsResponse(), ACTIONS[request.action]
     for partition, offset in [(partition_of(job, queue), job.offset) for job in request.jobs]:
-        entry, own = partition.entries.get(offset), dead.pop((partition, offset), {})
-        closed = "dead" if own else "finished" if offset < partition.cursor else "unread"
+        entry, job_letters = partition.entries.get(offset), dead.pop((partition, offset), {})
+        closed = "dead" if job_letters else "finished" if offset < partition.cursor else "unread"
         response.states.append(state := partition.state_of(entry) if entry else closed)
         reopens = (state, request.action) == ("dead", "retry")
         is_held = entry is not None and entry.lease is not None and entry.lease.worker != request.worker  # rule 48
         response.changed.append(state in states and not is_held and not (reopens and queue.context.is_full))
         if response.changed[-1] and not request.validate_only:
-            retire(queue, partition, offset, {dlq: letter.letter_offset + 1 for dlq, letter in own.items()})
+            retire(queue, partition, offset, {dlq: letter.letter_offset + 1 for dlq, letter in job_letters.items()})
             if entry is not None:
                 change(partition, entry)
             elif reopens:
-                _reopen(partition, own.popitem()[1])
+                _reopen(partition, job_letters.popitem()[1])
     return response
 
 
@@ -468,18 +479,20 @@ def _open_job(entry: Entry) -> v1.OpenJob:
 
 def copy_state(request: v1.CopyQueueStateRequest, queue: Queue) -> None:
     """Apply a page from a mirror, unless the queue has delivered jobs of its topics here (rule 80). Idempotent."""
-    own: list[QueuePartition] = []
+    local_partitions: list[QueuePartition] = []
     for name in {one.topic: None for one in request.state.partitions}:
         topic = topic_named(queue.context.coordinator.image, name)
         if not request.validate_only:
             check_token(topic, request.tokens.get(name, ""))
-        own += () if queue.follows(topic) else queue.partitions.get(topic.topic_id, ())
-    if any(one.entries or one.totals[Total.DONE] or one.totals[Total.GIVEN_UP] for one in own):
+        local_partitions += () if queue.follows(topic) else queue.partitions.get(topic.topic_id, ())
+    if any(one.entries or one.totals[Total.DONE] or one.totals[Total.GIVEN_UP] for one in local_partitions):
         raise PenstockError(Reason.QUEUE_IN_USE, "it has given jobs of the copy: stop its workers here, and delete it")
-    if own:
+    if local_partitions:
         queue.check_unused(with_letters=False)
     if not request.validate_only:
-        for partition in own:  # the page may lack some partitions, whose cursors must not look like the source's
+        for (
+            partition
+        ) in local_partitions:  # the page may lack some partitions, whose cursors must not look like the source's
             partition.clear()
         restore_state(request.state, {}, queue, is_copy=True)
 
@@ -495,8 +508,8 @@ def restore_state(page: v1.QueueStatePage, search: LetterSearch, queue: Queue, *
         _check_state(state, topics[state.topic], queue, is_copy=is_copy)
     check_count("jobs", jobs := sum(len(state.jobs) for state in page.partitions), STATE_PAGE_JOBS)
     for state in (one for one in page.partitions if not one.continued):  # the page replaces these
-        known = queue.partitions.get(topics[state.topic].topic_id)
-        jobs -= 0 if known is None else len(known[state.partition].entries)
+        partitions = queue.partitions.get(topics[state.topic].topic_id)
+        jobs -= 0 if partitions is None else len(partitions[state.partition].entries)
     if jobs > max(0, min(MAX_OPEN_JOBS - queue.context.open_jobs, coordinator.open_limit - coordinator.open_jobs)):
         text = f"queue {queue.info.name!r}, or its node, would have too many open jobs"
         raise PenstockError(Reason.QUEUE_LIMIT, text)
@@ -514,11 +527,11 @@ def _check_state(state: v1.QueuePartitionState, topic: TopicInfo, queue: Queue, 
     check_partition(topic, state.partition)
     cursor, offsets = state.cursor, [job.offset for job in state.jobs]
     if state.continued:
-        known = queue.partitions.get(topic.topic_id)
-        reached = LOG_START if known is None else known[state.partition].cursor
+        partitions = queue.partitions.get(topic.topic_id)
+        reached = LOG_START if partitions is None else partitions[state.partition].cursor
         if not is_copy:
             cursor = min(cursor, reached)
-        elif known is None or reached not in {*offsets[:1], cursor}:  # the page begins there, or is a repetition
+        elif partitions is None or reached not in {*offsets[:1], cursor}:  # the page begins there, or is a repetition
             raise PenstockError(Reason.MIRROR_FENCED, "the page does not continue the state that is here")
     is_sound = (
         cursor >= LOG_START
@@ -535,9 +548,9 @@ def _check_state(state: v1.QueuePartitionState, topic: TopicInfo, queue: Queue, 
 def _restore_partition(state: v1.QueuePartitionState, topic: TopicInfo, search: LetterSearch, queue: Queue) -> None:
     queue.meet(topic)
     if state.source:
-        for name, met in list(queue.topics.items()):  # no other topic may claim this topic's dead letters
-            if met.source == state.source and name != topic.name:
-                queue.name_topic(name, QueueTopic(met.topic_id, queue.own_source(met.topic_id)))
+        for name, queue_topic in list(queue.topics.items()):  # no other topic may claim this topic's dead letters
+            if queue_topic.source == state.source and name != topic.name:
+                queue.name_topic(name, QueueTopic(queue_topic.topic_id, queue.own_source(queue_topic.topic_id)))
         queue.name_topic(topic.name, QueueTopic(topic.topic_id, state.source))
     partition = queue.partitions[topic.topic_id][state.partition]
     ends = _ends_of(search, state.partition)
@@ -552,8 +565,8 @@ def _restore_partition(state: v1.QueuePartitionState, topic: TopicInfo, search: 
         if job.offset in partition.entries or job.offset >= partition.cursor:
             continue
         if is_dying or job.offset >= partition.lowest_offset:
-            hashed = job.key_hash if queue.info.settings.ordered else 0
-            entry = Entry(partition, job.offset, job.size, hashed, job.append_time_ms)
+            ordering_key = job.key_hash if queue.info.settings.ordered else 0
+            entry = Entry(partition, job.offset, job.size, ordering_key, job.append_time_ms)
             entry.deliveries, entry.due_ms = job.deliveries, job.due_ms
             partition.add(entry)
             has_room = 2 * len(queue.retried) < MAX_RETIRED  # otherwise `describe` warns

@@ -11,7 +11,7 @@ passes it. It is then waiting, leased or dying (given up, with its dead letter u
 Invariants:
 
 - Below the cursor, a record without an entry is settled. The cursor passes a record in the step that writes its entry
-  (rule 50).
+  (rule 50 of docs/replication-rules.md).
 - Each change of an entry is noted in `changed`, so it is written in the same step (one log write, see `core`).
 - Each entry that may be delivered is in `_ready` or `lacking`. These also hold offsets that are no longer deliverable.
 """
@@ -455,8 +455,8 @@ class QueuePartition:
     @property
     def is_full(self) -> bool:
         """Whether no further record may become open here. It leaves room for the other partitions (rule 57)."""
-        queue, free = self.queue, self.queue.info.settings.max_open - self.queue.open_jobs
-        return queue.is_full or (queue.partitions > 1 and len(self.entries) >= ROOM_FACTOR * free)
+        queue, free_slots = self.queue, self.queue.info.settings.max_open - self.queue.open_jobs
+        return queue.is_full or (queue.partitions > 1 and len(self.entries) >= ROOM_FACTOR * free_slots)
 
     @property
     def at_hand(self) -> int:
@@ -652,7 +652,7 @@ class QueuePartition:
 
     def take_again(self, contents: Sequence[JobContent], first_offset: int, next_offset: int) -> None:
         """Take all records that the log has between two offsets. Open ones that it lacks were compacted."""
-        coordinator, found = self._coordinator, {content.offset for content in contents}
+        coordinator, read_offsets = self._coordinator, {content.offset for content in contents}
         for content in contents:
             entry = self.entries.get(content.offset)
             if entry is None or entry.offset in self._contents:
@@ -662,7 +662,7 @@ class QueuePartition:
                 coordinator.cached_bytes += content.size + CACHED_BYTES
                 self._offer(entry)
         while (offset := self.first_lacking()) is not None and first_offset <= offset < next_offset:
-            if offset in found:  # it has just become deliverable, as an earlier record of its key was dropped
+            if offset in read_offsets:  # it has just become deliverable, as an earlier record of its key was dropped
                 return
             self._discard(self.entries[offset])
 

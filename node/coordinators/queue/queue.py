@@ -1,7 +1,7 @@
 """One queue (Kafka's share group) at its coordinator: its topics, waiting workers and unsent dead letters. Pure.
 
 Workers take records as jobs, and settle (acknowledge) them. A "parcel" is a batch of dead letters. A "step" is one
-round of `core`, whose changes are one log write.
+round of `core`, whose changes are one log write. Rule numbers refer to docs/replication-rules.md.
 """
 
 from collections import deque
@@ -43,6 +43,7 @@ WAITING_CALLS = 10_000
 IDLE_SELECTIONS = 100
 """Above this number, selections for which no call waits are dropped."""
 SENDING_PARCELS = 8
+"""The maximum number of parcels that one queue publishes at a time."""
 PARCEL_PAUSE_MS = 1_000
 """The pause between attempts to publish a refused parcel."""
 
@@ -174,7 +175,9 @@ class Queue:
             yield "QUEUE_WAITS_FOR_CLOCK", "holds back its delayed jobs, because its coordinator does not know the time"
         if any(topics[topic_id].config.compacts for topic_id in self.partitions if topic_id in topics):
             yield "QUEUE_READS_COMPACTED", "reads a compacted topic, so jobs may be deleted without being counted"
-        if not context.is_full and (full := sum(one.is_full for own in self.partitions.values() for one in own)):
+        if not context.is_full and (
+            full := sum(one.is_full for of_topic in self.partitions.values() for one in of_topic)
+        ):
             yield "QUEUE_FULL", f"is full in {full} of its partitions, and keeps the rest of max_open for the others"
 
     # ---- topics
@@ -218,8 +221,12 @@ class Queue:
 
     def follows(self, topic: TopicInfo) -> bool:
         """Whether the topic is mirrored, and the queue's state in it is that of the mirror's source (rule 80)."""
-        met = self.topics.get(topic.name)
-        return bool(topic.config.mirror) and met is not None and met.source != self.own_source(topic.topic_id)
+        queue_topic = self.topics.get(topic.name)
+        return (
+            bool(topic.config.mirror)
+            and queue_topic is not None
+            and queue_topic.source != self.own_source(topic.topic_id)
+        )
 
     def name_topic(self, name: str, topic: QueueTopic) -> None:
         """Note which topic a name stands for."""
@@ -257,18 +264,19 @@ class Queue:
     def follow(self, info: QueueInfo) -> None:
         """Apply new metadata. A recreated topic counts as a new one, and is read from its start (rule 58)."""
         self.context.info, image = info, self._coordinator.image
-        for name, met in list(self.topics.items()):
+        for name, queue_topic in list(self.topics.items()):
             topic = image.topics.get(image.topic_ids.get(name, b""))
-            if topic is not None and topic.topic_id == met.topic_id:
+            if topic is not None and topic.topic_id == queue_topic.topic_id:
                 self.grow(topic)
                 continue
-            if met.topic_id in self.partitions:
-                self._drop_partitions(met.topic_id)
+            if queue_topic.topic_id in self.partitions:
+                self._drop_partitions(queue_topic.topic_id)
                 for call in self.waiting_calls():
-                    if call.selection is not None and met.topic_id in call.selection.topic_ids:
+                    if call.selection is not None and queue_topic.topic_id in call.selection.topic_ids:
                         self._answer(call)
             if topic is not None:
                 self._begin(topic, ())
+        # The first 16 bytes of each key are the id of a dead-letter topic. The rows of deleted topics are dropped.
         self.retried = {key: end for key, end in self.retried.items() if end and key[0][:16] in image.topics}
 
     def close(self, error: PenstockError) -> None:
@@ -426,16 +434,16 @@ class Queue:
         """Serve a selection: redeliveries go first, partitions take turns, and the calls share the jobs."""
         offering = self.context.offering
         partitions = [partition for partition in offering if partition in selection.members]
-        known = sum(partition.at_hand + partition.unread for partition in partitions)
-        share = -(-known // len(selection.waiting))
-        repeats, turns = deque(partitions), deque(partitions)
+        available = sum(partition.at_hand + partition.unread for partition in partitions)
+        jobs_per_call = -(-available // len(selection.waiting))
+        redeliveries, turns = deque(partitions), deque(partitions)
         while selection.waiting and self._coordinator.changes < 2 * STEP_CHANGES:
             call = next(iter(selection.waiting))
             request = call.request
             lease = Lease(self._coordinator.new_number(), request.worker, self._lease_ms(call))
-            delivery = Delivery(lease, max(1, min(request.max_jobs, share)), request.max_bytes)
+            delivery = Delivery(lease, max(1, min(request.max_jobs, jobs_per_call)), request.max_bytes)
             delivery.is_busy = request.is_busy
-            self._give_by_turns(repeats, partial(QueuePartition.give_ready, least_deliveries=1), delivery)
+            self._give_by_turns(redeliveries, partial(QueuePartition.give_ready, least_deliveries=1), delivery)
             self._give_by_turns(turns, QueuePartition.give_turn, delivery)
             if not (delivery.jobs or delivery.is_suspect):
                 break

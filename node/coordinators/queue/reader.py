@@ -71,11 +71,11 @@ class QueueSourceReader:
 
     async def _read_now(self, request: pb.QueueReadRequest) -> ReadResult:
         response = await self.ask(request)
-        first = max(request.offset, response.log_start_offset)
+        first_offset = max(request.offset, response.log_start_offset)
         kept = _KeptContents(STRICT_BYTES if request.is_strict else KEPT_BYTES)
         next_offset, last_epoch = -1, NO_EPOCH
         for batch in response.batches:
-            is_whole = not batch.batch or await self._split(batch, first, kept, is_strict=request.is_strict)
+            is_whole = not batch.batch or await self._split(batch, first_offset, kept, is_strict=request.is_strict)
             if is_whole is None:
                 break
             next_offset = batch.last_offset + 1 if is_whole else kept.contents[-1].offset + 1
@@ -86,7 +86,9 @@ class QueueSourceReader:
         ends = response.log_start_offset, response.last_stable_offset
         return ReadResult(*ends, kept.contents, next_offset, last_epoch, peeked_ms, response.high_watermark)
 
-    async def _split(self, batch: StoredBatch, first: int, kept: "_KeptContents", *, is_strict: bool) -> bool | None:
+    async def _split(
+        self, batch: StoredBatch, first_offset: int, kept: "_KeptContents", *, is_strict: bool
+    ) -> bool | None:
         """Keep a batch's records. Return whether all fit, or None if it expands too much for a strict read.
 
         An unreadable batch gets a placeholder at the batch's last offset.
@@ -99,8 +101,8 @@ class QueueSourceReader:
                 if is_strict:
                     return None
                 async with self._large:
-                    return await kept.take(splitter, await asyncio.to_thread(splitter.decompress), first)
-            return await kept.take(splitter, data, first)
+                    return await kept.take(splitter, await asyncio.to_thread(splitter.decompress), first_offset)
+            return await kept.take(splitter, data, first_offset)
         except InvalidBatchError as error:
             if not kept.contents or kept.contents[-1].offset < batch.last_offset:
                 text = f"the batch of offsets {batch.base_offset} to {batch.last_offset} is not readable: {error}"
@@ -115,7 +117,7 @@ class _KeptContents:
         self._most_bytes = most_bytes
         self.contents: list[JobContent] = []
         self._bytes = 0
-        self._in_a_row = 0
+        self._records_since_yield = 0
 
     @property
     def is_full(self) -> bool:
@@ -130,9 +132,9 @@ class _KeptContents:
                 self._bytes += size
             elif not self._take_some(piece):
                 return False
-            self._in_a_row += len(piece) or PIECE_RECORDS
-            if self._in_a_row >= PIECE_RECORDS:
-                self._in_a_row = 0
+            self._records_since_yield += len(piece) or PIECE_RECORDS
+            if self._records_since_yield >= PIECE_RECORDS:
+                self._records_since_yield = 0
                 await asyncio.sleep(0)
         return True
 

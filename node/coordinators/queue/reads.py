@@ -16,6 +16,7 @@ from penstock.protocol.reasons import Reason
 
 BACKLOG_BYTES = 256 * 1024
 TAIL_BYTES = 64 * 1024
+"""The sizes of a read of a partition's backlog, and of a long poll at the end of its log."""
 BACKLOG_READS = 4
 """The maximum number of concurrent backlog reads of one queue."""
 AHEAD_BYTES = 512 * 1024
@@ -60,7 +61,7 @@ class QueueRead(NamedTuple):
 
 
 class ReadResult(NamedTuple):
-    """What a read has found. Only committed records are in it (rule 58)."""
+    """What a read has found. Only committed records are in it (rule 58 of docs/replication-rules.md)."""
 
     log_start_offset: int
     end_offset: int
@@ -151,13 +152,13 @@ class ReadPlanner:
             planned, queue.to_plan = queue.to_plan, {}
             reads += [read for partition in planned if (read := self._plan(partition)) is not None]
         coordinator = queue.coordinator
-        most = BACKLOG_READS if coordinator.cached_bytes < coordinator.cache_limit else 1
-        is_early = coordinator.has_spare_cache and queue.ahead_bytes < QUEUE_AHEAD_BYTES
+        max_reads = BACKLOG_READS if coordinator.cached_bytes < coordinator.cache_limit else 1
+        may_read_ahead = coordinator.has_spare_cache and queue.ahead_bytes < QUEUE_AHEAD_BYTES
         turns: list[QueuePartition] = []
         for partition in self._backlog:
-            if self._backlog_reads >= most:
+            if self._backlog_reads >= max_reads:
                 break
-            if (is_early or self._is_awaited(partition)) and (not partition.is_full or self._lacks(partition)):
+            if (may_read_ahead or self._is_awaited(partition)) and (not partition.is_full or self._lacks(partition)):
                 turns.append(partition)
                 if (read := self._of_backlog(partition)) is not None:  # else the next one has its turn
                     reads.append(self._begin(read))
@@ -208,8 +209,8 @@ class ReadPlanner:
     def _following(self, partition: QueuePartition, kind: ReadKind, max_bytes: int, wait_ms: int) -> QueueRead:
         known_end = -1 if partition.end_offset is None else partition.end_offset
         position = partition.read_offset, partition.read_epoch
-        known = partition.log_start_offset, known_end
-        return QueueRead(partition, partition.generation, kind, *position, max_bytes, wait_ms, *known)
+        known_bounds = partition.log_start_offset, known_end
+        return QueueRead(partition, partition.generation, kind, *position, max_bytes, wait_ms, *known_bounds)
 
     def _begin(self, read: QueueRead) -> QueueRead:
         self._under_way[read.partition, read.kind] = read
@@ -262,13 +263,13 @@ class ReadPlanner:
     def _fitting(self, read: QueueRead, result: ReadResult) -> ReadResult:
         """Cut a result to the room in the cache. A call that waits gets a little in any case, so that none starves."""
         coordinator = self._queue.coordinator
-        room = coordinator.cache_limit - coordinator.cached_bytes
+        free_bytes = coordinator.cache_limit - coordinator.cached_bytes
         is_needed = read.is_backlog and (coordinator.has_spare_cache or self._is_awaited(read.partition))
         if is_needed:
-            room = max(room, TAIL_BYTES, SPARED_BYTES - self._queue.ahead_bytes)
+            free_bytes = max(free_bytes, TAIL_BYTES, SPARED_BYTES - self._queue.ahead_bytes)
         for count, content in enumerate(result.contents):
-            room -= content.size + CACHED_BYTES
-            if room < 0 and (count or not is_needed):
+            free_bytes -= content.size + CACHED_BYTES
+            if free_bytes < 0 and (count or not is_needed):
                 kept = result.contents[:count]
                 last = (kept[-1].offset + 1, kept[-1].leader_epoch) if kept else (-1, NO_EPOCH)
                 return result._replace(contents=kept, next_offset=last[0], last_epoch=last[1])

@@ -1,7 +1,7 @@
 """The log records of the internal topic __queues: writes what one step of a coordinator changed, and replays it. Pure.
 
 A record holds absolute values, never differences. So a replay may start at any offset after which the whole state was
-written again, and gives the same result (rule 55).
+written again, and gives the same result (rule 55 of docs/replication-rules.md).
 """
 
 from collections.abc import Iterator
@@ -40,14 +40,14 @@ def _write_partition(partition: QueuePartition, written: pb.QueueLogPartition) -
     written.floor, written.log_start_offset = partition.floor, partition.log_start_offset
     written.totals.extend(partition.totals)
     gone: list[int] = []
-    alike: dict[_Alike, list[Entry]] = {}
+    by_state: dict[_Alike, list[Entry]] = {}
     for offset in partition.changed:
         entry = partition.entries.get(offset)
         if entry is None:
             gone.append(offset)
         else:
             past = entry.deliveries, entry.has_expired, entry.is_suspect, entry.due_ms, entry.backoff_ms
-            alike.setdefault((*past, entry.is_dated, entry.lease, entry.parcel, entry.reason), []).append(entry)
+            by_state.setdefault((*past, entry.is_dated, entry.lease, entry.parcel, entry.reason), []).append(entry)
     written.gone.extend(gone)
     is_ordered = partition.queue.info.settings.ordered
     for (
@@ -60,7 +60,7 @@ def _write_partition(partition: QueuePartition, written: pb.QueueLogPartition) -
         lease,
         parcel,
         reason,
-    ), entries in alike.items():
+    ), entries in by_state.items():
         group = written.entries.add(
             deliveries=deliveries, has_expired=has_expired, suspect=is_suspect, due_ms=due_ms, reason=reason
         )
@@ -93,6 +93,7 @@ class SharedEntryState(NamedTuple):
     """The parcel's number, and the topic id and partition of its target."""
     reason: str
     backoff: tuple[int, bool]
+    """`Entry.backoff_ms` and `Entry.is_dated`."""
 
 
 @dataclass(slots=True)
@@ -198,26 +199,33 @@ def load_queue(queue: Queue, stored: StoredQueue, image: MetadataImage) -> Itera
     their numbers (rule 54).
     """
     queue.topics, queue.retried = stored.topics, stored.retried
-    for (topic_id, _), own in stored.partitions.items():  # the record with its topic's name may be missing too
-        if own.again_from == LOG_START and (topic := image.topics.get(topic_id)) and topic.name not in queue.topics:
+    for (topic_id, _), replayed in stored.partitions.items():  # the record with its topic's name may be missing too
+        if (
+            replayed.again_from == LOG_START
+            and (topic := image.topics.get(topic_id))
+            and topic.name not in queue.topics
+        ):
             queue.name_topic(topic.name, QueueTopic(topic_id, queue.own_source(topic_id)))
     uncertain: dict[QueuePartition, StoredPartition] = {}
-    for met in stored.topics.values():
-        if (topic := image.topics.get(met.topic_id)) is None:
+    for queue_topic in stored.topics.values():
+        if (topic := image.topics.get(queue_topic.topic_id)) is None:
             continue
         queue.grow(topic)
-        for partition in queue.partitions[met.topic_id]:
-            if (known := stored.partitions.pop((met.topic_id, partition.index), None)) is None:
+        for partition in queue.partitions[queue_topic.topic_id]:
+            if (stored_partition := stored.partitions.pop((queue_topic.topic_id, partition.index), None)) is None:
                 continue
-            if known.again_from is None:
-                yield from _load_partition(partition, known)
+            if stored_partition.again_from is None:
+                yield from _load_partition(partition, stored_partition)
             else:
-                uncertain[partition] = known
+                uncertain[partition] = stored_partition
     queue.context.dirty = {}
-    for partition, known in uncertain.items():  # a job may be done twice, but none is forgotten
-        cursor = min([known.cursor, known.again_from or 0, *known.entries])
-        partition.clear(max(cursor, known.floor) if known.floor else cursor)
-        partition.floor, partition.totals[: len(known.totals)] = known.floor, known.totals
+    for partition, stored_partition in uncertain.items():  # a job may be done twice, but none is forgotten
+        cursor = min([stored_partition.cursor, stored_partition.again_from or 0, *stored_partition.entries])
+        partition.clear(max(cursor, stored_partition.floor) if stored_partition.floor else cursor)
+        partition.floor, partition.totals[: len(stored_partition.totals)] = (
+            stored_partition.floor,
+            stored_partition.totals,
+        )
 
 
 def _load_partition(partition: QueuePartition, stored: StoredPartition) -> Iterator[None]:

@@ -4,6 +4,8 @@ Does the I/O for the state machine in `core`: writes records, sends markers to a
 and groups), gets producer ids, and answers. Its life cycle is in `internal_log.coordinator`. Loop thread only.
 
 Each transaction has its own producer epoch. Older Kafka clients keep one epoch for all; `kept` is the key they send.
+
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -109,7 +111,7 @@ class TransactionCoordinatorDependencies:
     """Returns False for a producer id that another cluster may have too."""
 
 
-_FOR_GOOD = frozenset({Reason.PRODUCER_FENCED, Reason.UNKNOWN_TRANSACTIONAL_ID, Reason.TRANSACTION_ABORTED})
+_FINAL_REASONS = frozenset({Reason.PRODUCER_FENCED, Reason.UNKNOWN_TRANSACTIONAL_ID, Reason.TRANSACTION_ABORTED})
 _NONE = TransactionKey(-1, -1)
 Found = TypeVar("Found")
 
@@ -145,6 +147,7 @@ class TransactionCoordinator(BaseCoordinator):
         self._transitions = TransactionStateTransitions(
             self._is_known, self._dependencies.last_epoch, is_own=self._dependencies.is_own_producer_id
         )
+        # This coordinator's share of the limit, rounded up.
         most_ids = -(-self._dependencies.most_ids // self._partitions)
         self._table = table
         self._core = TransactionCoordinatorCore(table, self._transitions, self._is_deleted, most_ids)
@@ -162,8 +165,8 @@ class TransactionCoordinator(BaseCoordinator):
 
     async def init(self, request: pb.InitTransactionsRequest) -> pb.InitTransactionsResponse:
         """See TransactionService.InitTransactions."""
-        begin = messages.read_init(request, self._dependencies.max_timeout_ms)
-        transaction = await self._request(request.transactional_id, begin)
+        event = messages.read_init(request, self._dependencies.max_timeout_ms)
+        transaction = await self._request(request.transactional_id, event)
         return pb.InitTransactionsResponse(
             producer_id=transaction.producer_id,
             producer_epoch=transaction.producer_epoch,
@@ -211,12 +214,13 @@ class TransactionCoordinator(BaseCoordinator):
         try:
             return find()
         except PenstockError as error:
-            if error.reason not in _FOR_GOOD:
+            if error.reason not in _FINAL_REASONS:
                 raise
         try:
+            # An abort of no transaction changes nothing, but it is answered only after a record is committed.
             await self._request(transactional_id, ForceAbortEvent(_NONE, ""))
         except PenstockError as error:
-            if error.reason not in _FOR_GOOD:  # nothing was committed
+            if error.reason not in _FINAL_REASONS:  # nothing was committed
                 text = f"this coordinator may have been replaced; try again: {error.message}"
                 raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text) from error
         return find()
@@ -270,9 +274,9 @@ class TransactionCoordinator(BaseCoordinator):
         """End the transaction of a client that keeps its epoch. Its abort also acknowledges one made by others."""
         ended: EndTransactionResult | None = None
         if committed or not self._has_unnoticed(transactional_id, kept):
-            present = await self._surely(transactional_id, partial(self._meant, transactional_id, kept))
+            transaction = await self._surely(transactional_id, partial(self._meant, transactional_id, kept))
             self._check_decision(transactional_id, committed=committed)
-            ended = await self._request(transactional_id, EndTransactionEvent(present, committed))
+            ended = await self._request(transactional_id, EndTransactionEvent(transaction, committed))
         if ended is None or (not committed and self._has_unnoticed(transactional_id, kept)):
             ended = await self._request(transactional_id, AcknowledgeAbortEvent(kept))
         return ended
@@ -295,8 +299,8 @@ class TransactionCoordinator(BaseCoordinator):
         """See TransactionService.EndTransaction. Answers after about a second even if markers are still missing."""
         if request.partitions:
             await self._await_metadata(request.metadata_version)
-        finish = messages.read_end(request, self._dependencies.image())
-        end: EndTransactionResult = await self._request(request.transactional_id, finish)
+        event = messages.read_end(request, self._dependencies.image())
+        end: EndTransactionResult = await self._request(request.transactional_id, event)
         return pb.EndTransactionResponse(
             producer_id=end.following.producer_id,
             producer_epoch=end.following.producer_epoch,
@@ -363,10 +367,10 @@ class TransactionCoordinator(BaseCoordinator):
         return [self._core.count(holder), self._core.largest(monotonic_ms())]
 
     def _summary(self, transactional_id: str, state: TransactionMetadata) -> pb.TransactionSummary:
-        node = self._dependencies
-        summary = messages.summary(transactional_id, state, node.node_id, node.wall.now_ms())
+        dependencies = self._dependencies
+        summary = messages.summary(transactional_id, state, dependencies.node_id, dependencies.wall.now_ms())
         if state.is_decided:
-            participants = messages.participants(state, self._core.missing(transactional_id), node.image())
+            participants = messages.participants(state, self._core.missing(transactional_id), dependencies.image())
             summary.unfinished.extend([one for one in participants if not one.ended][:UNFINISHED])
         return summary
 
@@ -468,7 +472,7 @@ class TransactionCoordinator(BaseCoordinator):
         elif isinstance(action, SendTransactionMarker):
             self._dependencies.send_end(*action, partial(self._on_ended, action))
         elif isinstance(action, AllocateProducerId):
-            self._spawn(self._draw(action.transactional_id))
+            self._spawn(self._allocate_producer_id(action.transactional_id))
 
     def _build(self, transactional_id: str) -> TransactionStateRecord | None:
         record = self._core.build(transactional_id, self._dependencies.wall.now_ms())
@@ -481,16 +485,16 @@ class TransactionCoordinator(BaseCoordinator):
     def _on_written(self, transactional_id: str, error: PenstockError | None) -> None:
         self._act(self._core.on_written(transactional_id, error, monotonic_ms()))
 
-    def _on_ended(self, told: SendTransactionMarker, error: PenstockError | None) -> None:
-        self._act(self._core.on_ended(told.transaction, told.participant, error, monotonic_ms()))
+    def _on_ended(self, marker: SendTransactionMarker, error: PenstockError | None) -> None:
+        self._act(self._core.on_ended(marker.transaction, marker.participant, error, monotonic_ms()))
 
-    async def _draw(self, transactional_id: str) -> None:
-        drawn: int | PenstockError
+    async def _allocate_producer_id(self, transactional_id: str) -> None:
+        allocated: int | PenstockError
         try:
-            drawn = await self._dependencies.new_producer_id(self.partition.key.partition, self._partitions)
+            allocated = await self._dependencies.new_producer_id(self.partition.key.partition, self._partitions)
         except PenstockError as error:
-            drawn = error
-        self._act(self._core.on_producer_id(transactional_id, drawn))
+            allocated = error
+        self._act(self._core.on_producer_id(transactional_id, allocated))
 
 
 def _answer(reply: SendTransactionReply) -> None:

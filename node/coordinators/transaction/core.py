@@ -6,6 +6,8 @@ and groups. One "shows the end" once it has stored the transaction's marker. Inv
 - One record of an id is under way at a time. What arrives meanwhile waits, and is decided on the committed state.
 - Participants are told of a decision only after it is committed (rule 35), and until all of them show it.
 - An id that is idle has nothing here but its state in the table.
+
+Rule numbers refer to docs/replication-rules.md.
 """
 
 from collections.abc import Callable
@@ -78,20 +80,20 @@ class TransactionMarkerSender:
         self._transaction = state.transaction
         self._committed = state.state is TransactionPhase.COMMITTING
         self._is_deleted = is_deleted
-        first = in_order(state.participants)
-        self._untold = [(0, participant) for participant in first]
+        participants = in_order(state.participants)
+        self._unsent = [(0, participant) for participant in participants]
         """The participants that still need a marker, each with the time at which to send it."""
         self._pauses: dict[Participant, int] = {}
         """The last pause of participants that answered with an error."""
-        self.missing: dict[Participant, PenstockError | None] = dict.fromkeys(first)
+        self.missing: dict[Participant, PenstockError | None] = dict.fromkeys(participants)
         """Participants that do not show the end yet, and why."""
 
     def due(self, now_ms: int) -> list[SendTransactionMarker]:
         """Return the participants to send a marker to now: each once, and again later if it answered with an error."""
         for participant in [one for one in self.missing if self._is_deleted(one)]:
             del self.missing[participant]
-        due = [participant for at_ms, participant in self._untold if at_ms <= now_ms]
-        self._untold = [one for one in self._untold if one[0] > now_ms]
+        due = [participant for at_ms, participant in self._unsent if at_ms <= now_ms]
+        self._unsent = [one for one in self._unsent if one[0] > now_ms]
         return [SendTransactionMarker(self._transaction, one, self._committed) for one in due if one in self.missing]
 
     def on_answer(
@@ -106,7 +108,7 @@ class TransactionMarkerSender:
             self.missing[participant] = error
             pause_ms = min(2 * self._pauses.get(participant, FIRST_PAUSE_MS // 2), LONGEST_PAUSE_MS)
             self._pauses[participant] = pause_ms
-            self._untold.append((now_ms + pause_ms, participant))
+            self._unsent.append((now_ms + pause_ms, participant))
 
     def unfinished(self) -> PenstockError:
         """Return the error for a request that cannot wait longer."""
@@ -163,6 +165,7 @@ class _TransactionalIdActivity:
     new_producer_id: int | None = None
     is_writing: bool = False
     is_drawing: bool = False
+    """Whether a new producer id is being allocated."""
     is_end_unwritten: bool = False
 
     @property
@@ -239,19 +242,19 @@ class TransactionCoordinatorCore:
         """Answer the requests that the committed state can answer. Start a write if another request needs one."""
         if activity.is_writing:
             return []
-        state, actions, still = self._table.get(transactional_id), list[Action](), []
+        state, actions, still_waiting = self._table.get(transactional_id), list[Action](), []
         for one in activity.waiting:
             step = self._decide(state, one, activity)
             if not isinstance(step, TransactionStateChange | TransactionWaitReason | AnswerNeedingLeadershipProof):
                 actions += [] if one.ticket is None else [SendTransactionReply(one.ticket, step)]
                 continue
-            still.append(one)
+            still_waiting.append(one)
             if isinstance(step, TransactionStateChange | AnswerNeedingLeadershipProof):
                 activity.is_writing = True
             elif step is TransactionWaitReason.PRODUCER_ID and not activity.is_drawing:
                 activity.is_drawing = True
                 actions.append(AllocateProducerId(transactional_id))
-        self._keep(activity, still)
+        self._keep(activity, still_waiting)
         if activity.is_writing:
             actions.append(WriteTransactionState(transactional_id))
         self._forget_if_idle(transactional_id, activity)
@@ -279,8 +282,8 @@ class TransactionCoordinatorCore:
 
         Registrations that wait are written together.
         """
-        activity, former = self._active[transactional_id], self._table.get(transactional_id)
-        state, is_changed, is_needed = former, False, activity.is_end_unwritten
+        activity, committed_state = self._active[transactional_id], self._table.get(transactional_id)
+        state, is_changed, is_needed = committed_state, False, activity.is_end_unwritten
         activity.proving = activity.waiting[:]
         for one in activity.waiting:
             if (
@@ -298,7 +301,9 @@ class TransactionCoordinatorCore:
         if not is_needed:
             activity.proving = []
             return None
-        return TransactionStateRecord(transactional_id, None if state is None else _stamped(former, state, wall_ms))
+        return TransactionStateRecord(
+            transactional_id, None if state is None else _stamped(committed_state, state, wall_ms)
+        )
 
     def on_written(self, transactional_id: str, error: PenstockError | None, now_ms: int) -> list[Action]:
         """The record is committed and the table has it, or there was none. With an error it was not written."""
@@ -336,8 +341,8 @@ class TransactionCoordinatorCore:
         failed: list[_PendingTransactionRequest],
     ) -> list[Action]:
         """Refuse these requests. The coordinator's own are made again by `tick`."""
-        gone = {id(one) for one in failed}
-        self._keep(activity, [one for one in activity.waiting if id(one) not in gone])
+        failed_ids = {id(one) for one in failed}
+        self._keep(activity, [one for one in activity.waiting if id(one) not in failed_ids])
         self._forget_if_idle(transactional_id, activity)
         return [_refusal(one, error) for one in failed if one.ticket is not None]
 
@@ -424,9 +429,9 @@ class TransactionCoordinatorCore:
     ) -> list[Action]:
         """Answer the requests that have waited long enough for a transaction to end."""
         state = self._table.get(transactional_id)
-        late = [one for one in activity.waiting if one.deadline_ms <= now_ms]
+        overdue = [one for one in activity.waiting if one.deadline_ms <= now_ms]
         self._keep(activity, [one for one in activity.waiting if one.deadline_ms > now_ms])
-        return [_late_answer(state, one, markers.unfinished()) for one in late if one.ticket is not None]
+        return [_late_answer(state, one, markers.unfinished()) for one in overdue if one.ticket is not None]
 
     def _time_out(self, transactional_id: str, activity: _TransactionalIdActivity, now_ms: int) -> list[Action]:
         state = self._table.get(transactional_id)
@@ -449,8 +454,8 @@ class TransactionCoordinatorCore:
             for name, state in self._table
             if state.updated_ms <= before_ms and state.state is TransactionPhase.EMPTY and name not in self._active
         )
-        request, some = ExpireTransactionalIdEvent(before_ms), list(islice(old, EXPIRED_AT_ONCE))
-        return [action for name in some for action in self._take(name, request, None, now_ms)]
+        request, expired = ExpireTransactionalIdEvent(before_ms), list(islice(old, EXPIRED_AT_ONCE))
+        return [action for name in expired for action in self._take(name, request, None, now_ms)]
 
     def make_room(self, wall_ms: int, keep_ms: int, now_ms: int) -> list[Action]:
         """If there are too many ids, forget those that were unused longest, but none that was used within `keep_ms`.
@@ -460,8 +465,8 @@ class TransactionCoordinatorCore:
         before_ms = wall_ms - keep_ms
         due = takewhile(lambda one: not before_ms < one[1].updated_ms <= wall_ms, self._table.dispensable())
         old = (name for name, state in due if state.updated_ms <= before_ms)
-        some = list(islice(old, min(EXPIRED_AT_ONCE, excess(len(self._table), self._most_ids))))
-        idle = [name for name in some if name not in self._active]  # the others are being forgotten, or used again
+        evicted = list(islice(old, min(EXPIRED_AT_ONCE, excess(len(self._table), self._most_ids))))
+        idle = [name for name in evicted if name not in self._active]  # the others are being forgotten, or used again
         return [
             action for name in idle for action in self._take(name, ExpireTransactionalIdEvent(before_ms), None, now_ms)
         ]

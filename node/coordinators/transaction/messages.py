@@ -73,10 +73,10 @@ def read_end(request: pb.EndTransactionRequest, image: MetadataImage) -> EndTran
     if request.outcome not in {pb.TRANSACTION_OUTCOME_COMMIT, pb.TRANSACTION_OUTCOME_ABORT}:
         raise _invalid("outcome must be commit or abort")
     transaction = TransactionKey(request.producer_id, request.producer_epoch)
-    named = frozenset(
+    named_participants = frozenset(
         [*_partitions(request, image), *map(TransactionGroupParticipant, filter(None, request.group_ids))]
     )
-    return EndTransactionEvent(transaction, request.outcome == pb.TRANSACTION_OUTCOME_COMMIT, named)
+    return EndTransactionEvent(transaction, request.outcome == pb.TRANSACTION_OUTCOME_COMMIT, named_participants)
 
 
 def _partitions(request: pb.EndTransactionRequest, image: MetadataImage) -> Iterator[Participant]:

@@ -49,11 +49,11 @@ class ProducerIdOwnerCache:
         """Whether a batch of this producer can be checked now."""
         if producer_id < 0:
             return True
-        found = self._known.get(producer_id)
-        if found is None:
+        cached = self._known.get(producer_id)
+        if cached is None:
             return False
-        owner, asked_s = found
-        return owner != NOBODY or loop_s() < asked_s + (NOBODY_YET_S if transactional else NOBODY_S)
+        owner, answered_s = cached
+        return owner != NOBODY or loop_s() < answered_s + (NOBODY_YET_S if transactional else NOBODY_S)
 
     def check(self, permissions: CallerPermissions, header: BatchHeader) -> None:
         """Raise ACCESS_DENIED if the producer id belongs to others, UnknownProducerIdOwnerError if that is unknown."""

@@ -1,8 +1,11 @@
 """The messages between a transaction's coordinator and its participants, which are partitions and groups.
 
-A participant sends a "question" to register itself or to learn the outcome, and gets the transaction's "standing". A
-coordinator sends an "end", like Kafka's WriteTxnMarkers. This module has the client and server of
+A participant sends a query to register itself or to learn the outcome, and gets the transaction's status. A
+coordinator sends a marker request, like Kafka's WriteTxnMarkers. The protobuf messages, and the functions named after
+them, call these three "question", "standing" and "end". This module has the client and server of
 TransactionPeerService (internal/v1/transactions.proto), and a router that skips them within one node. Loop thread only.
+
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -358,8 +361,8 @@ class TransactionPeerService(TransactionPeerServiceServicer):
         """Return the present transaction of a producer that keeps its epoch."""
         del context
         kept = TransactionKey(request.producer_id, request.producer_epoch)
-        found = await self._find(request.transactional_id, kept)
-        (producer_id, producer_epoch), committed_since = found
+        current = await self._find(request.transactional_id, kept)
+        (producer_id, producer_epoch), committed_since = current
         return pb.FindTransactionResponse(
             producer_id=producer_id, producer_epoch=producer_epoch, committed_since=committed_since
         )
@@ -512,39 +515,39 @@ class TransactionRequestRouter(TransactionRegistrar):
 
     def abort(self, transaction: TransactionKey, participant: Participant, cause: str) -> None:
         """See TransactionRegistrar."""
-        question = TransactionStatusQuery(transaction, participant, cause)
-        if len(self._aborts) < WAITING_ABORTS and question not in self._aborts:
-            self._ask_for_abort(question)
+        query = TransactionStatusQuery(transaction, participant, cause)
+        if len(self._aborts) < WAITING_ABORTS and query not in self._aborts:
+            self._ask_for_abort(query)
 
     def tick(self) -> None:
         """Called every few hundred ms. Repeats the requests to abort that failed."""
-        for question in [question for question, is_under_way in self._aborts.items() if not is_under_way]:
-            self._ask_for_abort(question)
+        for query in [query for query, is_under_way in self._aborts.items() if not is_under_way]:
+            self._ask_for_abort(query)
 
-    def _ask_for_abort(self, question: TransactionStatusQuery) -> None:
-        self._aborts[question] = True
-        self._ask(question, partial(self._on_abort, question))
+    def _ask_for_abort(self, query: TransactionStatusQuery) -> None:
+        self._aborts[query] = True
+        self._ask(query, partial(self._on_abort, query))
 
-    def _on_abort(self, question: TransactionStatusQuery, standing: TransactionRegistrationStatus) -> None:
+    def _on_abort(self, query: TransactionStatusQuery, standing: TransactionRegistrationStatus) -> None:
         if standing is TransactionRegistrationStatus.UNKNOWN:
-            self._aborts[question] = False
+            self._aborts[query] = False
         else:
-            del self._aborts[question]
+            del self._aborts[query]
 
-    def _ask(self, question: TransactionStatusQuery, answered: Callable[[TransactionRegistrationStatus], None]) -> None:
-        node_id = self._nodes.coordinating(question.transaction)
+    def _ask(self, query: TransactionStatusQuery, answered: Callable[[TransactionRegistrationStatus], None]) -> None:
+        node_id = self._nodes.coordinating(query.transaction)
         if node_id == NO_LEADER:
             asyncio.get_running_loop().call_soon(answered, TransactionRegistrationStatus.UNKNOWN)
         elif node_id == self._nodes.node_id:
             self._when_done(
-                self._ask_here(question),
+                self._ask_here(query),
                 lambda answer: answered(
                     TransactionRegistrationStatus.UNKNOWN if isinstance(answer, PenstockError) else answer
                 ),
             )
         else:
-            owner = Owner(node_id, "the coordinator", lambda: self._nodes.coordinating(question.transaction) == node_id)
-            self._calls.ask(owner, question, answered)
+            owner = Owner(node_id, "the coordinator", lambda: self._nodes.coordinating(query.transaction) == node_id)
+            self._calls.ask(owner, query, answered)
 
     # ---- for coordinators
 
@@ -556,17 +559,20 @@ class TransactionRequestRouter(TransactionRegistrar):
         done: Callable[[PenstockError | None], None],
     ) -> None:
         """Tell a participant how its transaction ended. `done` is called once, later; after an error tell it again."""
-        node_id, end = self._nodes.leading(participant), TransactionMarkerRequest(transaction, participant, committed)
+        node_id, marker = (
+            self._nodes.leading(participant),
+            TransactionMarkerRequest(transaction, participant, committed),
+        )
         if node_id == NO_LEADER:
             error = PenstockError(Reason.LEADER_NOT_AVAILABLE, "it has no leader at the moment")
             asyncio.get_running_loop().call_soon(done, error)
         elif node_id == self._nodes.node_id:
             self._when_done(
-                self._end_here(end), lambda result: done(result if isinstance(result, PenstockError) else None)
+                self._end_here(marker), lambda result: done(result if isinstance(result, PenstockError) else None)
             )
         else:
             self._calls.end(
-                Owner(node_id, "the leader", lambda: self._nodes.leading(participant) == node_id), end, done
+                Owner(node_id, "the leader", lambda: self._nodes.leading(participant) == node_id), marker, done
             )
 
     # ---- on this node

@@ -77,10 +77,10 @@ def _value(state: TransactionMetadata) -> bytes:
 def decode(key: bytes, value: bytes | None) -> TransactionStateRecord | None:
     """Decode a record; None if this version does not know its kind. Raises InvalidTransactionRecordError."""
     try:
-        known = pb.TransactionKey.FromString(key)
-        if known.WhichOneof("kind") != "transactional_id":
+        key_message = pb.TransactionKey.FromString(key)
+        if key_message.WhichOneof("kind") != "transactional_id":
             return None
-        return TransactionStateRecord(known.transactional_id, None if value is None else _read(value))
+        return TransactionStateRecord(key_message.transactional_id, None if value is None else _read(value))
     except (DecodeError, KeyError) as error:
         raise InvalidTransactionRecordError(f"not a record of __transactions: {error!r}") from error
 
@@ -168,7 +168,7 @@ class TransactionStateTable:
         """Yield the ids that may be forgotten before they expire, least recently used first.
 
         They have no unfinished transaction, and have never had a second instance. The record of any other id is all
-        that keeps a replaced instance from beginning again (rule 40).
+        that keeps a replaced instance from beginning again (rule 40 of docs/replication-rules.md).
         """
         return iter(self._dispensable.items())
 
@@ -176,28 +176,28 @@ class TransactionStateTable:
         """Return the epoch from which on all transactions of the present producer id are known as committed."""
         return self._committed_since.get(transactional_id, 0)
 
-    def _follow(self, transactional_id: str, former: TransactionMetadata | None, state: TransactionMetadata) -> None:
+    def _follow(self, transactional_id: str, previous: TransactionMetadata | None, state: TransactionMetadata) -> None:
         """Note how the former transaction has ended. Compaction may have removed the record that said it."""
-        if former is not None and former.transaction == state.transaction:
+        if previous is not None and previous.transaction == state.transaction:
             return
-        is_next = former is not None and former.following == state.transaction and state.producer_epoch > 0
+        is_next = previous is not None and previous.following == state.transaction and state.producer_epoch > 0
         if not is_next or state.last is not PreviousTransactionOutcome.COMMITTED:
             self._committed_since[transactional_id] = state.producer_epoch
 
     def apply(self, record: TransactionStateRecord) -> None:
         """Apply the next record of the log."""
         transactional_id, state = record
-        former = self._states.pop(transactional_id, None)
+        previous = self._states.pop(transactional_id, None)
         self._dispensable.pop(transactional_id, None)
         if state is not None and state.state is TransactionPhase.EMPTY and state.takeovers == 1:
             self._dispensable[transactional_id] = state
         if state is None:
             self._committed_since.pop(transactional_id, None)
         else:
-            self._follow(transactional_id, former, state)
-        if former is not None:
-            self._ids.pop(former.producer_id, None)
-            self._ids.pop(-1 if former.next_producer_id is None else former.next_producer_id, None)
+            self._follow(transactional_id, previous, state)
+        if previous is not None:
+            self._ids.pop(previous.producer_id, None)
+            self._ids.pop(-1 if previous.next_producer_id is None else previous.next_producer_id, None)
         if state is not None:
             self._states[transactional_id] = state
             self._ids[state.producer_id] = transactional_id

@@ -1,4 +1,7 @@
-"""What the coordinator keeps for each transactional id, and what it is asked to do. Pure."""
+"""What the coordinator keeps for each transactional id, and what it is asked to do. Pure.
+
+Rule numbers refer to docs/replication-rules.md.
+"""
 
 from enum import Enum
 from typing import NamedTuple

@@ -2,7 +2,7 @@
 
 A request is decided on the committed state alone. If it changes the state, it is evaluated again once the change is
 committed, and only then answered. So nothing is reported before it is committed (rules 32, 35), and a request that
-comes again is answered like the first one.
+comes again is answered like the first one. Rule numbers refer to docs/replication-rules.md.
 """
 
 from collections.abc import Callable
@@ -162,8 +162,8 @@ class TransactionStateTransitions:
                 return taken(0)
             if new_id is None:
                 return TransactionWaitReason.PRODUCER_ID
-            first = TransactionMetadata(new_id, 0, instance_id=request.instance_id, timeout_ms=request.timeout_ms)
-            return _kept(TransactionStateChange(first), request)
+            initial = TransactionMetadata(new_id, 0, instance_id=request.instance_id, timeout_ms=request.timeout_ms)
+            return _kept(TransactionStateChange(initial), request)
         if request.instance_id == state.instance_id:
             return TransactionWaitReason.END if state.is_decided else state.transaction
         if request.takeover != state.takeovers:  # it has not seen the latest takeover (rule 40)
@@ -337,7 +337,7 @@ def _expire(state: TransactionMetadata, request: ExpireTransactionalIdEvent) -> 
 
 def ended(state: TransactionMetadata) -> TransactionMetadata:
     """Return the state after a decided transaction has ended everywhere."""
-    how = (
+    last_outcome = (
         PreviousTransactionOutcome.COMMITTED
         if state.state is TransactionPhase.COMMITTING
         else PreviousTransactionOutcome.ABORTED
@@ -348,7 +348,7 @@ def ended(state: TransactionMetadata) -> TransactionMetadata:
         producer_epoch=state.following.producer_epoch,
         state=TransactionPhase.EMPTY,
         participants=frozenset(),
-        last=PreviousTransactionOutcome.FENCED if state.taken else how,
+        last=PreviousTransactionOutcome.FENCED if state.taken else last_outcome,
         taken=False,
         started_ms=0,
         next_producer_id=None,

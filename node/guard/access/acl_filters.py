@@ -60,17 +60,21 @@ def matching(acls: Iterable[AclInfo], asked: v1.AclFilter) -> list[AclInfo]:
     return sorted(acl for acl in acls if _fits(acl, asked))
 
 
-def _fits(acl: AclInfo, asked: v1.AclFilter) -> bool:
-    if asked.HasField("host") and not is_same_host(asked.host, acl.host):
+def _fits(acl: AclInfo, acl_filter: v1.AclFilter) -> bool:
+    if acl_filter.HasField("host") and not is_same_host(acl_filter.host, acl.host):
         return False
     for name in ("principal", "prefixed", "denies"):
-        if asked.HasField(name) and getattr(asked, name) != getattr(acl, name):
+        if acl_filter.HasField(name) and getattr(acl_filter, name) != getattr(acl, name):
             return False
-    if asked.operation not in (0, acl.operation) or asked.resource_type not in (0, acl.resource_type):
+    if acl_filter.operation not in (0, acl.operation) or acl_filter.resource_type not in (0, acl.resource_type):
         return False
-    if not asked.HasField("resource_name"):
+    if not acl_filter.HasField("resource_name"):
         return True
-    return acl.concerns(asked.resource_name) if asked.affecting else acl.resource_name == asked.resource_name
+    return (
+        acl.concerns(acl_filter.resource_name)
+        if acl_filter.affecting
+        else acl.resource_name == acl_filter.resource_name
+    )
 
 
 def message_of_acl(acl: AclInfo) -> v1.Acl:

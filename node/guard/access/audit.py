@@ -48,7 +48,7 @@ class AuditLog:
         self._path = path
         self._wall_ms = wall_ms
         self._file = self._open()
-        self._said: dict[tuple[object, ...], tuple[int, int]] = {}  # refusal -> first time, count
+        self._recent_refusals: dict[tuple[object, ...], tuple[int, int]] = {}  # refusal -> first time, count
         self._unknown = (0, 0)  # start of the period, and distinct refusals in it
         self._failed = False
 
@@ -58,7 +58,7 @@ class AuditLog:
 
     def close(self) -> None:
         """Write the pending counts of repeated refusals, and close the file."""
-        for key, (_, count) in self._said.items():
+        for key, (_, count) in self._recent_refusals.items():
             self._repeated(key, count)
         self._file.close()
 
@@ -73,7 +73,7 @@ class AuditLog:
     def unknown(self, host: str, call: str, why: str) -> None:
         """Log that a caller failed to authenticate."""
         key, now_ms = ("", host, call, why), self._wall_ms()
-        if key not in self._said:
+        if key not in self._recent_refusals:
             since_ms, count = self._unknown
             self._unknown = (since_ms, count + 1) if since_ms <= now_ms < since_ms + REPEATED_MS else (now_ms, 1)
             if self._unknown[1] > MAX_UNKNOWN:
@@ -82,14 +82,14 @@ class AuditLog:
 
     def _refusal(self, key: tuple[object, ...]) -> None:
         now_ms = self._wall_ms()
-        since_ms, count = self._said.get(key, (0, 0))
+        since_ms, count = self._recent_refusals.get(key, (0, 0))
         if since_ms <= now_ms < since_ms + REPEATED_MS:
-            self._said[key] = since_ms, count + 1
+            self._recent_refusals[key] = since_ms, count + 1
             return
         self._repeated(key, count)
-        if len(self._said) >= MAX_REMEMBERED:
-            self._said.clear()
-        self._said[key] = now_ms, 0
+        if len(self._recent_refusals) >= MAX_REMEMBERED:
+            self._recent_refusals.clear()
+        self._recent_refusals[key] = now_ms, 0
         self._write(_refusal_line(key))
 
     def _repeated(self, key: tuple[object, ...], count: int) -> None:
@@ -116,8 +116,8 @@ class AuditLog:
         moved = list(takewhile(Path.exists, [self._path, *files[:-1]]))
         for source, target in reversed(list(zip(moved, files, strict=False))):
             source.replace(target)
-        full, self._file = self._file, self._open()
-        full.close()
+        full_file, self._file = self._file, self._open()
+        full_file.close()
 
 
 class ChangesOnlyAuditLog(AuditLog):

@@ -85,17 +85,17 @@ class Authenticator:
             return self._web_tokens.identify(text, host)
         if text.startswith(WEB_TOKEN_START):
             raise _refused("the token is not valid: it is a JSON Web Token, and this node has no security.jwt")
-        found = identity_by_token(self._table(), text, host, self._wall_ms())
-        if found is None:
+        identity = identity_by_token(self._table(), text, host, self._wall_ms())
+        if identity is None:
             raise _refused("the token is not valid: it does not exist, was revoked, or has expired")
-        return found
+        return identity
 
     async def by_password(self, host: str, user: str, password: str) -> CallerIdentity:
         """Identify the caller by a password. A token of the user works too, for programs that only know passwords."""
         if password.startswith(PREFIX):
-            found = self.by_token(host, password)
-            if found.user == user:
-                return found
+            identity = self.by_token(host, password)
+            if identity.user == user:
+                return identity
         elif credential := await self._passwords.credential(self._table(), user, password, host):
             return CallerIdentity(user, host, "password", credential=credential)
         raise _refused(f"user {user[:MAX_SHOWN]!r} does not exist, or has another password")
@@ -132,7 +132,7 @@ class PasswordVerifier:
 
     def __init__(self) -> None:
         self._key = secrets.token_bytes(32)
-        self._good: dict[str, _VerifiedPassword] = {}
+        self._verified: dict[str, _VerifiedPassword] = {}
         self._running = Counter[str]()  # by address
         self._turn = asyncio.Semaphore(2)
 
@@ -142,17 +142,17 @@ class PasswordVerifier:
         """Return the user's stored credential if the password is right, or else None. Raises OVERLOADED."""
         if len(password) > MAX_PASSWORD:
             return None
-        known = table.users.get(user)
-        credential = next(iter(known.scram.values()), _NOBODY) if known is not None else _NOBODY
+        user_info = table.users.get(user)
+        credential = next(iter(user_info.scram.values()), _NOBODY) if user_info is not None else _NOBODY
         digest = hmac.digest(self._key, password.encode(), "sha256")
-        good = self._good.get(user)
-        if good is not None and good.credential == credential and hmac.compare_digest(good.digest, digest):
+        cached = self._verified.get(user)
+        if cached is not None and cached.credential == credential and hmac.compare_digest(cached.digest, digest):
             return credential
         if not await self._check(credential, password, host):
             return None
-        if len(self._good) >= MAX_REMEMBERED:
-            self._good.clear()
-        self._good[user] = _VerifiedPassword(credential, digest)
+        if len(self._verified) >= MAX_REMEMBERED:
+            self._verified.clear()
+        self._verified[user] = _VerifiedPassword(credential, digest)
         return credential
 
     async def _check(self, credential: ScramCredential, password: str, host: str) -> bool:

@@ -113,8 +113,8 @@ class Authorizer:
 
     def is_administrator(self, user: str) -> bool:
         """Whether the user may do everything."""
-        known = self.table.users.get(user)
-        return user in self.administrators or (known is not None and known.administrator)
+        user_info = self.table.users.get(user)
+        return user in self.administrators or (user_info is not None and user_info.administrator)
 
     def note(self, identity: CallerIdentity, need: RequiredPermission, call: str) -> None:
         """Log that a caller was denied a permission."""
@@ -131,22 +131,22 @@ class Authorizer:
         """Whether the token or password with which the caller once authenticated has been removed since."""
         if identity.method not in {"token", "password"}:
             return False
-        known = self.table.users.get(identity.user)
-        if known is None:
+        user_info = self.table.users.get(identity.user)
+        if user_info is None:
             return True
         if identity.token_id:
-            return identity.token_id not in known.tokens
-        return identity.credential is not None and identity.credential not in known.scram.values()
+            return identity.token_id not in user_info.tokens
+        return identity.credential is not None and identity.credential not in user_info.scram.values()
 
     def _acls_for(self, identity: CallerIdentity) -> tuple[AclInfo, ...]:
         key = (identity.user, identity.host)
-        found = self._callers.get(key)
-        if found is None:
+        acls = self._callers.get(key)
+        if acls is None:
             if len(self._callers) >= MAX_REMEMBERED:
                 self._callers.clear()
             principals = principals_of(self._table, identity.user)
-            found = self._callers[key] = acls_for(self._table.acls, principals, identity.host)
-        return found
+            acls = self._callers[key] = acls_for(self._table.acls, principals, identity.host)
+        return acls
 
 
 class CallerPermissions:
@@ -221,8 +221,8 @@ class CallerPermissions:
         """Raise ACCESS_DENIED if the caller may not do this. `named_as`: see RequiredPermission."""
         if self.permits(operation, resource_type, name):
             return
-        shown = name if not named_as or self.may(OPERATION_DESCRIBE, resource_type, name) else named_as
-        self._refuse(RequiredPermission(operation, resource_type, shown))
+        visible_name = name if not named_as or self.may(OPERATION_DESCRIBE, resource_type, name) else named_as
+        self._refuse(RequiredPermission(operation, resource_type, visible_name))
 
     def _refuse(self, need: RequiredPermission) -> None:
         if self._authorizer is not None and self._authorizer.enforces:

@@ -15,6 +15,7 @@ CLUSTER_NAME = "kafka-cluster"
 """The name of the one resource of type CLUSTER, as in Kafka."""
 
 _RECEIPT_TOPIC = slice(8, 24)
+"""Where the topic id is in the receipt with which a worker settles a job."""
 
 Needs = Callable[[Any, MetadataImage], Iterable[RequiredPermission]]
 

@@ -45,8 +45,8 @@ class RequiredPermission(NamedTuple):
 
 def principals_of(table: AccessControlImage, user: str) -> frozenset[str]:
     """Return the principals that stand for this user in ACLs: the user, its roles, and the wildcard."""
-    known = table.users.get(user)
-    roles = known.roles if known is not None else ()
+    user_info = table.users.get(user)
+    roles = user_info.roles if user_info is not None else ()
     return frozenset((f"User:{user}", ANYONE, *(f"Role:{role}" for role in roles)))
 
 
@@ -58,8 +58,8 @@ def acls_for(acls: Iterable[AclInfo], principals: frozenset[str], host: str) -> 
 
 def allows(acls: Iterable[AclInfo], need: RequiredPermission) -> bool:
     """Return whether the ACLs that apply to the caller allow this."""
-    decides = deciding(acls, need)
-    return decides is not None and not decides.denies
+    deciding_acl = deciding(acls, need)
+    return deciding_acl is not None and not deciding_acl.denies
 
 
 def deciding(acls: Iterable[AclInfo], need: RequiredPermission) -> AclInfo | None:
@@ -95,16 +95,16 @@ def allows_all(acls: Iterable[AclInfo], operation: int, resource_type: int, name
     It may wrongly return False if only other names with the same prefix are denied.
     """
     granting = {operation, _ALL} | _INCLUDED_IN.get(operation, frozenset())
-    start, allowed = names.beginning, False
+    prefix, allowed = names.beginning, False
     for acl in acls:
         if acl.resource_type != resource_type:
             continue
-        is_wide = start.startswith(acl.resource_name) if acl.prefixed else acl.resource_name == ANY
+        covers_all = prefix.startswith(acl.resource_name) if acl.prefixed else acl.resource_name == ANY
         if not acl.denies:
-            allowed = allowed or (is_wide and acl.operation in granting)
+            allowed = allowed or (covers_all and acl.operation in granting)
         elif acl.operation in (operation, _ALL):
-            meets = acl.resource_name.startswith(start) if acl.prefixed else names.has(acl.resource_name)
-            if is_wide or meets:
+            overlaps = acl.resource_name.startswith(prefix) if acl.prefixed else names.has(acl.resource_name)
+            if covers_all or overlaps:
                 return False
     return allowed
 

@@ -141,10 +141,10 @@ class AuthenticationInterceptor(grpc.aio.ServerInterceptor):
         rule, name = RULES.get(method), method.rpartition("/")[2]
         if rule is None:
             raise PenstockError(Reason.ACCESS_DENIED, f"nobody may call {method}: it has no rule")
-        shown = CallerCredentials(
+        credentials = CallerCredentials(
             host_of(context.peer()), _authorization(context), self._subject_of(context.auth_context())
         )
-        identity = await self._guard.identify(shown, name, admits_everybody=rule.for_everybody)
+        identity = await self._guard.identify(credentials, name, admits_everybody=rule.for_everybody)
         if identity.is_known or not rule.for_everybody:
             authenticate(context)
         PERMISSIONS.set(self._guard.permissions(identity, name))

@@ -26,13 +26,13 @@ def request_administrator(data_dir: Path, user: str, now_ms: int) -> str:
     token = metadata.TokenRecord(
         token_id=token_id, hash=hash_of(text), created_ms=now_ms, expires_ms=now_ms + LIFETIME_MS, description=COMMAND
     )
-    part = data_dir / f"{FILE}.{token_id}"
-    with part.open("xb") as file:
+    temporary = data_dir / f"{FILE}.{token_id}"
+    with temporary.open("xb") as file:
         os.fchmod(file.fileno(), 0o644)  # root may write it for the node's user, and it has no secret
         file.write(metadata.UserChange(name=user, administrator=True, put_tokens=[token]).SerializeToString())
         file.flush()
         _system.sync_file(file.fileno())
-    part.replace(data_dir / FILE)
+    temporary.replace(data_dir / FILE)
     return text
 
 

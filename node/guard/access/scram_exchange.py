@@ -35,18 +35,19 @@ class ScramExchange:
         self._nonce = nonce
         self.credential: ScramCredential | None = None
         """The user's stored credential, set by `begin`."""
-        self._said = ""  # the messages that are signed
+        self._signed_messages = ""  # the messages that are signed
         self._binding = ""
         self._nonces: tuple[str, ...] = ()  # the nonces that the last message may have
         self.user = ""
 
     def begin(self, message: bytes) -> bytes:
         """Return the server's first message. Raises LoginError."""
-        found = _FIRST.fullmatch(_text(message))
-        if found is None or _BAD_NAME.search(found[4]):
+        match = _FIRST.fullmatch(_text(message))
+        # The groups: GS2 header, user to act for, the message without that header, user name, and the client's nonce.
+        if match is None or _BAD_NAME.search(match[4]):
             raise LoginError("the first message of SCRAM is malformed, or asks for channel binding")
-        header, other, bare, name, nonce = found.groups()
-        if other and other != name:
+        header, acting_for, bare, name, nonce = match.groups()
+        if acting_for and acting_for != name:
             raise LoginError("nobody can log in for another user")
         self.user = name.replace("=2C", ",").replace("=3D", "=")
         credential = self.credential = self._find(self.user)
@@ -54,16 +55,17 @@ class ScramExchange:
         self._nonces = self._nonce, nonce + self._nonce  # librdkafka before 2.6.1 sends the client's nonce twice
         self._binding = base64.b64encode(header.encode()).decode()
         answer = f"r={self._nonce},s={base64.b64encode(credential.salt).decode()},i={credential.iterations}"
-        self._said = f"{bare},{answer}"
+        self._signed_messages = f"{bare},{answer}"
         return answer.encode()
 
     def end(self, message: bytes) -> bytes:
         """Return the server's last message, which proves that it knows the password too. Raises LoginError."""
-        found, credential = _FINAL.fullmatch(_text(message)), self.credential
-        if found is None or credential is None or found[2] != self._binding or found[3] not in self._nonces:
+        match, credential = _FINAL.fullmatch(_text(message)), self.credential
+        # The groups: the message without its proof, channel binding, nonce, and proof.
+        if match is None or credential is None or match[2] != self._binding or match[3] not in self._nonces:
             raise LoginError("the last message of SCRAM does not fit the first ones")
-        signed = f"{self._said},{found[1]}".encode()
-        if not self._is_proof(found[4], credential, signed):
+        signed = f"{self._signed_messages},{match[1]}".encode()
+        if not self._is_proof(match[4], credential, signed):
             raise LoginError(f"user {self.user!r} does not exist, or has another password")
         return b"v=" + base64.b64encode(hmac.digest(credential.server_key, signed, self._hash))
 

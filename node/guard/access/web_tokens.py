@@ -53,35 +53,39 @@ class JwksFileError(Exception):
 def read_keys(path: Path) -> list[jwt.PyJWK]:
     """Read a JSON Web Key Set (RFC 7517): each key for signatures, once per algorithm. Raises JwksFileError."""
     try:
-        found = json.loads(read_text(path, MAX_FILE_BYTES))
+        document = json.loads(read_text(path, MAX_FILE_BYTES))
     except FileError as error:
         raise JwksFileError(str(error)) from error
     except (ValueError, RecursionError) as error:
         raise JwksFileError(f"{path} is no JSON Web Key Set: {error}") from error
-    if isinstance(found, dict) and "jwks_uri" in found:
-        raise JwksFileError(f"{path} describes a provider; its keys are at {_shown(found['jwks_uri'])}")
-    if not isinstance(found, dict) or not isinstance(found.get("keys"), list):
-        said = [found[name] for name in ("error", "error_description") if isinstance(found, dict) and name in found]
-        cause = f"it has the provider's error {_shown(said)}" if said else "it has no list of keys"
+    if isinstance(document, dict) and "jwks_uri" in document:
+        raise JwksFileError(f"{path} describes a provider; its keys are at {_shown(document['jwks_uri'])}")
+    if not isinstance(document, dict) or not isinstance(document.get("keys"), list):
+        provider_errors = [
+            document[name] for name in ("error", "error_description") if isinstance(document, dict) and name in document
+        ]
+        cause = (
+            f"it has the provider's error {_shown(provider_errors)}" if provider_errors else "it has no list of keys"
+        )
         raise JwksFileError(f"{path} is no JSON Web Key Set: {cause}")
     keys, reasons = [], []
-    for number, key in enumerate(found["keys"], 1):
+    for number, key in enumerate(document["keys"], 1):
         try:
             keys.append(_uses_of(key if isinstance(key, dict) else {}))
         except (jwt.PyJWTError, UnsupportedAlgorithm, x509.InvalidVersion, ValueError, TypeError, LookupError) as error:
             name = _shown(key["kid"]) if isinstance(key, dict) and "kid" in key else f"number {number}"
             reasons.append(f"; the key {name} is left out: {printable(str(error))[:MAX_SHOWN]}")
-    told = f"{path} has {len(keys)} keys for signatures", "".join(reasons[:MAX_KEYS])
+    message_parts = f"{path} has {len(keys)} keys for signatures", "".join(reasons[:MAX_KEYS])
     if not 0 < len(keys) <= MAX_KEYS:
-        raise JwksFileError(f"{told[0]}, not 1 to {MAX_KEYS}{told[1]}")
+        raise JwksFileError(f"{message_parts[0]}, not 1 to {MAX_KEYS}{message_parts[1]}")
     if reasons:
-        _log.warning("%s%s", *told)
+        _log.warning("%s%s", *message_parts)
     return [key for uses in keys for key in uses]
 
 
 def _uses_of(key: dict[str, Any]) -> list[jwt.PyJWK]:
     """Return the key once for each algorithm that it may be used with. Raises an error if it is unusable."""
-    kind, named = key.get("kty"), key.get("alg")
+    kind, algorithm = key.get("kty"), key.get("alg")
     if key.get("use") == "enc":
         raise ValueError("it is for encryption")
     if kind not in list(_KINDS):  # checked here, because PyJWT's error would show a shared secret
@@ -90,11 +94,11 @@ def _uses_of(key: dict[str, Any]) -> list[jwt.PyJWK]:
     if key.get("x5c") and not (key.get("n") or key.get("x")):
         public = x509.load_der_x509_certificate(base64.b64decode(key["x5c"][0])).public_key()
         key |= jwt.get_algorithm_by_name(_KINDS[kind]).to_jwk(public, as_dict=True)
-    if kind == "OKP" and named in (None, "", "EdDSA", key.get("crv")):
+    if kind == "OKP" and algorithm in (None, "", "EdDSA", key.get("crv")):
         general, exact = jwt.PyJWK(key, "EdDSA"), jwt.PyJWK(key, "EdDSA")
         exact.algorithm_name = key["crv"]  # RFC 9864 names the algorithm after the curve, which PyJWT does not know
         return [general, exact]
-    names = RSA_ALGORITHMS if kind == "RSA" and not named else [named or jwt.PyJWK(key).algorithm_name]
+    names = RSA_ALGORITHMS if kind == "RSA" and not algorithm else [algorithm or jwt.PyJWK(key).algorithm_name]
     if names[0] not in list(ALGORITHMS):
         raise ValueError(f"its alg is {_shown(names[0])}, not one of {_each(ALGORITHMS)}")
     return [jwt.PyJWK(key, name) for name in names]
@@ -110,18 +114,18 @@ class JwtVerifier:
         self._keys = read_keys(settings.keys)
         self._stamp = self._stamp_now()
         self._is_file_usable = True
-        self._good: dict[bytes, tuple[str, int]] = {}
+        self._verified: dict[bytes, tuple[str, int]] = {}
 
     def identify(self, text: str, host: str) -> CallerIdentity:
         """Identify the caller by this token. Raises UNAUTHENTICATED."""
         self._follow()
         digest = hashlib.sha256(text.encode("utf-8", "replace")).digest()
-        user, expires_ms = self._good.get(digest, ("", 0))
+        user, expires_ms = self._verified.get(digest, ("", 0))
         if expires_ms <= self._wall_ms():
             user, expires_ms = self._checked(text)
-            if len(self._good) >= MAX_REMEMBERED:
-                self._good.clear()
-            self._good[digest] = user, expires_ms
+            if len(self._verified) >= MAX_REMEMBERED:
+                self._verified.clear()
+            self._verified[digest] = user, expires_ms
         return CallerIdentity(user, host, "jwt", expires_ms=expires_ms)
 
     def _checked(self, text: str) -> tuple[str, int]:
@@ -143,17 +147,19 @@ class JwtVerifier:
         """Return the claims of a token whose signature is right. None of them is checked."""
         header = jwt.get_unverified_header(text)
         key_id, algorithm = header.get("kid"), header.get("alg")
-        named = [key for key in self._keys if key_id is None or key.key_id in (None, key_id)]
-        fitting = [key for key in named if key.algorithm_name == algorithm]
-        for key in fitting:
+        same_id = [key for key in self._keys if key_id is None or key.key_id in (None, key_id)]
+        with_algorithm = [key for key in same_id if key.algorithm_name == algorithm]
+        for key in with_algorithm:
             try:
                 return jwt.decode(text, key, algorithms=[key.algorithm_name], options=_SIGNATURE_ONLY)
             except jwt.InvalidSignatureError:
                 continue
-        if fitting:
+        if with_algorithm:
             cause = f"its signature does not fit the key {_shown(key_id)}"
-        elif named:
-            cause = f"it has the algorithm {_shown(algorithm)}, its key is for {_each(k.algorithm_name for k in named)}"
+        elif same_id:
+            cause = (
+                f"it has the algorithm {_shown(algorithm)}, its key is for {_each(k.algorithm_name for k in same_id)}"
+            )
         else:
             cause = f"it names the key {_shown(key_id)}, the node has {_each(key.key_id for key in self._keys)}"
         stale = "" if self._is_file_usable else ". The node cannot use its newest file of keys: its log says why"
@@ -172,16 +178,16 @@ class JwtVerifier:
             self._is_file_usable = False
             return
         self._is_file_usable = True
-        self._good.clear()
+        self._verified.clear()
         _log.info("there are new keys for JSON Web Tokens")
 
     def _stamp_now(self) -> tuple[int, ...]:
         """Return a fingerprint of the file that changes when its content does."""
         try:
-            found = self._settings.keys.stat()
+            stat = self._settings.keys.stat()
         except OSError:
             return ()
-        return found.st_mtime_ns, found.st_size, found.st_ino
+        return stat.st_mtime_ns, stat.st_size, stat.st_ino
 
 
 def _problem_of_parties(claims: Mapping[str, Any], settings: WebTokenSettings) -> str | None:

@@ -19,7 +19,9 @@ LONGEST_DEBT_S = 86_400.0
 MAX_ACCOUNTS = 100_000
 """If more clients than this are active within a second, the others share one account for each quota."""
 FIRST_SWEEP = 1_024
+"""Idle accounts are dropped only once there are this many accounts."""
 OTHERS = QuotaEntity()
+"""The payer of the account that clients share when MAX_ACCOUNTS is reached."""
 
 
 class QuotaAccounts:

@@ -110,6 +110,7 @@ class QuotaMeter:
 
     def charge_time(self, seconds: float) -> float:
         """Charge the time for which the client has kept the event loop busy."""
+        # The quota is a percentage, so one second of the event loop counts as 100.
         return self.charge(REQUESTS, 100 * seconds)
 
     def pause_s(self, key: str) -> float:

@@ -40,11 +40,11 @@ class EffectiveQuota(NamedTuple):
 
 def rules_for(table: QuotaTable, user: str, client_id: str) -> dict[str, EffectiveQuota]:
     """Return the quotas that apply to a client of a user, by key."""
-    found: dict[str, EffectiveQuota] = {}
+    quotas: dict[str, EffectiveQuota] = {}
     for entity, payer in _entries(user, client_id):
         for key, limit in table.get(entity, {}).items():
-            found.setdefault(key, EffectiveQuota(key, payer, limit))
-    return found
+            quotas.setdefault(key, EffectiveQuota(key, payer, limit))
+    return quotas
 
 
 def _entries(user: str, client_id: str) -> Iterator[tuple[QuotaEntity, QuotaEntity]]:
@@ -59,10 +59,10 @@ def _entries(user: str, client_id: str) -> Iterator[tuple[QuotaEntity, QuotaEnti
 
 def by_address(table: QuotaTable) -> Mapping[str, Limits]:
     """Return the quotas by address, merging different spellings of the same address."""
-    found: dict[str, dict[str, float]] = {}
+    limits: dict[str, dict[str, float]] = {}
     for spelling in sorted(entity.ip for entity in table if entity.ip is not None):
-        found.setdefault(address_of(spelling) or spelling, {}).update(table[QuotaEntity(ip=spelling)])
-    return found
+        limits.setdefault(address_of(spelling) or spelling, {}).update(table[QuotaEntity(ip=spelling)])
+    return limits
 
 
 def rules_of_address(addresses: Mapping[str, Limits], ip: str) -> Limits:
@@ -76,11 +76,11 @@ def check_limits(entity: QuotaEntity, limits: Mapping[str, float]) -> None:
         raise _invalid("limits are for an address, or for a user and a client, not for both")
     if entity == QuotaEntity():
         raise _invalid("say for whom: a user, a client or an address")
-    known = KEYS_OF_CLIENTS if entity.ip is None else KEYS_OF_ADDRESSES
+    valid_keys = KEYS_OF_CLIENTS if entity.ip is None else KEYS_OF_ADDRESSES
     for key, limit in limits.items():
-        if key not in known:
+        if key not in valid_keys:
             kind = "a user or a client" if entity.ip is None else "an address"
-            raise _invalid(f"{kind} has no limit {key!r}, only {', '.join(known)}")
+            raise _invalid(f"{kind} has no limit {key!r}, only {', '.join(valid_keys)}")
         if not 0 < limit < float("inf"):
             raise _invalid(f"{key} is {limit}; it must be a number above 0")
 
@@ -112,6 +112,7 @@ def command_of(changes: Iterable[QuotaAlteration]) -> metadata.AlterQuotas:
         if put and entity.ip and address_of(entity.ip) is None:
             text = f"{entity.ip!r} would match no client: write one IP address, without a port or mask"
             raise PenstockError(Reason.INVALID_ARGUMENT, text)
+        # Removed keys get a valid dummy value, so that only their names are checked.
         check_limits(entity, {**dict.fromkeys(removed, 1.0), **put})
         values = [metadata.QuotaValueRecord(key=key, value=value) for key, value in sorted(put.items())]
         command.changes.add(entity=entity_record(entity), put=values, removed=removed)

@@ -123,13 +123,13 @@ class UsageMeasurement:
             total.connections.add(caller.connection)
             if (use := self._uses.get(caller)) is not None:
                 total.use.add(use)
-        found = sorted(totals.values(), key=lambda total: total.rank)
-        rest = [total.use for total in found[most:]]
+        ranked = sorted(totals.values(), key=lambda total: total.rank)
+        rest = [total.use for total in ranked[most:]]
         if _TOO_MANY in self._uses:
             rest.append(self._uses[_TOO_MANY])
         if not rest:
-            return found, None
-        others = UsageCounters()
+            return ranked, None
+        rest_total = UsageCounters()
         for use in rest:
-            others.add(use)
-        return found[:most], others
+            rest_total.add(use)
+        return ranked[:most], rest_total

@@ -42,9 +42,9 @@ class ConsoleAuthenticator:
         """Identify the caller. Raises UNAUTHENTICATED."""
         if self._guard is None:
             return anonymous(shown.host)
-        found = self._sessions.find(session_id, self._wall_ms()) if session_id else None
-        if found is not None:
-            return found
+        identity = self._sessions.find(session_id, self._wall_ms()) if session_id else None
+        if identity is not None:
+            return identity
         return await self._guard.identify(shown, call, admits_everybody=admits_everybody)
 
     async def login(self, user: str, secret: str, host: str) -> tuple[CallerIdentity, str]:

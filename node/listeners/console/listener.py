@@ -186,20 +186,22 @@ class ConsoleConnection(HttpBodyConnection):
         return await self._call(name, headers)
 
     def _file(self, method: bytes, path: str, headers: Mapping[str, str]) -> _ConsoleResponse:
-        found = self._shared.files.get(path)
-        if found is None:
+        file = self._shared.files.get(path)
+        if file is None:
             return _refusal(404, Reason.INVALID_ARGUMENT, "there is nothing at this address")
         if method not in {b"GET", b"HEAD"}:
             return _refusal(405, Reason.INVALID_ARGUMENT, "use GET")
-        about = (("content-type", found.media_type), ("cache-control", "no-cache"), ("etag", found.etag))
-        if headers.get("if-none-match") == found.etag:
-            return _ConsoleResponse(304, b"", about)
-        return _ConsoleResponse(200, found.body, about)
+        file_headers = (("content-type", file.media_type), ("cache-control", "no-cache"), ("etag", file.etag))
+        if headers.get("if-none-match") == file.etag:
+            return _ConsoleResponse(304, b"", file_headers)
+        return _ConsoleResponse(200, file.body, file_headers)
 
     async def _call(self, name: str, headers: Mapping[str, str]) -> _ConsoleResponse:
         authenticator = self._shared.authenticator
-        session_id, shown = authenticator.session_of(headers), CallerCredentials(self.host, "", self._subject)
-        identity = await authenticator.identify(session_id, shown, name, admits_everybody=RULES[name].for_everybody)
+        session_id, credentials = authenticator.session_of(headers), CallerCredentials(self.host, "", self._subject)
+        identity = await authenticator.identify(
+            session_id, credentials, name, admits_everybody=RULES[name].for_everybody
+        )
         if identity.is_known or not RULES[name].for_everybody:
             await self._admit()
         data = await self._request(name, headers)
@@ -217,18 +219,20 @@ class ConsoleConnection(HttpBodyConnection):
         is_large = name in LARGE_CALLS
         work_bytes = READING_BYTES if name in READING_CALLS else 0
         data = await self._body(headers, LARGE_CALLS.get(name, SMALL_BODY_BYTES), work_bytes)
-        most = MAX_VALUES if is_large else MAX_OPEN_VALUES if RULES[name].for_everybody else MAX_SMALL_VALUES
-        outline = outline_of(data, 2 * most)
-        if outline is None or sum(map(outline.count, b",[{")) > most:
-            raise PenstockError(Reason.INVALID_ARGUMENT, f"the request has more than {most} values, or is not UTF-8")
+        max_values = MAX_VALUES if is_large else MAX_OPEN_VALUES if RULES[name].for_everybody else MAX_SMALL_VALUES
+        outline = outline_of(data, 2 * max_values)
+        if outline is None or sum(map(outline.count, b",[{")) > max_values:
+            raise PenstockError(
+                Reason.INVALID_ARGUMENT, f"the request has more than {max_values} values, or is not UTF-8"
+            )
         return data
 
     async def _login(self, data: bytes) -> _ConsoleResponse:
         try:
-            asked = Parse(data, pb.LoginRequest())
+            login = Parse(data, pb.LoginRequest())
         except (ParseError, UnicodeDecodeError) as error:
             raise PenstockError(Reason.INVALID_ARGUMENT, "the request is not valid") from error
-        identity, session_id = await self._shared.authenticator.login(asked.user, asked.secret, self.host)
+        identity, session_id = await self._shared.authenticator.login(login.user, login.secret, self.host)
         body = json.dumps({"user": identity.user}).encode()
         return _ConsoleResponse(200, body, (*_JSON, self._cookie(session_id)))
 

@@ -72,12 +72,14 @@ class ConsoleNodesService:
         image, sees_all = self._parts.view.image, PERMISSIONS.get().may(DESCRIBE, CLUSTER, CLUSTER_NAME)
         if request.topic:
             topic_ids = [self._parts.locator.topic_named(request.topic).topic_id]
-            asked = GetFiguresRequest(traffic_of=topic_ids, sizes_of=topic_ids)
+            figures_request = GetFiguresRequest(traffic_of=topic_ids, sizes_of=topic_ids)
         elif sees_all:
-            asked = GetFiguresRequest(traffic_of_all=True)
+            figures_request = GetFiguresRequest(traffic_of_all=True)
         else:
-            asked = GetFiguresRequest(traffic_of=[topic.topic_id for topic in _visible(image) if not topic.internal])
-        answers = await self._figures.of_nodes(self._node_ids(), asked)
+            figures_request = GetFiguresRequest(
+                traffic_of=[topic.topic_id for topic in _visible(image) if not topic.internal]
+            )
+        answers = await self._figures.of_nodes(self._node_ids(), figures_request)
         response = pb.MeasureNodesResponse(controller=self._parts.raft.leader)
         for node_id, answer in answers.items():
             broker = broker_message(image.nodes[node_id]) if node_id in image.nodes else None
@@ -94,8 +96,8 @@ class ConsoleNodesService:
         del request, context
         topics = _visible(self._parts.view.image)
         sizes = await self._sizes(topics, self._node_ids())
-        found = {topic.name: size for topic in topics if (size := sizes.of_topic(topic)) is not None}
-        return pb.MeasureSizesResponse(size_bytes=found)
+        size_by_topic = {topic.name: size for topic in topics if (size := sizes.of_topic(topic)) is not None}
+        return pb.MeasureSizesResponse(size_bytes=size_by_topic)
 
     async def ListTopicGroups(  # noqa: N802
         self, request: pb.ListTopicGroupsRequest, context: Context
@@ -104,12 +106,12 @@ class ConsoleNodesService:
         del context
         topic, image = self._parts.locator.topic_named(request.topic), self._parts.view.image
         answers = await self._figures.of_nodes(self._node_ids(), GetFiguresRequest(groups_of=topic.topic_id))
-        told = [answer for answer in answers.values() if isinstance(answer, GetFiguresResponse)]
-        found = {group_id for answer in told for group_id in answer.groups} | set(_subscribed(image, topic))
+        responses = [answer for answer in answers.values() if isinstance(answer, GetFiguresResponse)]
+        group_ids = {group_id for answer in responses for group_id in answer.groups} | set(_subscribed(image, topic))
         offsets = image.topics.get(image.topic_ids.get(OFFSETS_TOPIC, b""))
         return pb.ListTopicGroupsResponse(
-            group_ids=sorted(filter(_may_describe(GROUP), found)),
-            is_whole=offsets is None or sum(answer.coordinators for answer in told) >= len(offsets.partitions),
+            group_ids=sorted(filter(_may_describe(GROUP), group_ids)),
+            is_whole=offsets is None or sum(answer.coordinators for answer in responses) >= len(offsets.partitions),
         )
 
     async def DescribeNode(self, request: pb.DescribeNodeRequest, context: Context) -> pb.DescribeNodeResponse:  # noqa: N802
@@ -118,9 +120,11 @@ class ConsoleNodesService:
         image, node_id = self._parts.view.image, request.node_id
         topics = _visible(image)
         moving = [(t, info) for t in topics for info in t.partitions if info.target and node_id in info.replicas]
-        shown = moving[:MAX_MOVES]
-        own = await self._sizes(topics, {node_id} & image.nodes.keys())
-        moved = await self._sizes((topic for topic, _ in shown), {one for _, info in shown for one in info.replicas})
+        listed_moves = moving[:MAX_MOVES]
+        node_sizes = await self._sizes(topics, {node_id} & image.nodes.keys())
+        move_sizes = await self._sizes(
+            (topic for topic, _ in listed_moves), {one for _, info in listed_moves for one in info.replicas}
+        )
         failures = self._parts.links.table.failures(monotonic_ms())
         return pb.DescribeNodeResponse(
             peer_address=str(image.nodes[node_id].peer_address) if node_id in image.nodes else "",
@@ -133,8 +137,8 @@ class ConsoleNodesService:
                 for peer in self._node_ids()
                 if peer != node_id
             ],
-            topics=[share for topic in topics if (share := _share(topic, node_id, own)).replicas],
-            moves=[_move(topic, info, moved) for topic, info in shown],
+            topics=[share for topic in topics if (share := _share(topic, node_id, node_sizes)).replicas],
+            moves=[_move(topic, info, move_sizes) for topic, info in listed_moves],
             move_count=len(moving),
             copy_bytes_per_second=image.copy_bytes_per_second,
             restarting=sorted(holders(image)),
@@ -166,13 +170,13 @@ def _subscribed(image: MetadataImage, topic: TopicInfo) -> Iterator[str]:
 
 
 def _share(topic: TopicInfo, node_id: int, sizes: LogSizes) -> pb.TopicShare:
-    held = [info for info in topic.partitions if node_id in info.replicas]
+    replicas = [info for info in topic.partitions if node_id in info.replicas]
     return pb.TopicShare(
         name=topic.name,
-        replicas=len(held),
-        leaders=sum(info.leader == node_id for info in held),
-        out_of_sync=sum(node_id not in info.isr for info in held),
-        size_bytes=_total([sizes.of_replica(topic, info, node_id) for info in held]),
+        replicas=len(replicas),
+        leaders=sum(info.leader == node_id for info in replicas),
+        out_of_sync=sum(node_id not in info.isr for info in replicas),
+        size_bytes=_total([sizes.of_replica(topic, info, node_id) for info in replicas]),
     )
 
 

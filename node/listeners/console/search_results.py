@@ -60,7 +60,7 @@ def _parts(record: record_pb2.Record) -> Iterable[bytes]:
 
 def search(partition: int, batches: Sequence[data_pb2.StoredBatch], wanted: RecordFilter) -> BatchSearchResult:
     """Return the records that are wanted, by offset. Raises InvalidBatchError for a damaged batch."""
-    found: list[pb.ShownRecord] = []
+    matches: list[pb.ShownRecord] = []
     records = size = 0
     for stored in batches:
         batch = read_message(record_pb2.RecordBatch, stored.batch, {})
@@ -74,8 +74,8 @@ def search(partition: int, batches: Sequence[data_pb2.StoredBatch], wanted: Reco
             offset = stored.base_offset + record.offset_delta
             if wanted.start <= offset < wanted.end and wanted.matches(record):
                 time_ms = stored.append_time_ms if appended else batch.base_timestamp_ms + record.timestamp_delta_ms
-                found.append(_shown(record, partition, offset, time_ms, is_whole=wanted.is_whole))
-    return BatchSearchResult(found, records, size)
+                matches.append(_shown(record, partition, offset, time_ms, is_whole=wanted.is_whole))
+    return BatchSearchResult(matches, records, size)
 
 
 def _check(stored: data_pb2.StoredBatch, batch: record_pb2.RecordBatch) -> None:
@@ -129,18 +129,18 @@ class RecordPage(NamedTuple):
 
 def page(found: Mapping[int, Sequence[pb.ShownRecord]], limit: int, *, newest_first: bool) -> RecordPage:
     """Return the first page of records. `found` has the matches of each partition, in display order."""
-    shown: list[pb.ShownRecord] = []
+    on_page: list[pb.ShownRecord] = []
     left_out: dict[int, int] = {}
     size = 0
     lists = [_timed(records, newest_first=newest_first) for _, records in sorted(found.items())]
     for _, record in heapq.merge(*lists, key=lambda item: item[0]):
         size += record.ByteSize()
-        if len(shown) >= limit or (shown and size > MAX_PAGE_BYTES):
+        if len(on_page) >= limit or (on_page and size > MAX_PAGE_BYTES):
             size = MAX_PAGE_BYTES + 1  # whatever comes now is for the next page, too
             left_out.setdefault(record.partition, record.offset)
         else:
-            shown.append(record)
-    return RecordPage(shown, left_out)
+            on_page.append(record)
+    return RecordPage(on_page, left_out)
 
 
 def _timed(records: Sequence[pb.ShownRecord], *, newest_first: bool) -> Iterator[tuple[int, pb.ShownRecord]]:

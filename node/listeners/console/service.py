@@ -83,14 +83,14 @@ class RecordSearch:
         while at < len(spans) and not self._is_spent(deadline):
             await asyncio.gather(*(step(span) for span in spans[at : at + SEARCHED_AT_ONCE]))
             at += SEARCHED_AT_ONCE
-        shown = page(self._found, limit, newest_first=request.newest_first)
-        for number, offset in shown.left_out.items():
+        result_page = page(self._found, limit, newest_first=request.newest_first)
+        for number, offset in result_page.left_out.items():
             start, end = self._left[number]
             self._left[number] = (start, offset + 1) if request.newest_first else (offset, end)
         left = [pb.RecordSpan(partition=p, start=start, end=end) for p, (start, end) in self._left.items()]
         rest = [*spans[at:], *(span for span in left if span.start < span.end)]
         return pb.ReadRecordsResponse(
-            records=shown.records,
+            records=result_page.records,
             spans=rest,
             passed_offsets=_size(spans) - _size(rest),
             searched_records=self._records,
@@ -103,17 +103,22 @@ class RecordSearch:
 
     async def _step(self, request: pb.ReadRecordsRequest, window: int, size: int, span: pb.RecordSpan) -> None:
         """Search the beginning of a span, or its end if the newest records come first."""
-        asked = request.filter
-        wanted = RecordFilter(span.start, span.end, asked.key if asked.HasField("key") else None, asked.text.lower())
+        request_filter = request.filter
+        wanted = RecordFilter(
+            span.start,
+            span.end,
+            request_filter.key if request_filter.HasField("key") else None,
+            request_filter.text.lower(),
+        )
         try:
             if request.newest_first:
-                found, start = await self._backwards(span.partition, wanted, window, size)
-                self._found[span.partition] = found[::-1]
+                matches, start = await self._backwards(span.partition, wanted, window, size)
+                self._found[span.partition] = matches[::-1]
                 self._left[span.partition] = span.start, start
             else:
                 end = min(span.end, span.start + window)
-                found, reached = await self._forwards(span.partition, wanted._replace(end=end), size)
-                self._found[span.partition] = found
+                matches, reached = await self._forwards(span.partition, wanted._replace(end=end), size)
+                self._found[span.partition] = matches
                 self._left[span.partition] = reached, span.end
         except PenstockError as error:
             self._unread.append(pb.UnreadPartition(partition=span.partition, error=to_status(error)))
@@ -124,34 +129,34 @@ class RecordSearch:
         """Search up to the end of a span. Return the found records by offset, and where they begin."""
         start = max(wanted.start, wanted.end - window)
         while True:
-            found, reached = await self._forwards(partition, wanted._replace(start=start), size)
+            matches, reached = await self._forwards(partition, wanted._replace(start=start), size)
             if reached >= wanted.end:
-                return found, start
+                return matches, start
             # The records are larger than expected. Retry with a window nearer to the end, which matters most.
             start = wanted.end - max(1, (reached - start) // 2)
 
     async def _forwards(self, partition: int, wanted: RecordFilter, size: int) -> tuple[list[pb.ShownRecord], int]:
         """Search from the start of a span on. Return the found records, and where the rest begins."""
-        found: list[pb.ShownRecord] = []
-        at, read = wanted.start, 0
-        while at < wanted.end and read < size:
+        matches: list[pb.ShownRecord] = []
+        offset, read_bytes = wanted.start, 0
+        while offset < wanted.end and read_bytes < size:
             request = forward_pb2.ForwardReadRequest(
-                topic_id=self._topic.topic_id, partition=partition, offset=at, max_bytes=min(MAX_READ_BYTES, size)
+                topic_id=self._topic.topic_id, partition=partition, offset=offset, max_bytes=min(MAX_READ_BYTES, size)
             )
             try:
                 batches = await self._reads.read(request, READ_TIMEOUT_S)
             except PenstockError as error:
                 if error.reason is not Reason.OFFSET_BELOW_START:
                     raise
-                at = max(at + 1, int(error.metadata["log_start_offset"]))  # retention has deleted these records
+                offset = max(offset + 1, int(error.metadata["log_start_offset"]))  # retention has deleted these records
                 continue
             if not batches:
-                return found, wanted.end
-            searched = await self._search(partition, batches, wanted._replace(start=at))
-            found += searched.found
-            read += searched.size
-            at = batches[-1].last_offset + 1
-        return found, min(at, wanted.end)
+                return matches, wanted.end
+            searched = await self._search(partition, batches, wanted._replace(start=offset))
+            matches += searched.found
+            read_bytes += searched.size
+            offset = batches[-1].last_offset + 1
+        return matches, min(offset, wanted.end)
 
     async def _search(
         self, partition: int, batches: Sequence[data_pb2.StoredBatch], wanted: RecordFilter
@@ -278,11 +283,11 @@ class ConsoleService:
 
     async def _ask(self, queries: Sequence[consumer.OffsetQuery]) -> list[OffsetOrError]:
         """Ask the leaders, a part of the queries at a time, so that the event loop serves others meanwhile."""
-        found: list[OffsetOrError] = []
+        offsets: list[OffsetOrError] = []
         for at in range(0, len(queries), QUERIES):
-            found += await self._parts.leaders.ask(queries[at : at + QUERIES], LOOKUP_S, COMMITTED)
+            offsets += await self._parts.leaders.ask(queries[at : at + QUERIES], LOOKUP_S, COMMITTED)
             await asyncio.sleep(0)
-        return found
+        return offsets
 
     # ---- records
 
@@ -304,19 +309,19 @@ class ConsoleService:
         self, topic: TopicInfo, request: pb.ReadRecordsRequest
     ) -> tuple[list[pb.RecordSpan], list[pb.UnreadPartition]]:
         """Return the initial ranges of offsets to search, without empty ones."""
-        chosen = sorted(set(request.partitions)) or range(len(topic.partitions))
-        for number in chosen:
+        partitions = sorted(set(request.partitions)) or range(len(topic.partitions))
+        for number in partitions:
             partition_of_topic(topic, number)
         times = [bound.timestamp_ms for bound in (request.since, request.until) if bound.HasField("timestamp_ms")]
         positions = [EARLIEST, LATEST, *({"timestamp_ms": timestamp_ms} for timestamp_ms in times)]
-        queries = [query_of(topic.topic_id, number, **position) for number in chosen for position in positions]
-        if len(chosen) <= MAX_PATIENT:
-            found = await self._parts.leaders.find(queries, LOOKUP_S, COMMITTED)
+        queries = [query_of(topic.topic_id, number, **position) for number in partitions for position in positions]
+        if len(partitions) <= MAX_PATIENT:
+            offsets = await self._parts.leaders.find(queries, LOOKUP_S, COMMITTED)
         else:
-            found = await self._ask(queries)
+            offsets = await self._ask(queries)
         spans, unread = [], []
-        for at, number in enumerate(chosen):
-            answers = found[len(positions) * at : len(positions) * (at + 1)]
+        for at, number in enumerate(partitions):
+            answers = offsets[len(positions) * at : len(positions) * (at + 1)]
             error = next((answer for answer in answers if isinstance(answer, PenstockError)), None)
             if error is not None:
                 unread.append(pb.UnreadPartition(partition=number, error=to_status(error)))
@@ -340,9 +345,9 @@ class ConsoleService:
         meter = self._meter(context)
         search = RecordSearch(self._parts.reads, self._decoding, topic)
         wanted = RecordFilter(request.offset, request.offset + 1, is_whole=True)
-        found = await search.one(request.partition, wanted)
+        record = await search.one(request.partition, wanted)
         meter.charge(CONSUMED, search.size)
-        return pb.GetRecordResponse(record=found)
+        return pb.GetRecordResponse(record=record)
 
     def _meter(self, context: Context) -> QuotaMeter:
         """Return the meter to charge for reads. Raises THROTTLED if the caller is above its quota."""

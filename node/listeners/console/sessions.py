@@ -38,9 +38,9 @@ class LoginSessions:
         ends_ms = now_ms + LONGEST_MS
         if identity.expires_ms:
             ends_ms = min(ends_ms, identity.expires_ms)
-        own = [key for key, session in self._sessions.items() if session.identity.user == identity.user]
-        if len(own) >= MAX_USER_SESSIONS:
-            del self._sessions[own[0]]
+        user_sessions = [key for key, session in self._sessions.items() if session.identity.user == identity.user]
+        if len(user_sessions) >= MAX_USER_SESSIONS:
+            del self._sessions[user_sessions[0]]
         elif len(self._sessions) >= MAX_SESSIONS:
             del self._sessions[next(iter(self._sessions))]
         self._sessions[session_id] = _LoginSession(identity, ends_ms, now_ms)

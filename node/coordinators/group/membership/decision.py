@@ -30,7 +30,7 @@ class RebalanceInputs:
     updates: Mapping[str, MembershipRequest]
     """New subscriptions of members."""
     committing: Container[GroupPartition]
-    """The partitions with commits in flight (rule 31)."""
+    """The partitions with commits in flight (rule 31 of docs/replication-rules.md)."""
     catalog: SubscribableTopics
     former_names: Mapping[bytes, str]
     """The topic names of the previous catalog, used for topics that were deleted."""

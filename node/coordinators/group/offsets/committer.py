@@ -2,6 +2,8 @@
 
 Invariants: a partition counts as in flight from the membership check until the outcome of the commit is known (rule
 31). Commits of one group are appended in the order in which they arrived. Loop thread only.
+
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio

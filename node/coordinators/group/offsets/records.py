@@ -1,6 +1,8 @@
 """Encodes and decodes the records of the internal topic __offsets (internal/v1/offsets.proto). Pure.
 
 Equal keys have equal bytes, because compaction compares the bytes. A record without a value is a tombstone.
+
+Rule numbers refer to docs/replication-rules.md.
 """
 
 from functools import lru_cache

@@ -4,7 +4,7 @@ Offsets are first "staged": stored, but not visible. When their transaction ends
 dropped. The decisions are in `staging_rules`. Invariants:
 
 - A partition counts as in flight from the check of its offset until the end of the transaction is committed, also for a
-  coordinator that finds the offset staged when it loads (rule 31).
+  coordinator that finds the offset staged when it loads (rule 31 of docs/replication-rules.md).
 - A request is answered when its staged offsets are committed in the log, and the transaction's coordinator has
   registered the group, or the producer will name the group when it ends the transaction (rule 33).
 

@@ -2,6 +2,8 @@
 
 The decisions depend only on the group's log, so every coordinator of the group makes the same ones. An ended
 transaction leaves a "fence" there: a record that makes the group refuse its late offsets.
+
+Rule numbers refer to docs/replication-rules.md.
 """
 
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence

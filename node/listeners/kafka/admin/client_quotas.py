@@ -46,19 +46,19 @@ async def describe(
 
 
 def _filter(request: describing.DescribeClientQuotasRequest) -> Callable[[QuotaEntity], bool]:
-    wanted: dict[str, describing.ComponentData] = {}
+    components: dict[str, describing.ComponentData] = {}
     for component in request.components:
-        if component.entity_type not in KINDS or component.entity_type in wanted:
+        if component.entity_type not in KINDS or component.entity_type in components:
             raise _invalid(f"the filter has the entity type {component.entity_type!r} twice, or it is unknown")
         if component.match_type not in (EXACT, DEFAULT, ANY):
             raise _invalid(f"match type {component.match_type} is unknown")
-        wanted[component.entity_type] = component
+        components[component.entity_type] = component
 
     def fits(entity: QuotaEntity) -> bool:
         names = dict(_named(entity))
-        if request.strict and names.keys() - wanted.keys():
+        if request.strict and names.keys() - components.keys():
             return False
-        return all(kind in names and _matches(component, names[kind]) for kind, component in wanted.items())
+        return all(kind in names and _matches(component, names[kind]) for kind, component in components.items())
 
     return fits
 

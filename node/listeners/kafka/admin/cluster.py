@@ -107,7 +107,7 @@ async def describe_partitions(
 ) -> DescribeTopicPartitionsResponse:
     """Describe topics in the order of their names, up to a number of partitions."""
     image, topics = context.advertised, list[DescribeTopicPartitionsResponseTopic]()
-    room = max(1, min(MOST_PARTITIONS, request.response_partition_limit))
+    partitions_left = max(1, min(MOST_PARTITIONS, request.response_partition_limit))
     begin = request.cursor or Cursor()
     permissions, named = context.permissions, {topic.name for topic in request.topics}
     for name in sorted(named or image.topic_ids):
@@ -121,14 +121,14 @@ async def describe_partitions(
             topics.append(DescribeTopicPartitionsResponseTopic(code_of_missing(name), name))
             continue
         first = begin.partition_index if name == begin.topic_name else 0
-        if not room:
+        if not partitions_left:
             return DescribeTopicPartitionsResponse(0, topics, Cursor(name, first))
         topic = image.topics[topic_id]
-        shown = topic.partitions[first : first + room]
-        topics.append(_topic(image, topic, shown, permissions.operations(TOPIC, name)))
-        room -= len(shown)
-        if first + len(shown) < len(topic.partitions):
-            return DescribeTopicPartitionsResponse(0, topics, Cursor(name, first + len(shown)))
+        page = topic.partitions[first : first + partitions_left]
+        topics.append(_topic(image, topic, page, permissions.operations(TOPIC, name)))
+        partitions_left -= len(page)
+        if first + len(page) < len(topic.partitions):
+            return DescribeTopicPartitionsResponse(0, topics, Cursor(name, first + len(page)))
     return DescribeTopicPartitionsResponse(0, topics)
 
 
@@ -179,10 +179,10 @@ async def describe_log_dirs(request: DescribeLogDirsRequest, context: RequestCon
     for name, partition in _sizes(context):
         if wanted is None or partition.partition_index in wanted.get(name, ()):
             topics.setdefault(name, []).append(partition)
-    found = [DescribeLogDirsTopic(name, partitions) for name, partitions in sorted(topics.items())]
-    room = context.services.room()
+    topic_results = [DescribeLogDirsTopic(name, partitions) for name, partitions in sorted(topics.items())]
+    disk_space = context.services.room()
     result = DescribeLogDirsResult(
-        ErrorCode.NONE, str(context.services.config.data_dir), found, room.capacity, room.free
+        ErrorCode.NONE, str(context.services.config.data_dir), topic_results, disk_space.capacity, disk_space.free
     )
     return DescribeLogDirsResponse(0, ErrorCode.NONE, [result])
 
@@ -242,17 +242,19 @@ async def elect_leaders(request: ElectLeadersRequest, context: RequestContext) -
     """
     image, named = context.services.image, request.topic_partitions
     if named is None:
-        asked = [_RequestedPartition(image.topics[one.topic_id].name, one.partition) for one in led_by_others(image)]
+        requested = [
+            _RequestedPartition(image.topics[one.topic_id].name, one.partition) for one in led_by_others(image)
+        ]
     else:
-        asked = [_RequestedPartition(topic.topic, partition) for topic in named for partition in topic.partitions]
+        requested = [_RequestedPartition(topic.topic, partition) for topic in named for partition in topic.partitions]
     outcomes: dict[_RequestedPartition, _PartitionChangeResult]
     try:
         with context.permissions.changing(CLUSTER, CLUSTER_NAME):
-            outcomes = {key: _without_election(image, key, request.election_type) for key in asked}
-            await _elect([key for key in asked if outcomes[key].code is ErrorCode.NONE], outcomes, request, context)
+            outcomes = {key: _without_election(image, key, request.election_type) for key in requested}
+            await _elect([key for key in requested if outcomes[key].code is ErrorCode.NONE], outcomes, request, context)
     except PenstockError as error:
         failed = _outcome(error)
-        return ElectLeadersResponse(0, failed.code, _results(dict.fromkeys(asked if named else (), failed)))
+        return ElectLeadersResponse(0, failed.code, _results(dict.fromkeys(requested if named else (), failed)))
     return ElectLeadersResponse(0, ErrorCode.NONE, _results(outcomes))
 
 
@@ -281,8 +283,10 @@ async def _elect(
     if not keys:
         return
     ids = context.services.image.topic_ids
-    asked = [common.TopicPartition(topic_id=ids[key.topic], partition=key.partition) for key in keys]
-    answer = await elect_preferred_leaders(context.services.controller, asked, controller_timeout_s(request.timeout_ms))
+    requested = [common.TopicPartition(topic_id=ids[key.topic], partition=key.partition) for key in keys]
+    answer = await elect_preferred_leaders(
+        context.services.controller, requested, controller_timeout_s(request.timeout_ms)
+    )
     await wait_for_metadata(context, answer.metadata_version)
     for key, error in zip(keys, answer.errors, strict=True):
         outcome = _outcome(error)
@@ -306,17 +310,17 @@ async def alter_reassignments(
 ) -> AlterPartitionReassignmentsResponse:
     """Start reassignments of partitions, or cancel them."""
     image = context.services.image
-    asked = {
+    requested = {
         _RequestedPartition(topic.name, one.partition_index): one
         for topic in request.topics
         for one in topic.partitions
     }
     may_resize = request.allow_replication_factor_change
-    outcomes = {key: _refusal(image, key, one, may_resize=may_resize) for key, one in asked.items()}
+    outcomes = {key: _refusal(image, key, one, may_resize=may_resize) for key, one in requested.items()}
     keys = [key for key, outcome in outcomes.items() if outcome.code is ErrorCode.NONE]
     try:
         with context.permissions.changing(CLUSTER, CLUSTER_NAME):
-            answer = await _reassign(keys, asked, controller_timeout_s(request.timeout_ms), context)
+            answer = await _reassign(keys, requested, controller_timeout_s(request.timeout_ms), context)
     except PenstockError as error:
         return AlterPartitionReassignmentsResponse(0, may_resize, *_outcome(error))
     await wait_for_metadata(context, answer.metadata_version)
@@ -333,39 +337,39 @@ async def alter_reassignments(
 
 
 def _refusal(
-    image: MetadataImage, key: _RequestedPartition, asked: ReassignablePartition, *, may_resize: bool
+    image: MetadataImage, key: _RequestedPartition, requested: ReassignablePartition, *, may_resize: bool
 ) -> _PartitionChangeResult:
     info = _found(image, key)
     if info is None:
         return _missing(key)
-    if asked.replicas is None and not info.target:
+    if requested.replicas is None and not info.target:
         return _PartitionChangeResult(
             ErrorCode.NO_REASSIGNMENT_IN_PROGRESS, f"partition {key.partition} is not being moved"
         )
-    present = len(info.target or info.replicas)
-    if asked.replicas is not None and len(asked.replicas) != present and not may_resize:
-        text = f"the replication factor would change from {present} to {len(asked.replicas)}"
+    current_factor = len(info.target or info.replicas)
+    if requested.replicas is not None and len(requested.replicas) != current_factor and not may_resize:
+        text = f"the replication factor would change from {current_factor} to {len(requested.replicas)}"
         return _PartitionChangeResult(ErrorCode.INVALID_REPLICATION_FACTOR, text)
     return _PartitionChangeResult()
 
 
 async def _reassign(
     keys: Sequence[_RequestedPartition],
-    asked: dict[_RequestedPartition, ReassignablePartition],
+    requested: dict[_RequestedPartition, ReassignablePartition],
     timeout_s: float,
     context: RequestContext,
 ) -> PartitionChangeResults:
     image = context.services.image
-    wanted = [
+    reassignments = [
         pb.PartitionReassignment(
             topic_id=image.topic_ids[key.topic],
             partition=key.partition,
-            replicas=[max(0, node) for node in asked[key].replicas or ()],
-            cancel=asked[key].replicas is None,
+            replicas=[max(0, node) for node in requested[key].replicas or ()],
+            cancel=requested[key].replicas is None,
         )
         for key in keys
     ]
-    return await reassign(context.services.controller, image, wanted, timeout_s)
+    return await reassign(context.services.controller, image, reassignments, timeout_s)
 
 
 APIS = (

@@ -66,13 +66,13 @@ class ConfigEntry(NamedTuple):
 
 def shown(config: TopicConfig, replication_factor: int) -> list[ConfigEntry]:
     """Return all settings of a topic, each with its source: tools compare those that were set with what they want."""
-    ordinary, found = defaults(replication_factor), []
+    default_config, entries = defaults(replication_factor), []
     for name, setting in SETTINGS.items():
         value = value_of(name, config, replication_factor)
-        is_set = setting.field in config.explicit or value != value_of(name, ordinary, replication_factor)
-        found.append(ConfigEntry(name, value, OF_TOPIC if is_set else DEFAULT, RULES[name].kind))
+        is_set = setting.field in config.explicit or value != value_of(name, default_config, replication_factor)
+        entries.append(ConfigEntry(name, value, OF_TOPIC if is_set else DEFAULT, RULES[name].kind))
     kept = ((name, value) for name, value in config.foreign.items() if name not in SETTINGS)
-    return found + [
+    return entries + [
         ConfigEntry(name, value, OF_TOPIC, RULES[name].kind if name in RULES else ConfigType.STRING)
         for name, value in kept
     ]
@@ -106,11 +106,11 @@ def shown_of_node(config: NodeConfig) -> list[ConfigEntry]:
 
 
 def _shown_of_group(values: dict[str, str]) -> list[ConfigEntry]:
-    ordinary, found = share_settings.values_of(share_settings.SHARE_DEFAULTS), []
+    default_values, entries = share_settings.values_of(share_settings.SHARE_DEFAULTS), []
     for name, value in values.items():
         kind = ConfigType.INT if name in share_settings.NUMBERS else ConfigType.STRING
-        found.append(ConfigEntry(name, value, DEFAULT if ordinary.get(name) == value else OF_GROUP, kind))
-    return found
+        entries.append(ConfigEntry(name, value, DEFAULT if default_values.get(name) == value else OF_GROUP, kind))
+    return entries
 
 
 def _listeners(addresses: Mapping[str, Endpoint | None]) -> str:
@@ -123,22 +123,24 @@ def _listeners(addresses: Mapping[str, Endpoint | None]) -> str:
 async def describe_configs(request: DescribeConfigsRequest, context: RequestContext) -> DescribeConfigsResponse:
     """Return settings of topics, of share groups, or of this node."""
     results = []
-    for asked in _resources_once(request.resources):
+    for resource in _resources_once(request.resources):
         try:
-            found = _settings_of(asked, context)
+            entries = _settings_of(resource, context)
         except PenstockError as error:
             results.append(
-                DescribeConfigsResult(code_of(error), error.message, asked.resource_type, asked.resource_name)
+                DescribeConfigsResult(code_of(error), error.message, resource.resource_type, resource.resource_name)
             )
             continue
-        wanted = None if asked.configuration_keys is None else set(asked.configuration_keys)
-        read_only = asked.resource_type == BROKER
+        wanted = None if resource.configuration_keys is None else set(resource.configuration_keys)
+        read_only = resource.resource_type == BROKER
         configs = [
             _described(setting, read_only=read_only, synonyms=request.include_synonyms)
-            for setting in found
+            for setting in entries
             if not wanted or setting.name in wanted
         ]
-        results.append(DescribeConfigsResult(ErrorCode.NONE, None, asked.resource_type, asked.resource_name, configs))
+        results.append(
+            DescribeConfigsResult(ErrorCode.NONE, None, resource.resource_type, resource.resource_name, configs)
+        )
     return DescribeConfigsResponse(0, results)
 
 
@@ -153,28 +155,28 @@ def _resources_once(resources: Iterable[DescribeConfigsResource]) -> list[Descri
     ]
 
 
-def _settings_of(asked: DescribeConfigsResource, context: RequestContext) -> list[ConfigEntry]:
+def _settings_of(resource: DescribeConfigsResource, context: RequestContext) -> list[ConfigEntry]:
     services = context.services
-    if asked.resource_type == TOPIC:
-        topic = valid_topic_of(context, asked.resource_name)
+    if resource.resource_type == TOPIC:
+        topic = valid_topic_of(context, resource.resource_name)
         return shown(topic.config, factor_of(topic))
-    if asked.resource_type == GROUP:
-        context.permissions.check(RESOURCE_GROUP, asked.resource_name)
-        return _shown_of_group(settings_of_group(context, asked.resource_name))
+    if resource.resource_type == GROUP:
+        context.permissions.check(RESOURCE_GROUP, resource.resource_name)
+        return _shown_of_group(settings_of_group(context, resource.resource_name))
     context.permissions.check_cluster()
-    if asked.resource_type == BROKER and not asked.resource_name:
+    if resource.resource_type == BROKER and not resource.resource_name:
         return []  # the cluster-wide broker defaults: Penstock has no such settings
-    if asked.resource_type == BROKER and asked.resource_name == str(services.config.node_id):
+    if resource.resource_type == BROKER and resource.resource_name == str(services.config.node_id):
         return shown_of_node(services.config)
-    text = f"no settings of {asked.resource_name!r} (type {asked.resource_type}) can be shown here"
+    text = f"no settings of {resource.resource_name!r} (type {resource.resource_type}) can be shown here"
     raise PenstockError(Reason.INVALID_ARGUMENT, text)
 
 
 def _described(setting: ConfigEntry, *, read_only: bool, synonyms: bool) -> DescribeConfigsResourceResult:
     name, value, source, kind = setting
-    others = [DescribeConfigsSynonym(name, value, source)] if synonyms else []
+    synonym_list = [DescribeConfigsSynonym(name, value, source)] if synonyms else []
     return DescribeConfigsResourceResult(
-        name, value, read_only, source, synonyms=others, config_type=kind, documentation=None
+        name, value, read_only, source, synonyms=synonym_list, config_type=kind, documentation=None
     )
 
 
@@ -186,22 +188,24 @@ async def alter_configs(
 ) -> replacing.AlterConfigsResponse:
     """Replace all settings of topics or share groups. Those that are not named get their defaults."""
     results = []
-    for asked in request.resources:
-        work = _replace(asked, context, validate_only=request.validate_only)
-        code, text = await _outcome(work, asked, context, is_dry_run=request.validate_only)
-        results.append(replacing.AlterConfigsResourceResponse(code, text, asked.resource_type, asked.resource_name))
+    for resource in request.resources:
+        work = _replace(resource, context, validate_only=request.validate_only)
+        code, text = await _outcome(work, resource, context, is_dry_run=request.validate_only)
+        results.append(
+            replacing.AlterConfigsResourceResponse(code, text, resource.resource_type, resource.resource_name)
+        )
     return replacing.AlterConfigsResponse(0, results)
 
 
-async def _replace(asked: replacing.AlterConfigsResource, context: RequestContext, *, validate_only: bool) -> None:
-    if asked.resource_type == GROUP:
-        _check_form([(name, SET, value) for name, value in asked.configs])
-        steps = dict.fromkeys(settings_of_group(context, asked.resource_name)) | dict(asked.configs)
-        await alter_share_group(context, asked.resource_name, list(steps.items()), validate_only=validate_only)
+async def _replace(resource: replacing.AlterConfigsResource, context: RequestContext, *, validate_only: bool) -> None:
+    if resource.resource_type == GROUP:
+        _check_form([(name, SET, value) for name, value in resource.configs])
+        steps = dict.fromkeys(settings_of_group(context, resource.resource_name)) | dict(resource.configs)
+        await alter_share_group(context, resource.resource_name, list(steps.items()), validate_only=validate_only)
         return
-    topic = _topic(asked.resource_type, asked.resource_name, context)
-    _check_form([(name, SET, value) for name, value in asked.configs])
-    wanted = dict.fromkeys([*SETTINGS, *topic.config.foreign]) | dict(asked.configs)
+    topic = _topic(resource.resource_type, resource.resource_name, context)
+    _check_form([(name, SET, value) for name, value in resource.configs])
+    wanted = dict.fromkeys([*SETTINGS, *topic.config.foreign]) | dict(resource.configs)
     await _alter(topic, _change_of(topic, wanted.items()), context, validate_only=validate_only)
 
 
@@ -210,34 +214,38 @@ async def alter_some(
 ) -> incremental.IncrementalAlterConfigsResponse:
     """Change single settings of topics or share groups."""
     results = []
-    for asked in request.resources:
-        work = _change(asked, context, validate_only=request.validate_only)
-        code, text = await _outcome(work, asked, context, is_dry_run=request.validate_only)
-        results.append(incremental.AlterConfigsResourceResponse(code, text, asked.resource_type, asked.resource_name))
+    for resource in request.resources:
+        work = _change(resource, context, validate_only=request.validate_only)
+        code, text = await _outcome(work, resource, context, is_dry_run=request.validate_only)
+        results.append(
+            incremental.AlterConfigsResourceResponse(code, text, resource.resource_type, resource.resource_name)
+        )
     return incremental.IncrementalAlterConfigsResponse(0, results)
 
 
-async def _change(asked: incremental.AlterConfigsResource, context: RequestContext, *, validate_only: bool) -> None:
-    if asked.resource_type == BROKER and all(step.config_operation == DELETE for step in asked.configs):
+async def _change(resource: incremental.AlterConfigsResource, context: RequestContext, *, validate_only: bool) -> None:
+    if resource.resource_type == BROKER and all(step.config_operation == DELETE for step in resource.configs):
         return  # a no-op: kafka-reassign-partitions.sh removes throttles that it may have set
-    if asked.resource_type == GROUP:
-        await alter_share_group(context, asked.resource_name, _group_steps(asked.configs), validate_only=validate_only)
+    if resource.resource_type == GROUP:
+        await alter_share_group(
+            context, resource.resource_name, _group_steps(resource.configs), validate_only=validate_only
+        )
         return
-    topic = _topic(asked.resource_type, asked.resource_name, context)
-    _check_form(asked.configs)
-    await _alter(topic, _change_of(topic, _steps(topic, asked.configs)), context, validate_only=validate_only)
+    topic = _topic(resource.resource_type, resource.resource_name, context)
+    _check_form(resource.configs)
+    await _alter(topic, _change_of(topic, _steps(topic, resource.configs)), context, validate_only=validate_only)
 
 
 async def _outcome(
     work: Coroutine[None, None, None],
-    asked: replacing.AlterConfigsResource | incremental.AlterConfigsResource,
+    resource: replacing.AlterConfigsResource | incremental.AlterConfigsResource,
     context: RequestContext,
     *,
     is_dry_run: bool,
 ) -> tuple[ErrorCode, str | None]:
     """Do the work if the client may change these settings. Return the error code and message."""
-    kind = {TOPIC: RESOURCE_TOPIC, GROUP: RESOURCE_GROUP}.get(asked.resource_type)
-    changed = (CLUSTER, CLUSTER_NAME) if kind is None else (kind, asked.resource_name)
+    kind = {TOPIC: RESOURCE_TOPIC, GROUP: RESOURCE_GROUP}.get(resource.resource_type)
+    changed = (CLUSTER, CLUSTER_NAME) if kind is None else (kind, resource.resource_name)
     try:
         with contextlib.closing(work), context.permissions.changing(*changed, is_dry_run=is_dry_run):
             await work
@@ -272,8 +280,8 @@ def _steps(topic: TopicInfo, asked: Sequence[incremental.AlterableConfig]) -> It
         if rule_of(name).kind is not ConfigType.LIST or operation not in {APPEND, SUBTRACT}:
             raise PenstockError(Reason.INVALID_CONFIG, f"{name} is not a list: nothing can be added or removed")
         step = with_item if operation == APPEND else without_item
-        present = next((one.value for one in shown(topic.config, factor_of(topic)) if one.name == name), "")
-        yield name, step(present, value or "")
+        current_value = next((one.value for one in shown(topic.config, factor_of(topic)) if one.name == name), "")
+        yield name, step(current_value, value or "")
 
 
 def _group_steps(asked: Sequence[incremental.AlterableConfig]) -> list[tuple[str, str | None]]:

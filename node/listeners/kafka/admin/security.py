@@ -77,12 +77,14 @@ MAX_FILTERS = 1_000
 
 async def create_acls(request: CreateAclsRequest, context: RequestContext) -> CreateAclsResponse:
     """Add ACLs. One that is wrong does not stop the others."""
-    wanted = [_acl_of(asked) for asked in request.creations]
-    problems = [asked if isinstance(asked, str) else None for asked in wanted]
-    valid = [asked for asked in wanted if isinstance(asked, AclInfo)]
+    acls_or_problems = [_acl_of(asked) for asked in request.creations]
+    problems = [asked if isinstance(asked, str) else None for asked in acls_or_problems]
+    valid = [asked for asked in acls_or_problems if isinstance(asked, AclInfo)]
     code, text = await _change_acls(valid, (), context)
-    if code is ErrorCode.NONE and (void := next(filter(None, (problem_of_host(acl.host) for acl in valid)), None)):
-        _log.warning("an ACL was added that allows nothing: %s", void)
+    if code is ErrorCode.NONE and (
+        host_problem := next(filter(None, (problem_of_host(acl.host) for acl in valid)), None)
+    ):
+        _log.warning("an ACL was added that allows nothing: %s", host_problem)
     return CreateAclsResponse(
         0,
         [
@@ -92,20 +94,20 @@ async def create_acls(request: CreateAclsRequest, context: RequestContext) -> Cr
     )
 
 
-def _acl_of(asked: AclCreation) -> AclInfo | str:
+def _acl_of(creation: AclCreation) -> AclInfo | str:
     """Return the ACL, or what is wrong with it."""
-    if asked.resource_pattern_type not in {LITERAL, PREFIXED}:
-        return f"the pattern of an ACL is LITERAL or PREFIXED, not of type {asked.resource_pattern_type}"
-    if asked.permission_type not in {ALLOW, DENY}:
-        return f"an ACL allows or denies; its permission type cannot be {asked.permission_type}"
+    if creation.resource_pattern_type not in {LITERAL, PREFIXED}:
+        return f"the pattern of an ACL is LITERAL or PREFIXED, not of type {creation.resource_pattern_type}"
+    if creation.permission_type not in {ALLOW, DENY}:
+        return f"an ACL allows or denies; its permission type cannot be {creation.permission_type}"
     acl = AclInfo(
-        resource_type=asked.resource_type,
-        resource_name=asked.resource_name,
-        prefixed=asked.resource_pattern_type == PREFIXED,
-        principal=asked.principal,
-        host=asked.host,
-        operation=asked.operation,
-        denies=asked.permission_type == DENY,
+        resource_type=creation.resource_type,
+        resource_name=creation.resource_name,
+        prefixed=creation.resource_pattern_type == PREFIXED,
+        principal=creation.principal,
+        host=creation.host,
+        operation=creation.operation,
+        denies=creation.permission_type == DENY,
     )
     # Kafka accepts any host. So does Penstock, except in a DENY that could never match and would mislead.
     return problem_of(acl) or (acl.denies and problem_of_host(acl.host)) or acl
@@ -129,13 +131,13 @@ async def describe_acls(request: DescribeAclsRequest, context: RequestContext) -
     """Show the ACLs that match a filter, by resource."""
     try:
         context.permissions.check_cluster()
-        found = _found(DeleteAclsFilter(*request), context)
+        matches = _found(DeleteAclsFilter(*request), context)
     except PenstockError as error:
         return DescribeAclsResponse(0, code_of(error), error.message)
     resources = []
-    for (kind, name, prefixed), acls in groupby(found, lambda acl: acl[:3]):
-        shown = [AclDescription(acl.principal, acl.host, acl.operation, _permission(acl)) for acl in acls]
-        resources.append(DescribeAclsResource(kind, name, PREFIXED if prefixed else LITERAL, shown))
+    for (kind, name, prefixed), acls in groupby(matches, lambda acl: acl[:3]):
+        descriptions = [AclDescription(acl.principal, acl.host, acl.operation, _permission(acl)) for acl in acls]
+        resources.append(DescribeAclsResource(kind, name, PREFIXED if prefixed else LITERAL, descriptions))
     return DescribeAclsResponse(0, ErrorCode.NONE, None, resources)
 
 
@@ -146,13 +148,13 @@ async def delete_acls(request: DeleteAclsRequest, context: RequestContext) -> De
     return DeleteAclsResponse(0, results + [refused] * (len(request.filters) - len(results)))
 
 
-async def _delete(asked: DeleteAclsFilter, context: RequestContext) -> DeleteAclsFilterResult:
+async def _delete(acl_filter: DeleteAclsFilter, context: RequestContext) -> DeleteAclsFilterResult:
     try:
-        found = _found(asked, context) if context.permissions.may(CLUSTER, CLUSTER_NAME) else ()
+        matches = _found(acl_filter, context) if context.permissions.may(CLUSTER, CLUSTER_NAME) else ()
     except PenstockError as error:
         return DeleteAclsFilterResult(code_of(error), error.message)
-    code, text = await _change_acls((), found, context)
-    return DeleteAclsFilterResult(code, text, () if code else [_deleted(acl) for acl in found])
+    code, text = await _change_acls((), matches, context)
+    return DeleteAclsFilterResult(code, text, () if code else [_deleted(acl) for acl in matches])
 
 
 def _deleted(acl: AclInfo) -> DeleteAclsMatchingAcl:
@@ -170,27 +172,27 @@ def _deleted(acl: AclInfo) -> DeleteAclsMatchingAcl:
     )
 
 
-def _found(asked: DeleteAclsFilter, context: RequestContext) -> list[AclInfo]:
+def _found(acl_filter: DeleteAclsFilter, context: RequestContext) -> list[AclInfo]:
     """Return the ACLs that match a Kafka filter, sorted. Raises INVALID_ARGUMENT."""
-    return [acl for acl in _matching(context.services.image.access.acls, asked) if acl.resource_type != SUBJECT]
+    return [acl for acl in _matching(context.services.image.access.acls, acl_filter) if acl.resource_type != SUBJECT]
 
 
-def _matching(acls: Iterable[AclInfo], asked: DeleteAclsFilter) -> list[AclInfo]:
-    pattern, permission = asked.pattern_type_filter, asked.permission_type
+def _matching(acls: Iterable[AclInfo], kafka_filter: DeleteAclsFilter) -> list[AclInfo]:
+    pattern, permission = kafka_filter.pattern_type_filter, kafka_filter.permission_type
     if pattern not in {ANY, MATCH, LITERAL, PREFIXED} or permission not in {ANY, DENY, ALLOW}:
         text = f"a filter cannot have the pattern type {pattern} or the permission type {permission}"
         raise PenstockError(Reason.INVALID_ARGUMENT, text)
-    wanted = v1.AclFilter(
-        operation=_number(asked.operation),  # type: ignore[arg-type]  # a plain int
-        resource_type=_number(asked.resource_type_filter),  # type: ignore[arg-type]
-        principal=asked.principal_filter,
-        host=asked.host_filter,
-        resource_name=asked.resource_name_filter,
+    own_filter = v1.AclFilter(
+        operation=_number(kafka_filter.operation),  # type: ignore[arg-type]  # a plain int
+        resource_type=_number(kafka_filter.resource_type_filter),  # type: ignore[arg-type]
+        principal=kafka_filter.principal_filter,
+        host=kafka_filter.host_filter,
+        resource_name=kafka_filter.resource_name_filter,
         prefixed=pattern == PREFIXED if pattern in {LITERAL, PREFIXED} else None,
         denies=permission == DENY if permission != ANY else None,
         affecting=pattern == MATCH,
     )
-    return matching(acls, wanted)
+    return matching(acls, own_filter)
 
 
 def _number(asked: int) -> int:
@@ -220,9 +222,9 @@ async def describe_credentials(
     except PenstockError as error:
         return DescribeUserScramCredentialsResponse(0, code_of(error), error.message)
     users = context.services.image.access.users
-    asked = Counter(user.name for user in request.users or ())
-    names = asked or sorted(name for name, user in users.items() if user.scram)
-    results = [_described(name, users.get(name), is_twice=asked[name] > 1) for name in names]
+    name_counts = Counter(user.name for user in request.users or ())
+    names = name_counts or sorted(name for name, user in users.items() if user.scram)
+    results = [_described(name, users.get(name), is_twice=name_counts[name] > 1) for name in names]
     return DescribeUserScramCredentialsResponse(0, ErrorCode.NONE, None, results)
 
 

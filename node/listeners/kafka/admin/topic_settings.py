@@ -161,10 +161,10 @@ def rule_of(name: str) -> ConfigValidator:
 def checked(name: str, value: str) -> str:
     """Return a value as it is shown. Raises INVALID_CONFIG."""
     rule = rule_of(name)
-    found = rule.read(value.strip(_BLANK))
-    if found is None:
+    normalized = rule.read(value.strip(_BLANK))
+    if normalized is None:
         raise PenstockError(Reason.INVALID_CONFIG, f"{name} cannot be {value[:100]!r}: it must be {rule.expected}")
-    return found
+    return normalized
 
 
 # ---- conversion
@@ -246,33 +246,33 @@ def change(asked: Iterable[tuple[str, str | None]], replication_factor: int = MA
 
     Raises INVALID_CONFIG.
     """
-    found = TopicConfigChange(pb.TopicConfig(), [])
+    config_change = TopicConfigChange(pb.TopicConfig(), [])
     for name, value in dict(asked).items():
-        kept = None if value is None else checked(name, value)
+        stored_text = None if value is None else checked(name, value)
         if name in SETTINGS:
-            kept = _put(found, SETTINGS[name], kept, replication_factor)
-        if kept is None:
-            found.reset.append(f"{name}=")
+            stored_text = _put(config_change, SETTINGS[name], stored_text, replication_factor)
+        if stored_text is None:
+            config_change.reset.append(f"{name}=")
         else:
-            found.config.explicit.append(f"{name}={kept}")
-    return found
+            config_change.config.explicit.append(f"{name}={stored_text}")
+    return config_change
 
 
 def _put(
-    found: TopicConfigChange, setting: KafkaConfigMapping, text: str | None, replication_factor: int
+    config_change: TopicConfigChange, setting: KafkaConfigMapping, text: str | None, replication_factor: int
 ) -> str | None:
     """Set or reset a field. Return the text if it must be stored too, because the field would be reported otherwise."""
     if text is None:
-        found.reset.append(setting.field)
+        config_change.reset.append(setting.field)
         return None
-    found.config.explicit.append(setting.field)
-    value, present = _effect(setting, text, replication_factor), getattr(found.config, setting.field)
+    config_change.config.explicit.append(setting.field)
+    value, field_value = _effect(setting, text, replication_factor), getattr(config_change.config, setting.field)
     if value is None:
-        found.reset.append(setting.field)
-    elif isinstance(present, Duration):
-        present.FromMilliseconds(value)
+        config_change.reset.append(setting.field)
+    elif isinstance(field_value, Duration):
+        field_value.FromMilliseconds(value)
     else:
-        setattr(found.config, setting.field, value)
+        setattr(config_change.config, setting.field, value)
     return None if setting.text(value) == text else text
 
 
@@ -283,11 +283,11 @@ def _effect(setting: KafkaConfigMapping, text: str, replication_factor: int) -> 
 
 def value_of(name: str, config: TopicConfig, replication_factor: int) -> str:
     """Return one of SETTINGS as it was set, or the value in effect if the two no longer agree."""
-    setting, kept = SETTINGS[name], config.foreign.get(name)
+    setting, stored_text = SETTINGS[name], config.foreign.get(name)
     value = getattr(config, setting.attribute)
     try:
-        if kept is not None and _effect(setting, checked(name, kept), replication_factor) == value:
-            return kept
+        if stored_text is not None and _effect(setting, checked(name, stored_text), replication_factor) == value:
+            return stored_text
     except PenstockError:  # a gRPC client has written it
         pass
     return setting.text(value)

@@ -78,12 +78,12 @@ async def create_topics(request: CreateTopicsRequest, context: RequestContext) -
     results = await context.connection.limits.heavy.gather(
         _create(topic, request, context) for topic in request.topics if names[topic.name] == 1
     )
-    twice = [
+    duplicates = [
         CreatableTopicResult(name, NO_ID, ErrorCode.INVALID_REQUEST, _TWICE, configs=None)
         for name, count in names.items()
         if count > 1
     ]
-    return CreateTopicsResponse(0, [*results, *twice])
+    return CreateTopicsResponse(0, [*results, *duplicates])
 
 
 async def _create(topic: CreatableTopic, request: CreateTopicsRequest, context: RequestContext) -> CreatableTopicResult:
@@ -92,22 +92,29 @@ async def _create(topic: CreatableTopic, request: CreateTopicsRequest, context: 
         with permissions.changing(
             TOPIC, topic.name, is_allowed=permissions.has_cluster, is_dry_run=request.validate_only
         ):
-            wanted = _creation(topic, context, validate_only=request.validate_only)
-            response = await context.services.controller.create_topic(wanted, controller_timeout_s(request.timeout_ms))
+            creation = _creation(topic, context, validate_only=request.validate_only)
+            response = await context.services.controller.create_topic(
+                creation, controller_timeout_s(request.timeout_ms)
+            )
     except PenstockError as error:
         return CreatableTopicResult(topic.name, NO_ID, _code(topic, error), in_kafkas_words(error), configs=None)
     await wait_for_metadata(context, response.metadata_version)
-    made = response.topic
-    count, factor = len(made.partitions), made.replication_factor
+    created = response.topic
+    count, factor = len(created.partitions), created.replication_factor
     if not permissions.to("DescribeConfigs").may(TOPIC, topic.name):
         return CreatableTopicResult(
-            topic.name, made.topic_id or NO_ID, ErrorCode.NONE, None, ErrorCode.TOPIC_AUTHORIZATION_FAILED, configs=None
+            topic.name,
+            created.topic_id or NO_ID,
+            ErrorCode.NONE,
+            None,
+            ErrorCode.TOPIC_AUTHORIZATION_FAILED,
+            configs=None,
         )
     configs = [
         CreatableTopicConfigs(setting.name, setting.value, config_source=setting.source)
-        for setting in shown(from_proto(made.config), made.replication_factor)
+        for setting in shown(from_proto(created.config), created.replication_factor)
     ]
-    return CreatableTopicResult(topic.name, made.topic_id or NO_ID, ErrorCode.NONE, None, 0, count, factor, configs)
+    return CreatableTopicResult(topic.name, created.topic_id or NO_ID, ErrorCode.NONE, None, 0, count, factor, configs)
 
 
 def _code(topic: CreatableTopic, error: PenstockError) -> ErrorCode:
@@ -154,8 +161,10 @@ async def create_partitions(request: CreatePartitionsRequest, context: RequestCo
     results = await context.connection.limits.heavy.gather(
         _add(topic, request, context) for topic in request.topics if names[topic.name] == 1
     )
-    twice = [CreatePartitionsTopicResult(name, ErrorCode.INVALID_REQUEST, _TWICE) for name in names if names[name] > 1]
-    return CreatePartitionsResponse(0, [*results, *twice])
+    duplicates = [
+        CreatePartitionsTopicResult(name, ErrorCode.INVALID_REQUEST, _TWICE) for name in names if names[name] > 1
+    ]
+    return CreatePartitionsResponse(0, [*results, *duplicates])
 
 
 async def _add(
@@ -164,16 +173,16 @@ async def _add(
     controller, timeout_s = context.services.controller, controller_timeout_s(request.timeout_ms)
     try:
         with context.permissions.changing(TOPIC, topic.name, is_dry_run=request.validate_only):
-            wanted = pb.AddPartitionsRequest(
+            addition = pb.AddPartitionsRequest(
                 name=topic.name,
                 partitions=max(0, topic.count_),
                 validate_only=request.validate_only,
                 assignments=[_assignment(one.broker_ids) for one in topic.assignments or ()],
             )
-            if wanted.assignments and context.services.image.feature_level < ASSIGNMENT_LEVEL:
+            if addition.assignments and context.services.image.feature_level < ASSIGNMENT_LEVEL:
                 check_level(context.services.image, ASSIGNMENT_LEVEL)
                 await controller.require_level(ASSIGNMENT_LEVEL, timeout_s)
-            response = await controller.add_partitions(wanted, timeout_s)
+            response = await controller.add_partitions(addition, timeout_s)
     except PenstockError as error:
         return CreatePartitionsTopicResult(topic.name, _code_of_adding(topic, error), in_kafkas_words(error))
     await wait_for_metadata(context, response.metadata_version)
@@ -200,23 +209,23 @@ async def delete_topics(request: DeleteTopicsRequest, context: RequestContext) -
 
 
 async def _delete(topic: DeleteTopicState, timeout_s: float, context: RequestContext) -> DeletableTopicResult:
-    known = context.services.image.topics.get(topic.topic_id)
-    name = known.name if known is not None else topic.name
+    info = context.services.image.topics.get(topic.topic_id)
+    name = info.name if info is not None else topic.name
     if topic.name is None:
-        wanted = pb.DeleteTopicRequest(topic_id=topic.topic_id)
+        deletion = pb.DeleteTopicRequest(topic_id=topic.topic_id)
     else:
-        wanted = pb.DeleteTopicRequest(name=topic.name)
+        deletion = pb.DeleteTopicRequest(name=topic.name)
     try:
         with context.permissions.changing(TOPIC, name or ""):
-            response = await context.services.controller.delete_topic(wanted, timeout_s)
+            response = await context.services.controller.delete_topic(deletion, timeout_s)
     except PenstockError as error:
         code = code_for(error, by_id=topic.name is None)
         if error.reason is not Reason.ACCESS_DENIED:
             return DeletableTopicResult(name, topic.topic_id, code, error.message)
         if name is None:
             return DeletableTopicResult(None, topic.topic_id, ErrorCode.UNKNOWN_TOPIC_ID, "no topic has this id")
-        shown = name if context.permissions.to("Metadata").may(TOPIC, name) else topic.name
-        return DeletableTopicResult(shown, topic.topic_id, code, "you may not delete this topic")
+        visible_name = name if context.permissions.to("Metadata").may(TOPIC, name) else topic.name
+        return DeletableTopicResult(visible_name, topic.topic_id, code, "you may not delete this topic")
     await wait_for_metadata(context, response.metadata_version)
     return DeletableTopicResult(name, response.topic_id, ErrorCode.NONE)
 
@@ -263,8 +272,8 @@ async def metadata(request: MetadataRequest, context: RequestContext) -> Encoded
     """Answer from this node's metadata, and create the topics that are missing."""
     refused = frozenset[str]()
     if request.topics:  # as in Kafka, a topic is described once however often it is named
-        once = {topic.name if topic.topic_id == NO_ID else topic.topic_id: topic for topic in request.topics}
-        request = request._replace(topics=list(once.values()))
+        distinct = {topic.name if topic.topic_id == NO_ID else topic.topic_id: topic for topic in request.topics}
+        request = request._replace(topics=list(distinct.values()))
     if context.services.config.kafka_auto_create_topics and request.allow_auto_topic_creation:
         missing = _missing(request, context)[:MOST_AUTO_CREATED]
         if missing:  # on failure the client gets UNKNOWN_TOPIC_OR_PARTITION, and retries
@@ -276,9 +285,9 @@ async def metadata(request: MetadataRequest, context: RequestContext) -> Encoded
 
 
 def _missing(request: MetadataRequest, context: RequestContext) -> list[str]:
-    known = context.services.image.topic_ids
+    existing = context.services.image.topic_ids
     named = {topic.name for topic in request.topics or () if topic.name and topic.topic_id == NO_ID}
-    missing = (name for name in named - OF_KAFKA if name not in known and topic_name_problem(name) is None)
+    missing = (name for name in named - OF_KAFKA if name not in existing and topic_name_problem(name) is None)
     return sorted(name for name in missing if context.permissions.may(TOPIC, name))
 
 

@@ -25,6 +25,7 @@ from penstock.v1 import transaction_service_pb2 as pb
 AT_ONCE = 2_000
 """How many ids are listed before the handler yields to the event loop."""
 NOT_OPEN = -1
+"""The start time that is reported when no transaction is open."""
 _STATES = {
     "Empty": pb.TRANSACTION_STATE_EMPTY,
     "Ongoing": pb.TRANSACTION_STATE_OPEN,
@@ -61,7 +62,7 @@ async def list_transactions(
         pattern = compiled(request.transactional_id_pattern) if request.transactional_id_pattern else None
     except PenstockError:
         return listing.ListTransactionsResponse(0, ErrorCode.INVALID_REGULAR_EXPRESSION)
-    found, producers = [], frozenset(request.producer_id_filters)
+    listed, producers = [], frozenset(request.producer_id_filters)
     try:
         for coordinator in list(context.services.transactions.coordinators.all()):
             async for one in _summaries(coordinator, states, max(0, request.duration_filter)):
@@ -69,10 +70,10 @@ async def list_transactions(
                     pattern is None or pattern.fullmatch(one.transactional_id)
                 )
                 if is_wanted and context.permissions.may(TRANSACTIONAL_ID, one.transactional_id):
-                    found.append(listing.TransactionState(one.transactional_id, one.producer_id, _NAMES[one.state]))
+                    listed.append(listing.TransactionState(one.transactional_id, one.producer_id, _NAMES[one.state]))
     except PenstockError as error:  # a partial list would be mistaken for the whole
         return listing.ListTransactionsResponse(0, _code(error), unknown)
-    return listing.ListTransactionsResponse(0, ErrorCode.NONE, unknown, found)
+    return listing.ListTransactionsResponse(0, ErrorCode.NONE, unknown, listed)
 
 
 async def _summaries(
@@ -96,15 +97,15 @@ async def describe_transactions(
     request: describing.DescribeTransactionsRequest, context: RequestContext
 ) -> describing.DescribeTransactionsResponse:
     """Describe ids, with the partitions that their transactions have written to."""
-    found = []
+    descriptions = []
     for transactional_id in dict.fromkeys(request.transactional_ids):
         try:
             context.permissions.check(TRANSACTIONAL_ID, transactional_id)
             coordinator = context.services.transactions.coordinators.find(transactional_id)
-            found.append(_described(transactional_id, coordinator.describe(transactional_id), context))
+            descriptions.append(_described(transactional_id, coordinator.describe(transactional_id), context))
         except PenstockError as error:
-            found.append(describing.TransactionState(_code(error), transactional_id))
-    return describing.DescribeTransactionsResponse(0, found)
+            descriptions.append(describing.TransactionState(_code(error), transactional_id))
+    return describing.DescribeTransactionsResponse(0, descriptions)
 
 
 def _described(
@@ -139,26 +140,27 @@ def _unfinished(answer: pb.DescribeTransactionResponse) -> Iterator[tuple[str, i
 MOST_PRODUCERS = 100_000
 """The most producers without an open transaction in one response. Those with one are always reported."""
 NOTHING = -1
+"""Kafka's value for an absent sequence, coordinator epoch or offset."""
 
 
 async def describe_producers(
     request: wire.DescribeProducersRequest, context: RequestContext
 ) -> wire.DescribeProducersResponse:
     """Describe each partition, once however often it is named. One that fails does not affect the others."""
-    asked: dict[str, set[int]] = {}
+    indexes_by_topic: dict[str, set[int]] = {}
     for topic in request.topics:
-        asked.setdefault(topic.name, set()).update(topic.partition_indexes)
-    topics, room = [], MOST_PRODUCERS
-    for name, indexes in asked.items():
+        indexes_by_topic.setdefault(topic.name, set()).update(topic.partition_indexes)
+    topics, producers_left = [], MOST_PRODUCERS
+    for name, indexes in indexes_by_topic.items():
         results = []
         for index in sorted(indexes):
             try:
-                found = await _producers(_log_of(name, index, context), room)
+                producers = await _producers(_log_of(name, index, context), producers_left)
             except PenstockError as error:
                 results.append(wire.PartitionResponse(index, _partition_code(error), error.message))
                 continue
-            room = max(0, room - len(found))
-            results.append(wire.PartitionResponse(index, ErrorCode.NONE, None, found))
+            producers_left = max(0, producers_left - len(producers))
+            results.append(wire.PartitionResponse(index, ErrorCode.NONE, None, producers))
         topics.append(wire.TopicResponse(name, results))
     return wire.DescribeProducersResponse(0, topics)
 
