@@ -91,14 +91,14 @@ def format_(  # noqa: PLR0913  the options of the command
     if new_cluster == join:
         raise typer.BadParameter("use exactly one of --new-cluster and --join")
     try:
-        given = None if token_file is None else read_token(token_file)
+        given_token = None if token_file is None else read_token(token_file)
         identity = Store.format(data_dir / "store", cluster_id=cluster_id, node_id=node_id)
         RaftJournal.format(data_dir / "raft", cluster_id=cluster_id, node_id=node_id, founding=new_cluster)
-        token = name_administrator(data_dir, administrator.strip(), wall_ms(), given) if administrator else None
+        token = name_administrator(data_dir, administrator.strip(), wall_ms(), given_token) if administrator else None
     except (StorageError, RaftError, OSError, FileError) as error:
         _fail(str(error))
     typer.echo(f"formatted {data_dir} for node {node_id} of cluster {cluster_id}, store id {identity.store_id.hex()}")
-    if token is not None and given is None:
+    if token is not None and given_token is None:
         typer.echo(f"token of {administrator}, which is shown only here: {token}")
 
 
@@ -213,9 +213,9 @@ def check_store(config: _ConfigFile) -> None:
     from penstock.node.recovery.store_check import check_store
 
     with _stopped_node(config) as node:
-        found = check_store(node)
-    typer.echo("\n".join(found) or f"{node.store_dir} has no damaged records")
-    if found:
+        damaged_ranges = check_store(node)
+    typer.echo("\n".join(damaged_ranges) or f"{node.store_dir} has no damaged records")
+    if damaged_ranges:
         _fail("keep the store and start the node: it repairs these ranges from other replicas")
 
 
@@ -229,10 +229,10 @@ def replace_store(config: _ConfigFile) -> None:
     from penstock.node.recovery import store_replacement
 
     with _stopped_node(config) as node:
-        store_id, former, only_here = store_replacement.replace_store(node)
+        store_id, old_store, only_here = store_replacement.replace_store(node)
     typer.echo(f"formatted {node.store_dir}, store id {store_id.hex()}; start the node, and its peers fill it")
-    if former is not None:
-        typer.echo(f"the former store is now {former}; delete it when the cluster is healthy, or for its space")
+    if old_store is not None:
+        typer.echo(f"the former store is now {old_store}; delete it when the cluster is healthy, or for its space")
     if only_here:
         typer.echo(
             f"warning: as far as this node knows, no other has all records of {', '.join(only_here)}. These partitions "
@@ -263,9 +263,9 @@ def recover_cluster(
     with _stopped_node(config) as node:
         forgets = f"With --join, node {node.node_id} forgets its metadata. It keeps its records."
         if not lost and confirm([forgets], "Has another node been recovered with --lost?"):
-            former = store_replacement.replace_journal(node)
+            old_journal = store_replacement.replace_journal(node)
             typer.echo(f"node {node.node_id} can join: name only the recovered node in its [voters], and start it")
-            typer.echo(f"its former metadata is in {former}; delete that when the cluster is healthy")
+            typer.echo(f"its former metadata is in {old_journal}; delete that when the cluster is healthy")
         elif lost and forced_recovery.recover(node, lost, confirm):
             typer.echo(
                 f"node {node.node_id} is the only voter: start it. No setting was changed, so writes, commits of "

@@ -511,8 +511,8 @@ LIMITS = frozenset({Reason.GROUP_FULL})
 
 def expected(api: str, error: PenstockError, code: ErrorCode) -> ErrorCode:
     """Return `code` if the API's clients handle it as intended, or else a substitute that they do handle."""
-    answers = EXPECTED_CODES[api]
-    may_end = error.reason.outcome is Outcome.DEFINITE or error.reason in LIMITS
-    if code in answers.goes_on or (may_end and code in answers.ends):
+    handled = EXPECTED_CODES[api]
+    may_report = error.reason.outcome is Outcome.DEFINITE or error.reason in LIMITS
+    if code in handled.goes_on or (may_report and code in handled.ends):
         return code
-    return answers.ends[0] if may_end else answers.goes_on[0]
+    return handled.ends[0] if may_report else handled.goes_on[0]

@@ -6,7 +6,7 @@ request stuck in the old one may still arrive. So a request is refused once if i
 connection, or may have done so without this coordinator's knowledge. It is accepted when it is retried on the same
 connection. A late request is never retried, since its client has closed that connection.
 
-Loop thread only.
+Loop thread only. Rule numbers refer to docs/replication-rules.md.
 """
 
 from collections import OrderedDict
@@ -53,8 +53,8 @@ class LateRequestFence:
 
     def knows(self, call: CoordinatorCall) -> bool:
         """Return whether the caller has sent a request in this term."""
-        heard = self._heard.get(call.caller)
-        return heard is not None and heard.term == call.term
+        last_call = self._heard.get(call.caller)
+        return last_call is not None and last_call.term == call.term
 
     def is_overtaken(self, call: CoordinatorCall) -> bool:
         """Return whether the caller has used a newer connection in this term."""
@@ -73,8 +73,8 @@ class LateRequestFence:
         is_in_turn = not self.is_overtaken(call) if self.knows(call) else may_begin or call.is_new
         refused = self._refused.pop(call.caller, {})
         if not is_in_turn and (call, request) not in refused.items():
-            others = list(refused.items())[1 - REFUSED_CONNECTIONS :]
-            _note(self._refused, call.caller, dict([*others, (call, request)]))
+            recent_refusals = list(refused.items())[1 - REFUSED_CONNECTIONS :]
+            _note(self._refused, call.caller, dict([*recent_refusals, (call, request)]))
             raise may_be_late()
         _note(self._heard, call.caller, call)
 
@@ -94,8 +94,8 @@ def call_at(
     return CoordinatorCall(caller, coordinator.leader_epoch, connection.id, connection.opened_ms > coordinator.began_ms)
 
 
-def _note(known: OrderedDict[Hashable, Value], key: Hashable, value: Value) -> None:
-    known[key] = value
-    known.move_to_end(key)
-    if len(known) > REMEMBERED:
-        known.popitem(last=False)
+def _note(entries: OrderedDict[Hashable, Value], key: Hashable, value: Value) -> None:
+    entries[key] = value
+    entries.move_to_end(key)
+    if len(entries) > REMEMBERED:
+        entries.popitem(last=False)

@@ -76,8 +76,12 @@ class MetadataResponseCache:
 
     def find(self, image: MetadataImage, key: _MetadataCacheKey) -> EncodedResponse | None:
         """Return the cached response for this image and key, if there is one."""
-        known = self._image
-        if image.nodes is not known.nodes or image.topics is not known.topics or image.access is not known.access:
+        cached_image = self._image
+        if (
+            image.nodes is not cached_image.nodes
+            or image.topics is not cached_image.topics
+            or image.access is not cached_image.access
+        ):
             self._image, self._found = image, {}
         return self._found.get(key)
 
@@ -122,39 +126,40 @@ class TopicEncodingCache:
         return {name: self._encoded(image.topics[image.topic_ids[name]], version) for name in visible}
 
     def _follow(self, image: MetadataImage) -> None:
+        """Switch to `image`. Evict the topics that have changed, or that have a replica on a node that has."""
         old, self._image = self._image, image
-        changed = {standing[0] for standing in _standings(old) ^ _standings(image)}
+        changed = {node_state[0] for node_state in _node_states(old) ^ _node_states(image)}
         if changed or image.topics is not old.topics:
             self._found = {
-                topic_id: found
-                for topic_id, found in self._found.items()
+                topic_id: by_version
+                for topic_id, by_version in self._found.items()
                 if (topic := old.topics[topic_id]) is image.topics.get(topic_id)
                 and (not changed or changed.isdisjoint(chain.from_iterable(map(_REPLICAS, topic.partitions))))
             }
 
     def _encoded(self, topic: TopicInfo, version: int) -> bytes:
-        found = self._found.setdefault(topic.topic_id, {})
-        if version not in found:
+        by_version = self._found.setdefault(topic.topic_id, {})
+        if version not in by_version:
             before, after = _around_topics(version)
             data = _written(MetadataResponse(topics=[_topic(self._image, topic)]), version)
-            found[version] = data[before : len(data) - after]
-        return found[version]
+            by_version[version] = data[before : len(data) - after]
+        return by_version[version]
 
 
 _REPLICAS = attrgetter("replicas")
 
 
-def _standings(image: MetadataImage) -> set[tuple[int, bool, bool]]:
+def _node_states(image: MetadataImage) -> set[tuple[int, bool, bool]]:
     """Return each node's id with the properties on which `leader_of` and `offline_of` depend."""
     return {(node_id, node.fenced, node.kafka_address is None) for node_id, node in image.nodes.items()}
 
 
-def _written(found: MetadataResponse, version: int) -> bytes:
+def _written(message: MetadataResponse, version: int) -> bytes:
     if version < _SINCE_LISTENER_NOT_FOUND:
-        topics = [topic._replace(partitions=[*map(_for_old_clients, topic.partitions)]) for topic in found.topics]
-        found = found._replace(topics=topics)
+        topics = [topic._replace(partitions=[*map(_for_old_clients, topic.partitions)]) for topic in message.topics]
+        message = message._replace(topics=topics)
     out = WriteBuffer()
-    METADATA_RESPONSE.writers[version](out, found)
+    METADATA_RESPONSE.writers[version](out, message)
     return bytes(out)
 
 
@@ -165,25 +170,27 @@ def _for_old_clients(partition: MetadataResponsePartition) -> MetadataResponsePa
 @cache
 def _around_topics(version: int) -> tuple[int, int]:
     """Return how many bytes of an empty response precede and follow its topics. Their count comes right before them."""
-    empty, other = (_written(MetadataResponse(topics=topics), version) for topics in ([], [MetadataResponseTopic()]))
-    before = 1 + next(at for at, byte in enumerate(empty) if byte != other[at])
+    empty, with_one_topic = (
+        _written(MetadataResponse(topics=topics), version) for topics in ([], [MetadataResponseTopic()])
+    )
+    before = 1 + next(at for at, byte in enumerate(empty) if byte != with_one_topic[at])
     return before, len(empty) - before
 
 
 def _with_topics(empty: bytes, topics: Collection[bytes], version: int) -> bytes:
     """Insert these encoded topics into a response that was written without any."""
     put = put_ccount if version >= METADATA_RESPONSE.flexible else put_count
-    none, count = bytearray(), bytearray()
-    put(none, 0)
+    zero_count, count = bytearray(), bytearray()
+    put(zero_count, 0)
     put(count, len(topics))
     at = len(empty) - _around_topics(version)[1]
-    return b"".join((empty[: at - len(none)], count, *topics, empty[at:]))
+    return b"".join((empty[: at - len(zero_count)], count, *topics, empty[at:]))
 
 
 def _with_operations(topic: bytes, operations: int, version: int) -> bytes:
     """Set an encoded topic's authorized operations. That is its last field, before the empty tagged ones."""
-    end = len(topic) - (version >= METADATA_RESPONSE.flexible)
-    return topic[: end - 4] + operations.to_bytes(4, "big", signed=True) + topic[end:]
+    unsubscribe = len(topic) - (version >= METADATA_RESPONSE.flexible)
+    return topic[: unsubscribe - 4] + operations.to_bytes(4, "big", signed=True) + topic[unsubscribe:]
 
 
 _CACHES = StateKey[dict[str, tuple[MetadataResponseCache, TopicEncodingCache]]]()
@@ -204,26 +211,28 @@ async def answer(
     if not context.services.access.authorizer.is_current():
         raise DisconnectError("the node does not serve, and its metadata may be outdated")
     services, version, permissions = context.services, context.version, context.permissions
-    asked = request.topics if request.topics is None else tuple(request.topics)
+    requested = request.topics if request.topics is None else tuple(request.topics)
     responses, encodings = _caches(context)
 
     def key_now() -> _MetadataCacheKey:
         controller_id = controller_of(context.advertised, services.controller_id())
-        return _MetadataCacheKey(version, controller_id, request._replace(topics=asked), permissions.asker, refused)
+        return _MetadataCacheKey(version, controller_id, request._replace(topics=requested), permissions.asker, refused)
 
     key = key_now()
-    if (kept := responses.find(context.advertised, key)) is not None:
-        return kept
-    if asked is None or (not asked and version < _SINCE_NULL_IS_ALL):
+    if (cached := responses.find(context.advertised, key)) is not None:
+        return cached
+    if requested is None or (not requested and version < _SINCE_NULL_IS_ALL):
         await encodings.prepare(context)
         key = key_now()
-        kept = responses.find(context.advertised, key)
-        return kept or responses.keep(key, _all_topics(request, context, key.controller_id, encodings))
-    found = response(context.advertised, request, key.controller_id, permissions)
+        cached = responses.find(context.advertised, key)
+        return cached or responses.keep(key, _all_topics(request, context, key.controller_id, encodings))
+    message = response(context.advertised, request, key.controller_id, permissions)
     if refused:
-        found = found._replace(topics=[_refused(topic) if topic.name in refused else topic for topic in found.topics])
-    encoded = EncodedResponse(_written(found, version))
-    return encoded if len(asked) > MOST_TOPICS else responses.keep(key, encoded)
+        message = message._replace(
+            topics=[_refused(topic) if topic.name in refused else topic for topic in message.topics]
+        )
+    encoded = EncodedResponse(_written(message, version))
+    return encoded if len(requested) > MOST_TOPICS else responses.keep(key, encoded)
 
 
 def _all_topics(
@@ -243,7 +252,7 @@ async def _reach_level(services: HandlerDependencies) -> None:
     if takes_kafka_batches(services.image):
         return
     changed = asyncio.Event()
-    end = services.view.subscribe(lambda _old, _new: changed.set())
+    unsubscribe = services.view.subscribe(lambda _old, _new: changed.set())
     try:
         async with asyncio.timeout(LEVEL_TIMEOUT_S):
             await allow_kafka_batches(services.image, services.controller, LEVEL_TIMEOUT_S)
@@ -253,7 +262,7 @@ async def _reach_level(services: HandlerDependencies) -> None:
     except (PenstockError, TimeoutError) as error:
         raise DisconnectError(f"the cluster cannot serve Kafka's clients yet: {error}") from error
     finally:
-        end()
+        unsubscribe()
 
 
 def response(
@@ -263,7 +272,7 @@ def response(
     brokers = [
         MetadataResponseBroker(node.node_id, *address_of(node), node.rack or None) for node in live_brokers(image)
     ]
-    topics = [_named(image, asked, permissions) for asked in request.topics or ()]
+    topics = [_named(image, requested, permissions) for requested in request.topics or ()]
     if request.include_topic_authorized_operations:
         topics = [
             topic._replace(topic_authorized_operations=permissions.operations(TOPIC, topic.name or ""))
@@ -313,18 +322,20 @@ def offline_of(image: MetadataImage, replicas: Sequence[int]) -> list[int]:
     return [node_id for node_id in replicas if node_id not in image.nodes or image.nodes[node_id].fenced]
 
 
-def _named(image: MetadataImage, asked: MetadataRequestTopic, permissions: RequestPermissions) -> MetadataResponseTopic:
-    by_id = asked.topic_id != NO_ID
-    topic_id = asked.topic_id if by_id else image.topic_ids.get(asked.name or "")
+def _named(
+    image: MetadataImage, requested: MetadataRequestTopic, permissions: RequestPermissions
+) -> MetadataResponseTopic:
+    by_id = requested.topic_id != NO_ID
+    topic_id = requested.topic_id if by_id else image.topic_ids.get(requested.name or "")
     topic = None if topic_id is None else image.topics.get(topic_id)
-    name = asked.name or "" if topic is None else topic.name
+    name = requested.name or "" if topic is None else topic.name
     if (topic is not None or not by_id) and not permissions.permits(TOPIC, name):  # do not reveal whether it exists
-        return MetadataResponseTopic(ErrorCode.TOPIC_AUTHORIZATION_FAILED, None if by_id else name, asked.topic_id)
+        return MetadataResponseTopic(ErrorCode.TOPIC_AUTHORIZATION_FAILED, None if by_id else name, requested.topic_id)
     if topic is not None:
         return _topic(image, topic)
     if by_id:
-        return MetadataResponseTopic(ErrorCode.UNKNOWN_TOPIC_ID, None, asked.topic_id)
-    return MetadataResponseTopic(code_of_missing(name), asked.name)
+        return MetadataResponseTopic(ErrorCode.UNKNOWN_TOPIC_ID, None, requested.topic_id)
+    return MetadataResponseTopic(code_of_missing(name), requested.name)
 
 
 def code_of_missing(name: str) -> ErrorCode:

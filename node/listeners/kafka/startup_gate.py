@@ -53,7 +53,7 @@ async def wait_for_startup(services: HandlerDependencies) -> None:
     if gate.is_over():
         return
     deadline, changed = loop_s() + SERVE_S, asyncio.Event()
-    end = services.view.subscribe(lambda _old, _new: changed.set())
+    unsubscribe = services.view.subscribe(lambda _old, _new: changed.set())
     try:
         while not gate.is_over():
             if services.first_served_s() is None and loop_s() >= deadline:
@@ -61,7 +61,7 @@ async def wait_for_startup(services: HandlerDependencies) -> None:
             await wait_with_timeout(changed, POLL_S)
             changed.clear()
     finally:
-        end()
+        unsubscribe()
 
 
 def _is_whole(services: HandlerDependencies) -> bool:
@@ -72,5 +72,5 @@ def _is_whole(services: HandlerDependencies) -> bool:
 def _are_missing(services: HandlerDependencies) -> bool:
     """Return whether a node with a Kafka address is still fenced, or a configured voter has never registered."""
     nodes = services.image.nodes
-    is_new = any(node_id not in nodes for node_id in services.config.voters)
-    return is_new or any(node.fenced and node.kafka_address is not None for node in nodes.values())
+    has_unregistered_voter = any(node_id not in nodes for node_id in services.config.voters)
+    return has_unregistered_voter or any(node.fenced and node.kafka_address is not None for node in nodes.values())

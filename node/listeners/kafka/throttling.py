@@ -132,8 +132,8 @@ class QuotaThrottle:
             return False
         info = self._connection.info
         meter = meter_of(self._quotas, info, client_id)
-        is_unnamed = info.identity is None and info.certificate_subject is not None
-        return is_unnamed or meter.has_limit(PRODUCED) or meter.has_limit(REQUESTS)
+        is_unidentified = info.identity is None and info.certificate_subject is not None
+        return is_unidentified or meter.has_limit(PRODUCED) or meter.has_limit(REQUESTS)
 
     def may_begin(self, request: ThrottledRequest) -> bool:
         """Return whether the client's quotas let its next request begin. If not, it waits. May be called again."""
@@ -158,8 +158,8 @@ class QuotaThrottle:
 
     def begin(self) -> bool:
         """Note that the request has begun. Return whether its usage must be metered."""
-        is_noted, self._granted = self._granted, False
-        return is_noted
+        is_metered, self._granted = self._granted, False
+        return is_metered
 
     def close(self) -> None:
         """Stop waiting, because the connection has ended and its next request will not begin."""
@@ -183,18 +183,18 @@ class QuotaThrottle:
         self._grant()
 
     async def _wait_to_write(self, meter: QuotaMeter, request: ThrottledRequest) -> None:
-        last_s, now_s = _last_beginning_s(request), asyncio.get_running_loop().time
-        least_s, debt = 0.0, debt_of(meter, PRODUCED)
+        deadline_s, now_s = _last_beginning_s(request), asyncio.get_running_loop().time
+        least_s, debt = 0.0, debt_of(meter, PRODUCED)  # the seconds to wait, and the key of the exceeded quota
         if debt[0] > LOOK_S and request.message.acks and self._connection.shed():
             del request
-            await asyncio.sleep(min(debt[0], last_s - now_s()))
+            await asyncio.sleep(min(debt[0], deadline_s - now_s()))
             await self._give_up(meter, debt[1])
             return
-        while (debt := debt_of(meter, PRODUCED))[0] > min(PATIENCE_S, last_s - now_s()):
-            if now_s() >= last_s:
+        while (debt := debt_of(meter, PRODUCED))[0] > min(PATIENCE_S, deadline_s - now_s()):
+            if now_s() >= deadline_s:
                 await self._give_up(meter, debt[1])
                 return
-            await asyncio.sleep(min(LOOK_S, last_s - now_s()))
+            await asyncio.sleep(min(LOOK_S, deadline_s - now_s()))
             least_s = PROBE_S  # even if nothing is owed by now
         try:
             with in_line(meter, request.size):
@@ -243,11 +243,11 @@ def _last_beginning_s(request: ThrottledRequest) -> float:
 
 def meter_of(quotas: QuotaManager, connection: ConnectionState, client_id: str) -> QuotaMeter:
     """Return the meter of a connection's client, which the connection keeps."""
-    known = connection.meter
+    meter = connection.meter
     user = user_of(connection)
-    if known is None or (known.user, known.client_id) != (user, client_id):
-        known = connection.meter = quotas.meter(user, client_id, caller_at(connection, client_id))
-    return known
+    if meter is None or (meter.user, meter.client_id) != (user, client_id):
+        meter = connection.meter = quotas.meter(user, client_id, caller_at(connection, client_id))
+    return meter
 
 
 def caller_at(connection: ConnectionState, client_id: str) -> MeteredCaller:

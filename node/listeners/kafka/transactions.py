@@ -3,6 +3,7 @@
 Clients with KIP-890 get a new epoch at the end of each transaction, as gRPC clients do. Older ones keep their first
 epoch, and add partitions and groups to the transaction before they write to them. In Penstock the leaders register
 those themselves, so AddPartitionsToTxn and AddOffsetsToTxn only check that the transaction may go on.
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import logging
@@ -131,13 +132,13 @@ async def init_transactional_producer(
     begin = InitProducerEvent(secrets.token_hex(8), request.transaction_timeout_ms, keeps_epoch=True)
     try:
         context.permissions.check(TRANSACTIONAL_ID, request.transactional_id or "")
-        taken = await _take_over(request.transactional_id or "", begin, present, context)
+        producer = await _take_over(request.transactional_id or "", begin, present, context)
     except PenstockError as error:
         epochs_rise = context.version >= 4  # PRODUCER_FENCED is known since then
         code = transaction_code("InitProducerId", error, epochs_rise=epochs_rise)
         return InitProducerIdResponse(0, code)
     context.connection.transactional_id = request.transactional_id or ""
-    return InitProducerIdResponse(0, ErrorCode.NONE, taken.producer_id, taken.producer_epoch)
+    return InitProducerIdResponse(0, ErrorCode.NONE, producer.producer_id, producer.producer_epoch)
 
 
 async def _take_over(
@@ -145,20 +146,20 @@ async def _take_over(
 ) -> TransactionKey:
     coordinators = context.services.transactions.coordinators
     await coordinators.ensure_topic(transactional_id, CREATE_TIMEOUT_S)
-    for left in reversed(range(TAKEOVERS)):
+    for attempts_left in reversed(range(TAKEOVERS)):
         try:
             coordinator = coordinators.find(transactional_id)
             if present is None:
                 call = call_at(coordinator, transactional_id, context.connection)
                 may_begin = not coordinator.has(transactional_id)
                 late_request_fence(context.services).check(call, begin.timeout_ms, may_begin=may_begin)
-            taken = await coordinator.take_over(transactional_id, begin, present)
+            producer = await coordinator.take_over(transactional_id, begin, present)
         except PenstockError as error:
-            if error.reason is not Reason.TRANSACTIONAL_ID_TAKEN or not left:
+            if error.reason is not Reason.TRANSACTIONAL_ID_TAKEN or not attempts_left:
                 raise
         else:
-            late_request_fence(context.services).hear(call_at(coordinator, taken, context.connection))
-            return taken
+            late_request_fence(context.services).hear(call_at(coordinator, producer, context.connection))
+            return producer
     raise AssertionError("unreachable")
 
 
@@ -234,9 +235,9 @@ def _note_add_request(call: CoordinatorCall, context: RequestContext) -> None:
     A request on a connection that is older than the coordinator's leadership may itself be late. So it does not make an
     unknown producer known, unless the client may be one that does not retry.
     """
-    known = late_request_fence(context.services)
-    if call.is_new or known.knows(call) or context.version < REPEATS_SINCE:
-        known.hear(call)
+    fence = late_request_fence(context.services)
+    if call.is_new or fence.knows(call) or context.version < REPEATS_SINCE:
+        fence.hear(call)
 
 
 async def end(request: EndTxnRequest, context: RequestContext) -> EndTxnResponse:
@@ -299,9 +300,9 @@ _CODES_WITHOUT_KIP_890 = {
 async def txn_offset_commit(request: TxnOffsetCommitRequest, context: RequestContext) -> TxnOffsetCommitResponse:
     """Stage the offsets. They are committed with the transaction, or not at all."""
     keys = {(topic.name, one.partition_index) for topic in request.topics for one in topic.partitions}
-    names = {topic.name for topic in request.topics if context.permissions.permits(TOPIC, topic.name)}
-    denied = {key: int(ErrorCode.TOPIC_AUTHORIZATION_FAILED) for key in keys if key[0] not in names}
-    known = {key for key in keys - denied.keys() if _is_known(*key, context)}
+    permitted_topics = {topic.name for topic in request.topics if context.permissions.permits(TOPIC, topic.name)}
+    denied = {key: int(ErrorCode.TOPIC_AUTHORIZATION_FAILED) for key in keys if key[0] not in permitted_topics}
+    existing = {key for key in keys - denied.keys() if _is_known(*key, context)}
     try:
         context.permissions.check(TRANSACTIONAL_ID, request.transactional_id)
         context.permissions.check(GROUP, request.group_id)
@@ -309,9 +310,9 @@ async def txn_offset_commit(request: TxnOffsetCommitRequest, context: RequestCon
             return _offsets_response(request, denied)
         if not request.member_id:
             await context.services.groups.coordinators.ensure_topic(request.group_id, FIND_TIMEOUT_S)
-        staging = await _staging(request, known, context)
+        staging = await _staging(request, existing, context)
         coordinator = coordinator_at(context, request.group_id)
-        results = (await coordinator.stage(staging, beside_members=True)).results if known else ()
+        results = (await coordinator.stage(staging, beside_members=True)).results if existing else ()
     except PenstockError as error:
         return _offsets_response(request, denied | dict.fromkeys(keys, _offsets_code(error, context)))
     codes = iter(
@@ -320,12 +321,12 @@ async def txn_offset_commit(request: TxnOffsetCommitRequest, context: RequestCon
             for result in results
         ]
     )
-    found = {}
+    staged_codes = {}
     for topic in request.topics:  # in the order of the staging
         for one in topic.partitions:
-            if (topic.name, one.partition_index) in known:
-                found[topic.name, one.partition_index] = next(codes)
-    return _offsets_response(request, found | denied)
+            if (topic.name, one.partition_index) in existing:
+                staged_codes[topic.name, one.partition_index] = next(codes)
+    return _offsets_response(request, staged_codes | denied)
 
 
 def _is_known(name: str, partition: int, context: RequestContext) -> bool:
@@ -335,7 +336,7 @@ def _is_known(name: str, partition: int, context: RequestContext) -> bool:
 
 
 async def _staging(
-    request: TxnOffsetCommitRequest, known: set[tuple[str, int]], context: RequestContext
+    request: TxnOffsetCommitRequest, existing: set[tuple[str, int]], context: RequestContext
 ) -> pb.StageOffsetsRequest:
     """Return the request for the group's coordinator, in the producer's present transaction."""
     services, present = (
@@ -347,7 +348,7 @@ async def _staging(
     transaction = present.transaction
     await services.locator.owners.check_transaction(context.permissions.caller, transaction.producer_id)
     check_instance(context, request.group_id, request.member_id, request.group_instance_id, request.generation_id)
-    partitions = {GroupPartition(services.image.topic_ids[name], partition) for name, partition in known}
+    partitions = {GroupPartition(services.image.topic_ids[name], partition) for name, partition in existing}
     _check_in_turn(request, present, partitions, context)
     member_id = request.member_id
     generation = generation_at(context, request.group_id, member_id, request.generation_id)
@@ -362,7 +363,7 @@ async def _staging(
     )
     for topic in request.topics:
         for one in topic.partitions:
-            if (topic.name, one.partition_index) in known:
+            if (topic.name, one.partition_index) in existing:
                 staging.offsets.add(
                     topic_id=services.image.topic_ids[topic.name],
                     partition=one.partition_index,
@@ -385,17 +386,17 @@ def _check_in_turn(
     this node has already seen the producer on a newer one. That does not hold after an abort, or if another node has
     coordinated the group meanwhile.
     """
-    named, coordinator = (
+    client_key, coordinator = (
         TransactionKey(request.producer_id, request.producer_epoch),
         coordinator_at(context, request.group_id),
     )
-    term = coordinator.leader_epoch, named, present.transaction.producer_id, present.committed_since
-    call = CoordinatorCall(("TxnOffsetCommit", request.group_id, named.producer_id), term, context.connection.id)
+    term = coordinator.leader_epoch, client_key, present.transaction.producer_id, present.committed_since
+    call = CoordinatorCall(("TxnOffsetCommit", request.group_id, client_key.producer_id), term, context.connection.id)
     offsets = frozenset(
         (topic.name, one.partition_index, one.committed_offset) for topic in request.topics for one in topic.partitions
     )
     has_staged = coordinator.membership.serving_core(request.group_id).is_in_flight(partitions)
-    is_first = present.transaction == named and not has_staged
+    is_first = present.transaction == client_key and not has_staged
     late_request_fence(context.services).check(call, (present.transaction, hash(offsets)), may_begin=is_first)
 
 
@@ -432,12 +433,12 @@ def _offsets_response(request: TxnOffsetCommitRequest, codes: Mapping[tuple[str,
     """Build the response from `codes`, by topic and partition. Partitions without a code are reported as unknown."""
     topics = []
     for topic in request.topics:
-        found = [codes.get((topic.name, one.partition_index)) for one in topic.partitions]
+        topic_codes = [codes.get((topic.name, one.partition_index)) for one in topic.partitions]
         partitions = [
             TxnOffsetCommitResponsePartition(
                 one.partition_index, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if code is None else code
             )
-            for one, code in zip(topic.partitions, found, strict=True)
+            for one, code in zip(topic.partitions, topic_codes, strict=True)
         ]
         topics.append(TxnOffsetCommitResponseTopic(topic.name, partitions))
     return TxnOffsetCommitResponse(topics=topics)

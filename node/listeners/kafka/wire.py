@@ -48,11 +48,11 @@ class WriteBuffer(bytearray):
         """All that was written, in order, for `writelines`."""
         if not self.cuts:
             return [memoryview(self)]
-        view, begin, found = memoryview(self), 0, list[Buffer]()
+        view, begin, parts = memoryview(self), 0, list[Buffer]()
         for position, inserted in self.cuts:
-            found += (view[begin:position], *inserted)
+            parts += (view[begin:position], *inserted)
             begin = position
-        return [*found, view[begin:]]
+        return [*parts, view[begin:]]
 
 
 class MessageCodec(NamedTuple, Generic[Message]):
@@ -74,7 +74,7 @@ class MessageCodec(NamedTuple, Generic[Message]):
     def read_within(self, most_items: int, version: int, frame: memoryview, position: int) -> tuple[Message, int]:
         """Return what `read` does, and how many items it has. Raises KafkaDecodeError, TooManyItemsError."""
         left = [most_items]
-        former = _allowance.set(left)
+        token = _allowance.set(left)
         try:
             message, end = self.readers[version](frame, position)
         except TooManyItemsError:
@@ -82,7 +82,7 @@ class MessageCodec(NamedTuple, Generic[Message]):
         except (KafkaDecodeError, error, IndexError, UnicodeDecodeError) as problem:
             raise KafkaDecodeError(f"no {self.message.__name__} of version {version}: {problem}") from problem
         finally:
-            _allowance.reset(former)
+            _allowance.reset(token)
         if end > len(frame):
             raise KafkaDecodeError(f"{self.message.__name__} is cut off")
         return message, most_items - left[0]
@@ -350,12 +350,12 @@ def get_items(frame: memoryview, at: int, size: int, read: Reader[Item]) -> tupl
     if size < 0:
         raise KafkaDecodeError("null, where an array must be")
     _count_items(size)
-    found: list[Item] = []
-    append = found.append
+    items: list[Item] = []
+    append = items.append
     for _ in range(size):
         item, at = read(frame, at)
         append(item)
-    return found, at
+    return items, at
 
 
 def get_numbers(frame: memoryview, at: int, size: int, kind: str, width: int) -> tuple[list[int], int]:
@@ -386,14 +386,14 @@ def get_tags(frame: memoryview, at: int) -> tuple[dict[int, memoryview], int]:
     """Read tagged fields: their bytes by tag."""
     size, at = get_varint(frame, at)
     _count_items(_fits(size, frame, at))
-    found = {}
+    fields = {}
     for _ in range(size):
         tag, at = get_varint(frame, at)
         length, at = get_varint(frame, at)
         end = at + _fits(length, frame, at)
-        found[tag] = frame[at:end]
+        fields[tag] = frame[at:end]
         at = end
-    return found, at
+    return fields, at
 
 
 def put_tags(out: bytearray, fields: Sequence[tuple[int, bytearray]]) -> None:

@@ -83,42 +83,42 @@ class PrometheusExporter:
         self._refresh = refresh
         self._sources = sources
         self._slow = (*slow, process_metrics)
-        self._taken: list[Metric] = []
-        self._taken_s = float("-inf")
+        self._collected: list[Metric] = []
+        self._collected_s = float("-inf")
         self._turn = asyncio.Lock()
         self._pages: dict[str, asyncio.Task[HttpPage]] = {}
         """The pages by format: those of the latest values, and those that are being rendered."""
 
     async def page(self, accept: str) -> HttpPage:
         """Return all metrics, in the format that the header `Accept` prefers. No name needs escaping in either."""
-        kind = f"{_OPEN_METRICS}; version=1.0.0" if choose_encoder(accept)[1].startswith(_OPEN_METRICS) else ""
-        making = self._pages.get(kind)
-        if making is None or (making.done() and loop_s() - self._taken_s >= FRESH_S):
-            making = self._pages[kind] = asyncio.get_running_loop().create_task(self._make(kind))
-        return await asyncio.shield(making)
+        page_format = f"{_OPEN_METRICS}; version=1.0.0" if choose_encoder(accept)[1].startswith(_OPEN_METRICS) else ""
+        rendering = self._pages.get(page_format)
+        if rendering is None or (rendering.done() and loop_s() - self._collected_s >= FRESH_S):
+            rendering = self._pages[page_format] = asyncio.get_running_loop().create_task(self._make(page_format))
+        return await asyncio.shield(rendering)
 
-    async def _make(self, kind: str) -> HttpPage:
+    async def _make(self, page_format: str) -> HttpPage:
         async with self._turn:
-            if loop_s() - self._taken_s >= FRESH_S:
+            if loop_s() - self._collected_s >= FRESH_S:
                 await self._take()
-            encode, media_type = choose_encoder(kind)
-            return HttpPage(200, await asyncio.to_thread(encode, _MetricsSnapshot(self._taken)), media_type)
+            encode, media_type = choose_encoder(page_format)
+            return HttpPage(200, await asyncio.to_thread(encode, _MetricsSnapshot(self._collected)), media_type)
 
     async def _take(self) -> None:
-        self._pages = {kind: making for kind, making in self._pages.items() if not making.done()}
+        self._pages = {page_format: rendering for page_format, rendering in self._pages.items() if not rendering.done()}
         if self._refresh is not None:
             await self._refresh()
-        self._taken = []
+        self._collected = []
         for source in self._sources:
             await asyncio.sleep(0)  # each takes a while in a large cluster
-            self._taken += source()
-        self._taken += await asyncio.to_thread(lambda: list(chain.from_iterable(take() for take in self._slow)))
-        self._taken_s = loop_s()
+            self._collected += source()
+        self._collected += await asyncio.to_thread(lambda: list(chain.from_iterable(take() for take in self._slow)))
+        self._collected_s = loop_s()
 
     def close(self) -> None:
         """Stop making pages."""
-        for making in self._pages.values():
-            making.cancel()
+        for rendering in self._pages.values():
+            rendering.cancel()
 
 
 class HealthProbes:

@@ -255,15 +255,15 @@ def group_metrics(lags: GroupLagMonitor) -> Iterator[Metric]:
     states = Counter(map(group_state, coordinated))
     rows = [((name,), states[state]) for name, state in _GROUP_STATES.items()]
     yield gauge("penstock_groups", "Consumer groups that this node coordinates", ("state",), rows)
-    shown = coordinated[:MAX_GROUPS]
-    members = [((one.group_id,), len(one.members)) for one in shown]
+    groups = coordinated[:MAX_GROUPS]
+    members = [((one.group_id,), len(one.members)) for one in groups]
     yield gauge("penstock_group_members", "Members of a consumer group", ("group",), members)
-    found = lags.shown(shown)
+    topic_lags = lags.shown(groups)
     text = "Records of a topic that a consumer group has not read yet"
-    records = [((group_id, lag.topic), lag.records) for group_id, lag in found]
+    records = [((group_id, lag.topic), lag.records) for group_id, lag in topic_lags]
     yield gauge("penstock_group_lag_records", text, _GROUP_TOPIC, records)
     text = "Age of the oldest record of a topic that a consumer group has not read yet"
-    seconds = [((group_id, lag.topic), lag.seconds) for group_id, lag in found]
+    seconds = [((group_id, lag.topic), lag.seconds) for group_id, lag in topic_lags]
     yield gauge("penstock_group_lag_seconds", text, _GROUP_TOPIC, seconds)
 
 
@@ -303,18 +303,20 @@ def queue_metrics(figures: QueueFigures, cache_limit: int) -> Iterator[Metric]:
     text = "Memory that the contents of jobs take, in all queues of this node"
     yield GaugeMetricFamily("penstock_queue_cache_bytes", text, figures.cached_bytes)
     yield GaugeMetricFamily("penstock_queue_cache_max_bytes", "Its limit. What does not fit is read again", cache_limit)
-    shown = [((one.queue,), one) for one in figures.shown]
+    queues = [((one.queue,), one) for one in figures.shown]
     for name, field, text in _QUEUE_COUNTS:
-        yield gauge(f"penstock_queue_{name}", text, _QUEUE, [(key, getattr(one.counts, field)) for key, one in shown])
-    most = [(key, one.settings.max_open) for key, one in shown]
-    yield gauge("penstock_queue_max_open_jobs", "With so many open jobs, a queue begins no further ones", _QUEUE, most)
-    ages = [(key, one.counts.oldest_age.ToMilliseconds() / 1000) for key, one in shown]
+        yield gauge(f"penstock_queue_{name}", text, _QUEUE, [(key, getattr(one.counts, field)) for key, one in queues])
+    max_open = [(key, one.settings.max_open) for key, one in queues]
+    yield gauge(
+        "penstock_queue_max_open_jobs", "With so many open jobs, a queue begins no further ones", _QUEUE, max_open
+    )
+    ages = [(key, one.counts.oldest_age.ToMilliseconds() / 1000) for key, one in queues]
     yield gauge("penstock_queue_oldest_job_seconds", "Age of the oldest job that is not settled", _QUEUE, ages)
     text = "Workers that hold jobs, wait for some, or have called of late"
-    yield gauge("penstock_queue_workers", text, _QUEUE, [(key, one.workers) for key, one in shown])
-    ended = [((*key, outcome), getattr(one.counts, outcome)) for key, one in shown for outcome in _OUTCOMES]
+    yield gauge("penstock_queue_workers", text, _QUEUE, [(key, one.workers) for key, one in queues])
+    ended = [((*key, outcome), getattr(one.counts, outcome)) for key, one in queues for outcome in _OUTCOMES]
     yield counter("penstock_queue_jobs", "Jobs that have left a queue", (*_QUEUE, "outcome"), ended)
-    expired = [(key, one.counts.expired) for key, one in shown]
+    expired = [(key, one.counts.expired) for key, one in queues]
     yield counter("penstock_queue_expired_leases", "Leases that ran out", _QUEUE, expired)
 
 
@@ -341,14 +343,14 @@ MAX_MIRRORS = 1_000
 def mirror_metrics(topics: Sequence[MirroredTopic]) -> Iterator[Metric]:
     """Return the mirrors' last known status and lag. There may be many series, so call it in a thread."""
     yield GaugeMetricFamily("penstock_mirrors", "Mirrored topics, at the one node that reports them", len(topics))
-    shown, labels = [((one.name,), one) for one in topics[:MAX_MIRRORS]], ("topic",)
-    rows = [((*key, MirrorStatus.Name(one.status).removeprefix("MIRROR_STATUS_").lower()), 1) for key, one in shown]
+    mirrors, labels = [((one.name,), one) for one in topics[:MAX_MIRRORS]], ("topic",)
+    rows = [((*key, MirrorStatus.Name(one.status).removeprefix("MIRROR_STATUS_").lower()), 1) for key, one in mirrors]
     yield gauge("penstock_mirror_status", "1 for the present status of a mirrored topic", (*labels, "status"), rows)
     text = "Offsets that the source had at the mirror's last reports, and that are not here"
-    yield gauge("penstock_mirror_lag_records", text, labels, [(key, one.behind_records) for key, one in shown])
+    yield gauge("penstock_mirror_lag_records", text, labels, [(key, one.behind_records) for key, one in mirrors])
     text = "All that the source had committed so long ago is here"
-    yield gauge("penstock_mirror_lag_seconds", text, labels, [(key, one.behind_ms / 1000) for key, one in shown])
-    stopped = [(key, one.stopped_partitions) for key, one in shown]
+    yield gauge("penstock_mirror_lag_seconds", text, labels, [(key, one.behind_ms / 1000) for key, one in mirrors])
+    stopped = [(key, one.stopped_partitions) for key, one in mirrors]
     yield gauge("penstock_mirror_stopped_partitions", "Partitions that the mirror cannot go on with", labels, stopped)
 
 
@@ -371,8 +373,8 @@ def limit_metrics(counts: Sequence[Count]) -> Iterator[Metric]:
     """Return the counts that have a limit, and their limits."""
     used = [((count.limit.label,), count.used) for count in counts]
     yield gauge("penstock_limit_used", "A count that has a limit; the highest, if many have it", ("limit",), used)
-    most = [((count.limit.label,), count.most) for count in counts]
-    yield gauge("penstock_limit_max", "The limit of that count", ("limit",), most)
+    limits = [((count.limit.label,), count.most) for count in counts]
+    yield gauge("penstock_limit_max", "The limit of that count", ("limit",), limits)
 
 
 def certificate_metrics(files: Iterable[CertificateFiles]) -> Iterator[Metric]:
@@ -448,8 +450,8 @@ class EventLoopLagMonitor:
 
 def connection_metrics(ports: Mapping[str, int]) -> Iterator[Metric]:
     """Return the open connections of each listener. Reads files, so call it in a thread. Only on Linux."""
-    found = _system.established_by_port()
-    rows = [] if found is None else [((name,), found[port]) for name, port in ports.items()]
+    by_port = _system.established_by_port()
+    rows = [] if by_port is None else [((name,), by_port[port]) for name, port in ports.items()]
     yield gauge("penstock_connections", "Open TCP connections of a listener", ("listener",), rows)
 
 

@@ -14,13 +14,13 @@ OFFLINE, UNDER_MIN_ISR = "OFFLINE_PARTITION", "UNDER_MIN_ISR"
 
 def problem_counts(image: MetadataImage, node_id: int, *, is_controller: bool) -> Counter[str]:
     """Return how many of the partitions that this node counts have each problem, such as UNDER_MIN_ISR."""
-    found: Counter[str] = Counter()
+    counts: Counter[str] = Counter()
     for topic in image.topics.values():
         for info in topic.partitions:
             problem = partition_problem(topic, info)
             if problem is not None and (is_controller if problem == OFFLINE else info.leader == node_id):
-                found[problem] += 1
-    return found
+                counts[problem] += 1
+    return counts
 
 
 class PartitionChangeCounter:
@@ -38,10 +38,10 @@ class PartitionChangeCounter:
         if old.topics is new.topics:
             return
         for topic_id, topic in new.topics.items():
-            former = old.topics.get(topic_id)
-            if former is None or former is topic:
+            old_topic = old.topics.get(topic_id)
+            if old_topic is None or old_topic is topic:
                 continue
-            for before, after in zip(former.partitions, topic.partitions, strict=False):  # there may be more now
+            for before, after in zip(old_topic.partitions, topic.partitions, strict=False):  # there may be more now
                 if before is not after and after.leader == self._node_id:
                     self._count(before, after)
 

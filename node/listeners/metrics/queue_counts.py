@@ -47,27 +47,29 @@ class QueueCountMonitor:
     async def refresh(self) -> None:
         """Count again."""
         image, pace = self._image(), LoopWorkBudget()
-        own = await self._own(image, pace)
-        shown = {image.queues[name].queue_id: name for name in heapq.nsmallest(MAX_QUEUES, own)}
-        counted = self._counted = {queue_id: one for queue_id, one in self._counted.items() if queue_id in shown}
-        left = ROUND_PARTITIONS
-        for queue_id in [*(queue_id for queue_id in shown if queue_id not in counted), *counted]:
-            if left <= 0:
+        coordinators = await self._own(image, pace)
+        names_by_id = {image.queues[name].queue_id: name for name in heapq.nsmallest(MAX_QUEUES, coordinators)}
+        counted = self._counted = {queue_id: one for queue_id, one in self._counted.items() if queue_id in names_by_id}
+        partitions_left = ROUND_PARTITIONS
+        for queue_id in [*(queue_id for queue_id in names_by_id if queue_id not in counted), *counted]:
+            if partitions_left <= 0:
                 break
-            coordinator = own[shown[queue_id]]
-            queue = coordinator.core.view(image.queues[shown[queue_id]])
+            coordinator = coordinators[names_by_id[queue_id]]
+            queue = coordinator.core.view(image.queues[names_by_id[queue_id]])
             partitions = sum(map(len, queue.partitions.values()))
-            left -= partitions
+            partitions_left -= partitions
             await pace.admit(QUEUE_ITEMS + PARTITION_ITEMS * partitions + queue.context.open_jobs // JOBS_PER_ITEM)
             counted.pop(queue_id, None)
-            if (summary := self._summary(coordinator, shown[queue_id])) is not None:
+            if (summary := self._summary(coordinator, names_by_id[queue_id])) is not None:
                 counted[queue_id] = summary
         cached_bytes = sum(one.core.context.cached_bytes for one in self._coordinators.all())
-        self.figures = QueueFigures(len(own), cached_bytes, [counted[one] for one in shown if one in counted])
+        self.figures = QueueFigures(
+            len(coordinators), cached_bytes, [counted[one] for one in names_by_id if one in counted]
+        )
 
     async def _own(self, image: MetadataImage, pace: LoopWorkBudget) -> dict[str, QueueCoordinator]:
         """Return the coordinators that serve on this node, by the names of their queues."""
-        topic, own = self._coordinators.topic, {}
+        topic, coordinators = self._coordinators.topic, {}
         serving = {
             one.partition.key.partition: one for one in self._coordinators.all() if one.state is CoordinatorState.ACTIVE
         }
@@ -75,8 +77,8 @@ class QueueCountMonitor:
             for name in image.queues:
                 await pace.admit(1)
                 if (coordinator := serving.get(queues_index(name, len(topic.partitions)))) is not None:
-                    own[name] = coordinator
-        return own
+                    coordinators[name] = coordinator
+        return coordinators
 
     def _summary(self, coordinator: QueueCoordinator, name: str) -> pb.QueueSummary | None:
         """Return None if the queue has moved or was deleted since the round began."""

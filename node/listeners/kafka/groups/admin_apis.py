@@ -80,18 +80,18 @@ async def list_groups(request: ListGroupsRequest, context: RequestContext) -> Li
     """List the groups that this node coordinates: clients ask every node."""
     states = {state.lower() for state in request.states_filter}
     types = {kind.lower() for kind in request.types_filter}
-    listed, shows_all, pace = [], context.permissions.has_cluster, LoopWorkBudget()
+    listed, may_list_all, pace = [], context.permissions.has_cluster, LoopWorkBudget()
     for group in context.services.image.groups_led_by(context.services.config.node_id):
         await pace.admit(MEMBER_ITEMS * (1 + len(group.members)))
-        if not shows_all and not context.permissions.may(GROUP, group.group_id):
+        if not may_list_all and not context.permissions.may(GROUP, group.group_id):
             continue
-        entry, names = _listed(group, context)
-        if (not states or states & names) and (not types or entry.group_type in types):
+        entry, state_names = _listed(group, context)
+        if (not states or states & state_names) and (not types or entry.group_type in types):
             listed.append(entry)
     for name in listed_here(context) if not types or SHARE in types else ():
         await pace.admit(MEMBER_ITEMS)
         state = state_of(context, name)
-        if (shows_all or context.permissions.may(GROUP, name)) and (not states or state.lower() in states):
+        if (may_list_all or context.permissions.may(GROUP, name)) and (not states or state.lower() in states):
             listed.append(ListedGroup(name, SHARE, state, SHARE))
     return ListGroupsResponse(groups=listed)
 
@@ -102,10 +102,10 @@ def _listed(group: ConsumerGroupMetadata, context: RequestContext) -> tuple[List
     if core is not None and not group.members:
         return ListedGroup(group.group_id, core.protocol_type, core.phase.value, "classic"), {core.phase.value.lower()}
     state = group_state(group)
-    names = {_CLASSIC_STATES[state].lower(), _CONSUMER_STATES[state].lower()}
+    state_names = {_CLASSIC_STATES[state].lower(), _CONSUMER_STATES[state].lower()}
     if _has_newer_members(group, context):
-        return ListedGroup(group.group_id, CONSUMER, _CONSUMER_STATES[state], CONSUMER), names
-    return ListedGroup(group.group_id, CONSUMER, _CLASSIC_STATES[state], "classic"), names
+        return ListedGroup(group.group_id, CONSUMER, _CONSUMER_STATES[state], CONSUMER), state_names
+    return ListedGroup(group.group_id, CONSUMER, _CLASSIC_STATES[state], "classic"), state_names
 
 
 def _has_newer_members(group: ConsumerGroupMetadata, context: RequestContext) -> bool:
@@ -278,11 +278,11 @@ def _shows_topics(group: ConsumerGroupMetadata, context: RequestContext) -> bool
 
 
 def _consumer_member(member: GroupMemberInfo, group: ConsumerGroupMetadata, image: MetadataImage, kind: int) -> Member:
-    settled = member.owned.keys() == member.target
+    has_target = member.owned.keys() == member.target
     return Member(
         member.member_id,
         member.instance_id or None,
-        member_epoch=group.generation if settled else group.generation - 1,
+        member_epoch=group.generation if has_target else group.generation - 1,
         client_id=member.client_id,
         client_host=_host(member),
         subscribed_topic_names=member.topics,

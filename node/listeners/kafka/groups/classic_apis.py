@@ -2,6 +2,7 @@
 
 For consumers with a known assignor, the server assigns the partitions: no member is the group leader, and none waits
 for the others (see reconciliation.py). Other groups assign by themselves (see client_assigned.py).
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import uuid
@@ -193,15 +194,15 @@ def _check_in_turn(request: JoinGroupRequest, context: RequestContext) -> None:
     """
     group_id, member_id, instance_id = request.group_id, request.member_id, request.group_instance_id
     coordinator, members = coordinator_at(context, group_id), members_at(context, group_id)
-    holders = client_assigned.instance_ids(group_id, context) or {
+    instance_ids_by_member = client_assigned.instance_ids(group_id, context) or {
         one.member_id: one.instance_id for one in members.core.group.members.values()
     }
-    known = late_request_fence(context.services)
-    if instance_id and member_id not in holders:
+    fence = late_request_fence(context.services)
+    if instance_id and member_id not in instance_ids_by_member:
         call = call_at(coordinator, ("instance", group_id, instance_id), context.connection)
-        known.check(call, may_begin=instance_id not in holders.values())
+        fence.check(call, may_begin=instance_id not in instance_ids_by_member.values())
     call = call_at(coordinator, ("JoinGroup", group_id, member_id), context.connection)
-    known.check(call, may_begin=member_id not in holders)
+    fence.check(call, may_begin=member_id not in instance_ids_by_member)
 
 
 async def _join(
@@ -237,16 +238,16 @@ async def _generation(members: KafkaGroupMembers, joining: MemberJoinRequest, co
 def _joining(
     request: JoinGroupRequest, protocol: JoinGroupRequestProtocol, context: RequestContext, members: KafkaGroupMembers
 ) -> MemberJoinRequest:
-    said = read_subscription(protocol.metadata)
-    present = members.core.group.members.get(request.member_id)
-    former = None if present is None else subscription_of(present)
-    subscription = kafka_subscription(said.topics, "", members.catalog, former)
+    sent_subscription = read_subscription(protocol.metadata)
+    stored_member = members.core.group.members.get(request.member_id)
+    old_subscription = None if stored_member is None else subscription_of(stored_member)
+    subscription = kafka_subscription(sent_subscription.topics, "", members.catalog, old_subscription)
     member = classic_member(
         request, ASSIGNORS[protocol.name], MemberClientInfo(context.client_id, context.connection.host)
     )
-    reads = partitions_of(dict(said.owned_partitions), context.services.image)
+    owned = partitions_of(dict(sent_subscription.owned_partitions), context.services.image)
     member = replace(member, topics=subscription.topics, pattern=subscription.pattern)
-    return MemberJoinRequest(member, reads, said.generation_id)
+    return MemberJoinRequest(member, owned, sent_subscription.generation_id)
 
 
 # ---- SyncGroup, Heartbeat
@@ -268,17 +269,19 @@ async def sync_group(request: SyncGroupRequest, context: RequestContext) -> Sync
         members = members_at(context, request.group_id)
         members.check_present(request.member_id, context.connection)
         member = members.heard(request.member_id, context.connection)
-        told = member.classic.on_sync(request.generation_id, members.view(member))
+        partitions = member.classic.on_sync(request.generation_id, members.view(member))
     except PenstockError as error:
         return SyncGroupResponse(error_code=_code_in(request.generation_id, "SyncGroup", error))
-    if told is None:
+    if partitions is None:
         return SyncGroupResponse(error_code=ErrorCode.REBALANCE_IN_PROGRESS)
-    return _synced(request, indexes_by_name(told, context.services.image))
+    return _synced(request, indexes_by_name(partitions, context.services.image))
 
 
-def _synced(request: SyncGroupRequest, told: Partitions) -> SyncGroupResponse:
+def _synced(request: SyncGroupRequest, partitions: Partitions) -> SyncGroupResponse:
     return SyncGroupResponse(
-        protocol_type=request.protocol_type, protocol_name=request.protocol_name, assignment=write_assignment(told)
+        protocol_type=request.protocol_type,
+        protocol_name=request.protocol_name,
+        assignment=write_assignment(partitions),
     )
 
 
@@ -312,13 +315,15 @@ async def leave_group(request: LeaveGroupRequest, context: RequestContext) -> Le
     The request is valid on any connection: franz-go leaves on an older one than it joins on. No client keeps using an
     id with which it has asked to leave, so a late request cannot remove a member that still reads.
     """
-    asked = request.members if context.version >= MEMBERS_SINCE else [MemberIdentity(request.member_id)]
-    if len(asked) > MAX_GROUP_MEMBERS:
+    identities = request.members if context.version >= MEMBERS_SINCE else [MemberIdentity(request.member_id)]
+    if len(identities) > MAX_GROUP_MEMBERS:
         return LeaveGroupResponse(error_code=ErrorCode.INVALID_REQUEST)
     try:
         members = None if is_client_assigned(request.group_id, context) else members_at(context, request.group_id)
-        leaving = {one.member_id or members.holder(one.group_instance_id or "") for one in asked if members is not None}
-        results = [_leave(request.group_id, identity, context) for identity in asked]
+        leaving = {
+            one.member_id or members.holder(one.group_instance_id or "") for one in identities if members is not None
+        }
+        results = [_leave(request.group_id, identity, context) for identity in identities]
         if members is not None:
             await members.until_gone(leaving)
     except PenstockError as error:

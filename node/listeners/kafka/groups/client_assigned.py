@@ -1,6 +1,7 @@
 """Classic groups with client-side assignment, as those of Kafka Connect, Schema Registry and Kafka Streams.
 
 The groups are implemented in node/coordinators/group/client_assigned; this module translates their messages.
+Rule numbers refer to docs/replication-rules.md.
 """
 
 from penstock.node.coordinators.group.client_assigned.core import (
@@ -90,9 +91,9 @@ def _note_connection(
     """Tell the coordinator which connection a member uses, and when that connection ends."""
     connection = context.connection
     groups.heard(group_id, member_id, connection.id)
-    told = connection.state.get_or_create(_TOLD_OF_CLOSE, set)
-    if groups not in told:
-        told.add(groups)
+    notified_on_close = connection.state.get_or_create(_TOLD_OF_CLOSE, set)
+    if groups not in notified_on_close:
+        notified_on_close.add(groups)
         connection.on_close.append(lambda: groups.close_connection(connection.id))
 
 
@@ -149,12 +150,13 @@ def leave(group_id: str, member_id: str, instance_id: str, context: RequestConte
     groups = coordinator_at(context, group_id).client_assigned
     core = groups.find(group_id)
     members = [] if core is None else core.members
-    found = next(
+    # An empty member id or instance id matches any member, but one of the two must be given.
+    leaving_id = next(
         (m.member_id for m in members if member_id in {m.member_id, ""} and instance_id in {m.instance_id, ""}), ""
     )
-    if not found or not (member_id or instance_id):
+    if not leaving_id or not (member_id or instance_id):
         return ErrorCode.UNKNOWN_MEMBER_ID
-    groups.leave(group_id, found)
+    groups.leave(group_id, leaving_id)
     return ErrorCode.NONE
 
 

@@ -105,22 +105,23 @@ async def _serve(
         check_instance(context, request.group_id, request.member_id, request.instance_id, request.member_epoch)
         member = members.heard(request.member_id, context.connection)
         member.order.admits(context.connection.id)  # also if this is its first request here
-        says = member.subscription.update(request.subscribed_topic_names, request.subscribed_topic_regex)
+        has_subscription = member.subscription.update(request.subscribed_topic_names, request.subscribed_topic_regex)
         depends_on_rights = member.subscription.regex and not context.permissions.caller.is_open
-        if (says or depends_on_rights) and not member.consumer.is_unknown(beat):
+        if (has_subscription or depends_on_rights) and not member.consumer.is_unknown(beat):
             beat = beat._replace(resubscribes=await _subscribe(member, members, context))
     view = members.view(member)
     if generation_of(request.member_epoch) > view.generation:
         return _refused(request, ErrorCode.FENCED_MEMBER_EPOCH, f"the group is in generation {view.generation} only")
-    answer = member.consumer.on_heartbeat(beat, view, context.services.image.topics)
-    members.release(member, answer.released)
-    members.core.on_revocation_told(member.member_id, answer.revokes, members.now_ms())
-    if answer.asks_for_all:
+    result = member.consumer.on_heartbeat(beat, view, context.services.image.topics)
+    members.release(member, result.released)
+    members.core.on_revocation_told(member.member_id, result.revokes, members.now_ms())
+    if result.asks_for_all:
         return _refused(request, ErrorCode.COORDINATOR_NOT_AVAILABLE, "the coordinator needs a full heartbeat; send it")
-    return _response(member, answer)
+    return _response(member, result)
 
 
 def _named(request: ConsumerGroupHeartbeatRequest) -> frozenset[GroupPartition] | None:
+    """Return the partitions that the member says it owns, or None if the heartbeat leaves them out."""
     if request.member_epoch == JOINS:
         return frozenset()
     if request.topic_partitions is None:
@@ -130,13 +131,17 @@ def _named(request: ConsumerGroupHeartbeatRequest) -> frozenset[GroupPartition] 
     )
 
 
-def _response(member: KafkaGroupMember, answer: HeartbeatResult) -> ConsumerGroupHeartbeatResponse:
-    told = answer.assignment
-    assignment = None if told is None else Assignment([TopicPartitions(*one) for one in indexes_by_topic(told).items()])
+def _response(member: KafkaGroupMember, result: HeartbeatResult) -> ConsumerGroupHeartbeatResponse:
+    partitions = result.assignment
+    assignment = (
+        None
+        if partitions is None
+        else Assignment([TopicPartitions(*one) for one in indexes_by_topic(partitions).items()])
+    )
     return ConsumerGroupHeartbeatResponse(
         member_id=member.member_id,
-        member_epoch=answer.epoch,
-        heartbeat_interval_ms=answer.interval_ms,
+        member_epoch=result.epoch,
+        heartbeat_interval_ms=result.interval_ms,
         assignment=assignment,
     )
 
@@ -144,8 +149,8 @@ def _response(member: KafkaGroupMember, answer: HeartbeatResult) -> ConsumerGrou
 async def _join(
     request: ConsumerGroupHeartbeatRequest, context: RequestContext, members: KafkaGroupMembers
 ) -> KafkaGroupMember:
-    said = ConsumerSubscription()
-    said.update(request.subscribed_topic_names, request.subscribed_topic_regex)
+    sent_subscription = ConsumerSubscription()
+    sent_subscription.update(request.subscribed_topic_names, request.subscribed_topic_regex)
     rebalance_ms = request.rebalance_timeout_ms if request.rebalance_timeout_ms > 0 else REBALANCE_TIMEOUT_MS
     wanted = GroupMemberInfo(
         request.member_id or str(uuid.uuid4()),
@@ -159,29 +164,34 @@ async def _join(
     await members.end_removal(wanted.member_id)
     may_read = members.unconfirmed(wanted.member_id)
     member = await members.join(
-        MemberJoinRequest(_subscribed(wanted, said, members, context), may_read), context.connection
+        MemberJoinRequest(_subscribed(wanted, sent_subscription, members, context), may_read), context.connection
     )
-    member.consumer, member.subscription, member.speaks_classic = ConsumerMember(may_read), said, False
+    member.consumer, member.subscription, member.speaks_classic = ConsumerMember(may_read), sent_subscription, False
     return member
 
 
 async def _subscribe(member: KafkaGroupMember, members: KafkaGroupMembers, context: RequestContext) -> bool:
     """Give the member the subscription that it has named. Return whether that is a change."""
-    present = members.core.group.members[member.member_id]
-    wanted = _subscribed(present, member.subscription, members, context)
-    if wanted != present:
+    stored_member = members.core.group.members[member.member_id]
+    wanted = _subscribed(stored_member, member.subscription, members, context)
+    if wanted != stored_member:
         await members.subscribe(member, wanted)
-    return wanted != present
+    return wanted != stored_member
 
 
 def _subscribed(
-    member: GroupMemberInfo, said: ConsumerSubscription, members: KafkaGroupMembers, context: RequestContext
+    member: GroupMemberInfo,
+    sent_subscription: ConsumerSubscription,
+    members: KafkaGroupMembers,
+    context: RequestContext,
 ) -> GroupMemberInfo:
     """Return the member with the subscription that it has named, without what its user may not read."""
-    present = members.core.group.members.get(member.member_id)
-    former = None if present is None else subscription_of(present)
-    names, regex = said.readable.resolve(said.names, said.regex, context.permissions.caller, members.catalog)
-    subscription = kafka_subscription(names, regex, members.catalog, former)
+    stored_member = members.core.group.members.get(member.member_id)
+    old_subscription = None if stored_member is None else subscription_of(stored_member)
+    names, regex = sent_subscription.readable.resolve(
+        sent_subscription.names, sent_subscription.regex, context.permissions.caller, members.catalog
+    )
+    subscription = kafka_subscription(names, regex, members.catalog, old_subscription)
     return replace(member, topics=subscription.topics, pattern=subscription.pattern)
 
 

@@ -109,7 +109,7 @@ ASSIGNORS = {
     "cooperative-sticky": pb.ASSIGNOR_STICKY,
     "uniform": pb.ASSIGNOR_STICKY,  # KIP-848
 }
-_GIVEN_END = re.compile(r"-[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\Z")
+_GENERATED_ID_SUFFIX = re.compile(r"-[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\Z")
 
 
 class MemberClientInfo(NamedTuple):
@@ -131,7 +131,7 @@ def new_member_id(client_id: str, unique: str) -> str:
 
 def is_given(member_id: str) -> bool:
     """Return whether JoinGroup generated this member id. Members of the newer protocol have a bare UUID."""
-    return _GIVEN_END.search(member_id) is not None
+    return _GENERATED_ID_SUFFIX.search(member_id) is not None
 
 
 def check_texts(member_id: str, instance_id: str | None) -> None:
@@ -176,14 +176,14 @@ def kafka_subscription(
         raise PenstockError(Reason.INVALID_SUBSCRIPTION, text)
     if present is not None and _is_equivalent(present, wanted, regex):
         return present
-    known = {name for name in wanted if name in catalog.ids}
-    pattern = _pattern(regex, wanted - known)
+    existing = {name for name in wanted if name in catalog.ids}
+    pattern = _pattern(regex, wanted - existing)
     if len(pattern) > MAX_PATTERN:
-        text = f"the pattern and the names of {len(wanted - known)} topics that do not exist have {len(pattern)}"
+        text = f"the pattern and the names of {len(wanted - existing)} topics that do not exist have {len(pattern)}"
         raise PenstockError(Reason.INVALID_SUBSCRIPTION, f"{text} characters, the limit is {MAX_PATTERN}")
     if pattern:
         check_subscription((), pattern)
-    return MemberSubscription(tuple(sorted(known)), pattern)
+    return MemberSubscription(tuple(sorted(existing)), pattern)
 
 
 def _is_equivalent(present: MemberSubscription, wanted: set[str], regex: str) -> bool:
@@ -203,21 +203,28 @@ def _pattern(regex: str, missing: Iterable[str]) -> str:
 
 def partitions_of(indexes: Mapping[str, Iterable[int]], image: MetadataImage) -> frozenset[GroupPartition]:
     """Return the partitions of the topics that exist."""
-    known = ((image.topic_ids.get(name), some) for name, some in indexes.items())
-    return frozenset(GroupPartition(topic_id, index) for topic_id, some in known if topic_id for index in some)
+    by_topic_id = ((image.topic_ids.get(name), topic_indexes) for name, topic_indexes in indexes.items())
+    return frozenset(
+        GroupPartition(topic_id, index)
+        for topic_id, topic_indexes in by_topic_id
+        if topic_id
+        for index in topic_indexes
+    )
 
 
 def indexes_by_topic(partitions: Iterable[GroupPartition]) -> dict[bytes, list[int]]:
     """Return the partition indexes by topic id. Topics and indexes are sorted."""
-    found: dict[bytes, list[int]] = {}
+    by_topic: dict[bytes, list[int]] = {}
     for topic_id, index in sorted(partitions):
-        found.setdefault(topic_id, []).append(index)
-    return found
+        by_topic.setdefault(topic_id, []).append(index)
+    return by_topic
 
 
 def indexes_by_name(partitions: Iterable[GroupPartition], image: MetadataImage) -> dict[str, Sequence[int]]:
     """Return the partition indexes by topic name, sorted. Deleted topics are left out."""
     topics = image.topics
     return {
-        topics[topic_id].name: some for topic_id, some in indexes_by_topic(partitions).items() if topic_id in topics
+        topics[topic_id].name: topic_indexes
+        for topic_id, topic_indexes in indexes_by_topic(partitions).items()
+        if topic_id in topics
     }

@@ -17,6 +17,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.image import TRANSACTIONS_TOPIC, MetadataImage, PartitionInfo, transactions_index
 
 GROUP, TRANSACTION = 0, 1
+"""The values of a request's `key_type`."""
 KEYS_SINCE = 4
 """From this version on, a request names several ids."""
 MAX_KEYS = 1_000
@@ -29,27 +30,29 @@ async def find_coordinator(request: FindCoordinatorRequest, context: RequestCont
     """Return the coordinators' addresses. The first call creates the internal topic that they lead."""
     keys = request.coordinator_keys if context.version >= KEYS_SINCE else [request.key]
     deadline = loop_s() + FIND_TIMEOUT_S
-    found = [await _find(key, request.key_type, context, deadline) for key in keys[:MAX_KEYS]]
-    found += [_refused(key, ErrorCode.INVALID_REQUEST, f"more than {MAX_KEYS} ids") for key in keys[MAX_KEYS:]]
+    coordinators = [await _find(key, request.key_type, context, deadline) for key in keys[:MAX_KEYS]]
+    coordinators += [_refused(key, ErrorCode.INVALID_REQUEST, f"more than {MAX_KEYS} ids") for key in keys[MAX_KEYS:]]
     if context.version >= KEYS_SINCE:
-        return FindCoordinatorResponse(coordinators=found)
-    _, node_id, host, port, code, text = found[0]
+        return FindCoordinatorResponse(coordinators=coordinators)
+    _, node_id, host, port, code, text = coordinators[0]
     return FindCoordinatorResponse(0, code, text, node_id, host, port)
 
 
-async def _find(key: str, kind: int, context: RequestContext, deadline: float) -> Coordinator:
+async def _find(key: str, key_type: int, context: RequestContext, deadline: float) -> Coordinator:
     services = context.services
     try:
-        if kind == GROUP:
+        if key_type == GROUP:
             context.permissions.check(RESOURCE_GROUP, key)
             await services.groups.coordinators.ensure_topic(key, deadline - loop_s())
             partition = services.image.offsets_partition(key)
-        elif kind == TRANSACTION:
+        elif key_type == TRANSACTION:
             context.permissions.check(TRANSACTIONAL_ID, key)
             await services.transactions.coordinators.ensure_topic(key, deadline - loop_s())
             partition = _transactions_partition(services.image, key)
         else:
-            return _refused(key, ErrorCode.INVALID_REQUEST, f"type {kind} is neither a group nor a transactional id")
+            return _refused(
+                key, ErrorCode.INVALID_REQUEST, f"type {key_type} is neither a group nor a transactional id"
+            )
     except PenstockError as error:
         return _refused(key, expected("FindCoordinator", error, group_code(error)), error.message)
     node = None if partition is None else context.advertised.nodes.get(partition.leader)

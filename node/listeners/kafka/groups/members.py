@@ -5,7 +5,7 @@ requests instead, so a `KafkaGroupMember` stands in for that stream.
 
 Loop thread only. A static member is replaced by its successor at once if its connection is closed, or if the successor
 uses the same one: then it is the same client, which has subscribed anew. Otherwise it stays a member until it leaves or
-its session times out.
+its session times out. Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -57,6 +57,7 @@ class KafkaGroupMember:
         self, number: int, group_id: str, member_id: str, ended: "Callable[[KafkaGroupMember], object]"
     ) -> None:
         self.number = number
+        """The number of the stream that this member stands in for."""
         self.group_id = group_id
         self.member_id = member_id
         self.classic = ClassicMember()
@@ -64,11 +65,12 @@ class KafkaGroupMember:
         self.subscription = ConsumerSubscription()
         self.speaks_classic = True
         self.order = StaleConnectionFence()
+        """Rejects requests that arrive on the member's older connections."""
         self.connection_id = 0
         """The id of the connection of its latest request, or 0 if that is closed."""
         self.is_ended = False
         self.error: PenstockError | None = None
-        self._neighbours: set[KafkaGroupMember] = set()
+        self._connection_members: set[KafkaGroupMember] = set()
         """The members whose latest request came by the same connection."""
         self._ended = ended
         self._changed = asyncio.Event()
@@ -91,14 +93,14 @@ class KafkaGroupMember:
 
     def forget_connection(self) -> None:
         """Stop tracking the member's connection."""
-        self._neighbours.discard(self)
+        self._connection_members.discard(self)
 
     def note_connection(self, connection: ConnectionState) -> None:
         """Note that the member's latest request came on this connection."""
         if self.connection_id != connection.id:
-            self._neighbours.discard(self)
-            self._neighbours = _members_of(connection)
-            self._neighbours.add(self)
+            self._connection_members.discard(self)
+            self._connection_members = _members_of(connection)
+            self._connection_members.add(self)
             self.connection_id = connection.id
 
     async def changed(self, timeout_s: float) -> None:
@@ -347,14 +349,14 @@ class KafkaGroupMembers:
         self, member_id: str, connection: ConnectionState, action: Callable[[ConsumerGroupCore, int, int], Outputs]
     ) -> KafkaGroupMember:
         """Run `action` on the group with the member's stream number. A stream is opened if the member has none."""
-        known = self._known(member_id)
-        member = known or self._shell.streams.open(
+        existing = self._known(member_id)
+        member = existing or self._shell.streams.open(
             lambda number: KafkaGroupMember(number, self._group_id, member_id, self._close)
         )
         try:
             self._shell.act(self._group_id, lambda core, now_ms: action(core, member.number, now_ms))
         except PenstockError:
-            if known is None:
+            if existing is None:
                 self._shell.close_stream(member)
             raise
         member.note_connection(connection)

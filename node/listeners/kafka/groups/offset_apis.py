@@ -1,4 +1,7 @@
-"""The committed offsets of groups: OffsetCommit, OffsetDelete and OffsetFetch. gRPC clients share these offsets."""
+"""The committed offsets of groups: OffsetCommit, OffsetDelete and OffsetFetch. gRPC clients share these offsets.
+
+Rule numbers refer to docs/replication-rules.md.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence, Set
 
@@ -85,11 +88,11 @@ async def offset_commit(request: OffsetCommitRequest, context: RequestContext) -
                 codes[-1] = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION  # the commit is for a deleted topic of this name
             if info is not None and codes[-1] == ErrorCode.NONE:
                 commits.append(_commit_of(info, partition))
-    answers = iter(await _commit(request, commits, context) if commits else ())
-    final = iter([code or next(answers) for code in codes])
+    commit_codes = iter(await _commit(request, commits, context) if commits else ())
+    final_codes = iter([code or next(commit_codes) for code in codes])
     topics = []
     for topic in request.topics:
-        partitions = [OffsetCommitResponsePartition(one.partition_index, next(final)) for one in topic.partitions]
+        partitions = [OffsetCommitResponsePartition(one.partition_index, next(final_codes)) for one in topic.partitions]
         topics.append(OffsetCommitResponseTopic(topic.name, topic.topic_id, partitions))
     return OffsetCommitResponse(topics=topics)
 
@@ -144,8 +147,8 @@ async def _commit(
         coordinator = coordinator_at(context, request.group_id)
         # Without a member id, an administrator sets the offsets. They may be beyond the log end. If a member commits an
         # offset beyond the end, it is for a deleted topic.
-        is_by_hand = not request.member_id
-        answer = await coordinator.commit_outside_stream(commit, may_be_beyond_end=is_by_hand, may_delete=True)
+        is_by_admin = not request.member_id
+        answer = await coordinator.commit_outside_stream(commit, may_be_beyond_end=is_by_admin, may_delete=True)
     except PenstockError as error:
         return [_code(error, is_classic=is_classic)] * len(commits)
     return [
@@ -159,11 +162,11 @@ def _check_in_turn(request: OffsetCommitRequest, commits: Sequence[pb.OffsetComm
 
     Other commits are accepted on any connection: some clients have several, and many do not retry a commit.
     """
-    coordinator, known = coordinator_at(context, request.group_id), late_request_fence(context.services)
+    coordinator, fence = coordinator_at(context, request.group_id), late_request_fence(context.services)
     caller = "OffsetCommit", request.group_id, request.member_id[:MAX_MEMBER_ID]
     call = call_at(coordinator, caller, context.connection)
-    is_overtaken = known.is_overtaken(call)
-    if is_overtaken or not known.knows(call):
+    is_overtaken = fence.is_overtaken(call)
+    if is_overtaken or not fence.knows(call):
         offsets = {GroupPartition(one.topic_id, one.partition): one.offset for one in commits}
         goes_back = any(
             offsets[partition] < stored.offset and stored.member_id in {request.member_id, ""}  # "": client-assigned
@@ -172,14 +175,14 @@ def _check_in_turn(request: OffsetCommitRequest, commits: Sequence[pb.OffsetComm
         if is_overtaken and (goes_back or members_at(context, request.group_id).core.is_in_flight(offsets)):
             raise may_be_late()  # even if refused before: a client can have several equal commits in flight
         if goes_back:
-            known.check(call)
-    known.hear(call)
+            fence.check(call)
+    fence.hear(call)
 
 
 def _is_classic(request: OffsetCommitRequest, context: RequestContext) -> bool:
     """Return whether the member speaks the classic protocol. A new coordinator may have had no heartbeat of it yet."""
-    may_be = members_at(context, request.group_id).is_classic(request.member_id)
-    return may_be and (context.version < EPOCHS_SINCE or is_given(request.member_id))
+    may_be_classic = members_at(context, request.group_id).is_classic(request.member_id)
+    return may_be_classic and (context.version < EPOCHS_SINCE or is_given(request.member_id))
 
 
 def _code(error: PenstockError, *, is_classic: bool) -> ErrorCode:
@@ -192,8 +195,8 @@ def _code(error: PenstockError, *, is_classic: bool) -> ErrorCode:
 async def offset_delete(request: OffsetDeleteRequest, context: RequestContext) -> OffsetDeleteResponse:
     """Delete committed offsets of topics that no member subscribes to."""
     try:
-        read = _read_topics(group_at(context, request.group_id), context)
-        topics = [(topic, _deletion_refusal(topic, read, context)) for topic in request.topics]
+        subscribed_ids = _read_topics(group_at(context, request.group_id), context)
+        topics = [(topic, _deletion_refusal(topic, subscribed_ids, context)) for topic in request.topics]
         image = context.services.image
         chosen = {
             GroupPartition(image.topic_ids[topic.name], partition.partition_index)
@@ -226,13 +229,15 @@ def _read_topics(group: ConsumerGroupMetadata, context: RequestContext) -> froze
     return frozenset().union(*(subscription.selected(catalog) for subscription in subscriptions))
 
 
-def _deletion_refusal(topic: OffsetDeleteRequestTopic, read: frozenset[bytes], context: RequestContext) -> int:
+def _deletion_refusal(
+    topic: OffsetDeleteRequestTopic, subscribed_ids: frozenset[bytes], context: RequestContext
+) -> int:
     if not context.permissions.permits(TOPIC, topic.name):
         return ErrorCode.TOPIC_AUTHORIZATION_FAILED
     topic_id = context.services.image.topic_ids.get(topic.name)
     if topic_id is None:
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-    return GROUP_SUBSCRIBED_TO_TOPIC if topic_id in read else ErrorCode.NONE
+    return GROUP_SUBSCRIBED_TO_TOPIC if topic_id in subscribed_ids else ErrorCode.NONE
 
 
 def _deleted(topic: OffsetDeleteRequestTopic, code: int) -> OffsetDeleteResponseTopic:
@@ -259,14 +264,14 @@ Offsets = Mapping[GroupPartition, pb.CommittedOffset]
 async def offset_fetch(request: OffsetFetchRequest, context: RequestContext) -> OffsetFetchResponse:
     """Return committed offsets. `require_stable` withholds those that a pending commit or transaction may change."""
     if context.version >= GROUPS_SINCE:
-        once = _groups_once(request.groups)
-        groups = [await _fetch(group, context, stable=request.require_stable) for group in once]
+        merged_groups = _groups_once(request.groups)
+        groups = [await _fetch(group, context, stable=request.require_stable) for group in merged_groups]
         return OffsetFetchResponse(groups=groups)
     topics = None
     if request.topics is not None:
         topics = _topics_once(OffsetFetchRequestTopics(name, partition_indexes=named) for name, named in request.topics)
-    asked = OffsetFetchRequestGroup(request.group_id, topics=topics)
-    return _as_one(await _fetch(asked, context, stable=request.require_stable), topics or (), context.version)
+    single_group = OffsetFetchRequestGroup(request.group_id, topics=topics)
+    return _as_one(await _fetch(single_group, context, stable=request.require_stable), topics or (), context.version)
 
 
 def _groups_once(groups: Iterable[OffsetFetchRequestGroup]) -> list[OffsetFetchRequestGroup]:
@@ -275,9 +280,13 @@ def _groups_once(groups: Iterable[OffsetFetchRequestGroup]) -> list[OffsetFetchR
     for group in groups:
         entries.setdefault(group.group_id, []).append(group)
     merged = []
-    for same in entries.values():
-        named = (topic for one in same for topic in one.topics or ())
-        merged.append(same[0]._replace(topics=None if any(one.topics is None for one in same) else _topics_once(named)))
+    for group_entries in entries.values():
+        named = (topic for one in group_entries for topic in one.topics or ())
+        merged.append(
+            group_entries[0]._replace(
+                topics=None if any(one.topics is None for one in group_entries) else _topics_once(named)
+            )
+        )
     return merged
 
 
@@ -290,36 +299,36 @@ def _topics_once(topics: Iterable[OffsetFetchRequestTopics]) -> list[OffsetFetch
 
 
 def _as_one(
-    group: OffsetFetchResponseGroup, asked: Sequence[OffsetFetchRequestTopics], version: int
+    group: OffsetFetchResponseGroup, requested: Sequence[OffsetFetchRequestTopics], version: int
 ) -> OffsetFetchResponse:
     """Return the response for a single group, in the form of the older versions."""
-    found = group.topics
+    topic_results = group.topics
     if group.error_code and version < ERRORS_SINCE:
-        found = [_nothing(topic, group.error_code) for topic in asked]
+        topic_results = [_nothing(topic, group.error_code) for topic in requested]
     topics = [
         OffsetFetchResponseTopic(topic.name, [OffsetFetchResponsePartition(*one) for one in topic.partitions])
-        for topic in found
+        for topic in topic_results
     ]
     return OffsetFetchResponse(topics=topics, error_code=group.error_code)
 
 
 async def _fetch(group: OffsetFetchRequestGroup, context: RequestContext, *, stable: bool) -> OffsetFetchResponseGroup:
     """Return one group's offsets. A group that does not exist has none."""
-    asked = None if group.topics is None else [_with_id(topic, context) for topic in group.topics]
+    requested = None if group.topics is None else [_with_id(topic, context) for topic in group.topics]
     try:
-        offsets = await _offsets(group, asked, context, stable=stable)
+        offsets = await _offsets(group, requested, context, stable=stable)
     except PenstockError as error:
-        if error.reason is Reason.GROUP_IN_TRANSACTION and asked is not None:
-            topics = [_nothing(topic, ErrorCode.UNSTABLE_OFFSET_COMMIT) for topic in asked]
+        if error.reason is Reason.GROUP_IN_TRANSACTION and requested is not None:
+            topics = [_nothing(topic, ErrorCode.UNSTABLE_OFFSET_COMMIT) for topic in requested]
             return OffsetFetchResponseGroup(group.group_id, topics)
         if error.reason is not Reason.UNKNOWN_GROUP:
             code = expected("OffsetFetch", error, member_code(error, is_classic=False))
             return OffsetFetchResponseGroup(group.group_id, error_code=code)
         offsets = {}
-    if asked is None:
-        every = _every(offsets, context.services.image)
-        asked = [topic for topic in every if context.permissions.may(TOPIC, topic.name)]
-    return OffsetFetchResponseGroup(group.group_id, [_found(topic, offsets, context) for topic in asked])
+    if requested is None:
+        committed_topics = _every(offsets, context.services.image)
+        requested = [topic for topic in committed_topics if context.permissions.may(TOPIC, topic.name)]
+    return OffsetFetchResponseGroup(group.group_id, [_found(topic, offsets, context) for topic in requested])
 
 
 def _with_id(topic: OffsetFetchRequestTopics, context: RequestContext) -> OffsetFetchRequestTopics:
@@ -330,7 +339,7 @@ def _with_id(topic: OffsetFetchRequestTopics, context: RequestContext) -> Offset
 
 async def _offsets(
     group: OffsetFetchRequestGroup,
-    asked: Sequence[OffsetFetchRequestTopics] | None,
+    requested: Sequence[OffsetFetchRequestTopics] | None,
     context: RequestContext,
     *,
     stable: bool,
@@ -340,8 +349,10 @@ async def _offsets(
         _check_member(group, context)
     if stable:
         partitions = None
-        if asked is not None:
-            partitions = {GroupPartition(topic.topic_id, index) for topic in asked for index in topic.partition_indexes}
+        if requested is not None:
+            partitions = {
+                GroupPartition(topic.topic_id, index) for topic in requested for index in topic.partition_indexes
+            }
         await _settled(coordinator, group.group_id, partitions, context)
     return coordinator.offsets(group.group_id)
 

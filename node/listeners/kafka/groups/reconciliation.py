@@ -3,6 +3,7 @@
 The coordinator's state machine, ConsumerGroupCore, computes each member's target assignment, and *grants* it the
 partitions. This module knows what a member has been told and what it may still read, and decides when a revoked
 partition is released (rule 46). None of it is stored. members.py does the IO.
+Rule numbers refer to docs/replication-rules.md.
 """
 
 from collections.abc import Collection, Container, Mapping, Sequence
@@ -72,8 +73,8 @@ def generation_of(number: int) -> int:
 def was_told(number: int, view: MemberAssignmentView) -> bool:
     """Return whether a member that sends this generation id or epoch certainly knows its current assignment."""
     told_whole = number > 0 and number % 2 == 1
-    latest = max(view.partitions.values(), default=0)
-    return told_whole and view.is_whole and latest <= generation_of(number)
+    latest_generation = max(view.partitions.values(), default=0)
+    return told_whole and view.is_whole and latest_generation <= generation_of(number)
 
 
 # ---- late requests (rule 46)
@@ -148,10 +149,13 @@ class ClassicMember:
         """
         self._note(named)
         untold = self._untold(view)
-        first = min((granted for one, granted in untold.items() if one in reads), default=None)
-        self.held_back = frozenset(one for one, granted in untold.items() if first is not None and granted >= first)
-        if first is not None:
-            view = view._replace(kept_number=2 * (first - 1))
+        first_untold_grant = min((granted for one, granted in untold.items() if one in reads), default=None)
+        self.held_back = frozenset(
+            one for one, granted in untold.items() if first_untold_grant is not None and granted >= first_untold_grant
+        )
+        if first_untold_grant is not None:
+            # This is the even number (see above) of the generation before that grant.
+            view = view._replace(kept_number=2 * (first_untold_grant - 1))
         self._number, self._promised, self._told = view.number, view, None
         return self._number
 
@@ -163,9 +167,9 @@ class ClassicMember:
         """Return the member's partitions that it was never told about, revoked ones too, with their grants."""
         if self._ever_told is None and self._former_number <= 0:
             return {}
-        ever_told, latest = self._ever_told or frozenset(), generation_of(self._former_number)
+        ever_told, latest_generation = self._ever_told or frozenset(), generation_of(self._former_number)
         owned = {**view.partitions, **view.revoked_grants}
-        return {one: granted for one, granted in owned.items() if granted > latest and one not in ever_told}
+        return {one: granted for one, granted in owned.items() if granted > latest_generation and one not in ever_told}
 
     def on_sync(self, number: int, view: MemberAssignmentView) -> Mapping[GroupPartition, int] | None:
         """Return the partitions to send to the member, or None if it must join again."""
@@ -355,11 +359,11 @@ class ConsumerMember:
             return told
         if named - wanted:  # OUTDATED
             return told & wanted
-        rest = wanted if self.waited >= PATIENCE else frozenset()
+        overdue_partitions = wanted if self.waited >= PATIENCE else frozenset()
         if pending - wanted:  # WITHDRAWING
-            return named | (pending & (wanted if self.waited // TURN % 2 else owned)) | rest
+            return named | (pending & (wanted if self.waited // TURN % 2 else owned)) | overdue_partitions
         if pending:  # ASSIGNING
-            return named | pending | rest
+            return named | pending | overdue_partitions
         return wanted  # STABLE
 
 

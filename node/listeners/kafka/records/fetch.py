@@ -3,7 +3,7 @@
 A request waits until there is enough data, its wait time is over, or another request comes behind it on the connection.
 Batches that gRPC producers wrote are converted once (`batch_formats`). Batches of aborted transactions are filtered out
 here, so the response never lists any. A consumer that names its rack may be sent to a follower there, and back
-(`fetch_redirects`).
+(`fetch_redirects`). Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -57,6 +57,7 @@ from penstock.storage import LogBatch
 from penstock.v1 import common_pb2 as common
 
 IDS_SINCE = 13
+"""From this version on, Fetch names topics by id."""
 DIVERGENCE_SINCE = 12
 MAX_RESPONSE_BYTES = 8 << 20
 """The cap on a response, since it may wait for a client that does not read. A single batch may be larger."""
@@ -106,6 +107,7 @@ class _DelayedFetch:
         self.found: dict[FetchPartitionKey, PartitionData] = {}
         self.leaders: set[LeaderHint] = set()
         self.has_sent_back = False
+        """Whether the response sends the consumer back to a leader, by naming it as the preferred replica."""
 
     async def run(self) -> None:
         """Read until there is enough, or the request's time is over."""
@@ -118,21 +120,21 @@ class _DelayedFetch:
             rest_s = min(REST_S + PARTITION_REST_S * len(self._wanted), MAX_REST_S, deadline - loop_s())
             connection.rest_s = 0.0 if connection.queued else rest_s
             return
-        ends = self._watch()
+        unsubscribers = self._watch()
         connection.on_next = self._changed.set
         try:
             await self._read([key for key in self._wanted if not self.found[key].records])
-            while not self._is_enough() and not connection.queued and (left := deadline - loop_s()) > 0:
+            while not self._is_enough() and not connection.queued and (left_s := deadline - loop_s()) > 0:
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(min(left, LOOK_S) if self._bytes else left):
+                    async with asyncio.timeout(min(left_s, LOOK_S) if self._bytes else left_s):
                         await self._changed.wait()
                 self._changed.clear()
                 ready, self._ready = list(self._ready), {}
                 await self._read(ready)
         finally:
             connection.on_next = None
-            for end in ends:
-                end()
+            for unsubscribe in unsubscribers:
+                unsubscribe()
 
     def count(self) -> None:
         """Add the records that were found to the traffic metrics and the client's quota."""
@@ -155,11 +157,11 @@ class _DelayedFetch:
 
     def _watch(self) -> list[Any]:
         """Subscribe to new records in the partitions. Return the functions that unsubscribe."""
-        ends = []
+        unsubscribers = []
         for key in self._wanted:
             with contextlib.suppress(PenstockError):
-                ends.append(self._partition(key).on_progress(partial(self._on_progress, key)))
-        return ends
+                unsubscribers.append(self._partition(key).on_progress(partial(self._on_progress, key)))
+        return unsubscribers
 
     def _on_progress(self, key: FetchPartitionKey) -> None:
         self._ready[key] = None
@@ -191,11 +193,11 @@ class _DelayedFetch:
     async def _read(self, keys: Iterable[FetchPartitionKey]) -> None:
         """Read what these partitions have now, as far as there is room."""
         for key in keys:
-            former = self.found.get(key)
-            if former is not None and former.error_code:
+            earlier_result = self.found.get(key)
+            if earlier_result is not None and earlier_result.error_code:
                 continue
-            if former is not None:  # there may be more by now
-                self._bytes -= sum(map(len, former.records or ()))
+            if earlier_result is not None:  # there may be more by now
+                self._bytes -= sum(map(len, earlier_result.records or ()))
             try:
                 self.found[key] = await self._read_one(key, self._wanted[key])
             except PenstockError as error:
@@ -204,9 +206,9 @@ class _DelayedFetch:
             self._responses.hold(self, self._bytes)
 
     async def _read_one(self, key: FetchPartitionKey, wanted: FetchPartition) -> PartitionData:
-        leading = self._partition(key)
+        replica = self._partition(key)
         epoch, last_epoch = wanted.current_leader_epoch, wanted.last_fetched_epoch
-        if epoch > leading.leader_epoch:
+        if epoch > replica.leader_epoch:
             return PartitionData(key.partition, ErrorCode.UNKNOWN_LEADER_EPOCH, -1)
         request = PartitionReadRequest(
             wanted.fetch_offset,
@@ -217,57 +219,60 @@ class _DelayedFetch:
             from_follower=self._locality == SAME_RACK,
             reader=("kafka", self._context.connection.id),
         )
-        if key not in self.found and (follower := self._nearer(leading, request)) is not None:
+        if key not in self.found and (follower := self._nearer(replica, request)) is not None:
             self._is_urgent = True
-            ends = leading.high_watermark, leading.last_stable_offset, leading.log_start_offset
+            ends = replica.high_watermark, replica.last_stable_offset, replica.log_start_offset
             return PartitionData(key.partition, ErrorCode.NONE, *ends, preferred_read_replica=follower)
         buffers: list[bytes] = []
         records = 0
         if self._may_read and (self._bytes < self._room or not self._bytes):
-            buffers, records = await self._buffers(leading, request)
-        if not buffers and not leading.is_leader:  # it may have read nothing, for lack of room
-            leading.check_position(request)
+            buffers, records = await self._buffers(replica, request)
+        if not buffers and not replica.is_leader:  # it may have read nothing, for lack of room
+            replica.check_position(request)
         size = sum(map(len, buffers))
         if self._bytes and self._bytes + size > self._room:  # one batch alone is sent even if it is too large (KIP-74)
             buffers, records, size = [], 0, 0
         self._bytes += size
-        self._sent[key] = (leading.traffic, records, size)
+        self._sent[key] = (replica.traffic, records, size)
         return PartitionData(
             key.partition,
             ErrorCode.NONE,
-            leading.high_watermark,
-            leading.last_stable_offset,
-            leading.log_start_offset,
+            replica.high_watermark,
+            replica.last_stable_offset,
+            replica.log_start_offset,
             aborted_transactions=None,
             records=buffers,
         )
 
-    async def _buffers(self, leading: Partition, request: PartitionReadRequest) -> tuple[list[bytes], int]:
+    async def _buffers(self, replica: Partition, request: PartitionReadRequest) -> tuple[list[bytes], int]:
         """Read up to the request's size, in pieces that do not keep others waiting. Return also how many records."""
         buffers: list[bytes] = []
         size = records = 0
         while size < request.max_bytes:
-            had, most = self._bytes + size, min(MAX_READ_BYTES, request.max_bytes - size)
-            if self._responses.used > SHORT_RESPONSE_BYTES and (most := min(most, SMALL_RESPONSE_BYTES - had)) <= 0:
+            held_bytes, read_bytes = self._bytes + size, min(MAX_READ_BYTES, request.max_bytes - size)
+            if (
+                self._responses.used > SHORT_RESPONSE_BYTES
+                and (read_bytes := min(read_bytes, SMALL_RESPONSE_BYTES - held_bytes)) <= 0
+            ):
                 break
-            self._responses.hold(self, had + most)
+            self._responses.hold(self, held_bytes + read_bytes)
             try:
-                batches = await leading.read(request._replace(max_bytes=most))
+                batches = await replica.read(request._replace(max_bytes=read_bytes))
             except PenstockError as error:  # the records before a damaged one are returned first
                 if buffers and error.reason in {Reason.RECORDS_LOST, Reason.LEADER_NOT_AVAILABLE}:
                     break
                 raise
             if not batches or (buffers and size + _first_size(batches) > request.max_bytes):
                 break
-            if (first := _first_size(batches)) > most:
+            if (first_batch_bytes := _first_size(batches)) > read_bytes:
                 if self._responses.used > FULL_RESPONSE_BYTES:
                     break
-                self._responses.hold(self, had + first)
-            found = await self._services.converted.kafka_bytes(leading.key, batches, leading.last_stable_offset)
-            if not found:
+                self._responses.hold(self, held_bytes + first_batch_bytes)
+            kafka_buffers = await self._services.converted.kafka_bytes(replica.key, batches, replica.last_stable_offset)
+            if not kafka_buffers:
                 break
-            buffers += found
-            size += sum(map(len, found))
+            buffers += kafka_buffers
+            size += sum(map(len, kafka_buffers))
             records += sum(batch.header.record_count for batch in batches)
             last = batches[-1]
             request = request._replace(offset=last.last_offset + 1, last_fetched_epoch=None)
@@ -308,13 +313,13 @@ async def handle(request: FetchRequest, context: RequestContext) -> FetchRespons
     changed = asked(request, by_id=by_id)
     session, limits = state.get(_SESSION), context.connection.limits
     limits.sessions.hold(context.connection.id, 0)
-    most = min(MAX_PARTITIONS, MAX_SESSION_PARTITIONS - limits.sessions.used)
+    max_partitions = min(MAX_PARTITIONS, MAX_SESSION_PARTITIONS - limits.sessions.used)
     if any(len(topic.topic) > MAX_TOPIC_NAME for topic in request.topics):
-        most = 0
+        max_partitions = 0
     if request.session_epoch in {FINAL_EPOCH, INITIAL_EPOCH}:
         state.pop(_SESSION)
         session = None
-        if request.session_epoch == INITIAL_EPOCH and 0 < len(changed) <= most:
+        if request.session_epoch == INITIAL_EPOCH and 0 < len(changed) <= max_partitions:
             session = state[_SESSION] = FetchSession(_new_id(context), by_id=by_id)
             session.wanted = changed
     else:
@@ -323,25 +328,25 @@ async def handle(request: FetchRequest, context: RequestContext) -> FetchRespons
             limits.sessions.hold(context.connection.id, 0 if session is None else len(session.wanted))
             return FetchResponse(0, problem or ErrorCode.NONE)
         session.update(changed, forgotten(request, by_id=by_id))
-        if len(session.wanted) > most:
+        if len(session.wanted) > max_partitions:
             state.pop(_SESSION)
             return FetchResponse(0, ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
     if session is not None:
         limits.sessions.hold(context.connection.id, len(session.wanted))
         if (unnamed := len(session.wanted) - len(changed)) > LIGHT_ITEMS:
             await limits.heavy.turn(unnamed * ITEM_US)
-    room = await fetch_bytes(context, max(0, min(request.max_bytes, MAX_RESPONSE_BYTES)))
-    fetch = _DelayedFetch(request, changed if session is None else session.wanted, context, room)
+    max_bytes = await fetch_bytes(context, max(0, min(request.max_bytes, MAX_RESPONSE_BYTES)))
+    fetch = _DelayedFetch(request, changed if session is None else session.wanted, context, max_bytes)
     try:
         await fetch.run()
     finally:
         fetch.release()
     fetch.count()
     state[_WAS_SENT_BACK] = fetch.has_sent_back
-    found = fetch.found if session is None else session.changes(fetch.found)
+    results = fetch.found if session is None else session.changes(fetch.found)
     nodes = [NodeEndpoint(*node) for node in endpoints(context.advertised, fetch.leaders)]
     return FetchResponse(
-        0, ErrorCode.NONE, NO_SESSION if session is None else session.session_id, _topics(found), nodes
+        0, ErrorCode.NONE, NO_SESSION if session is None else session.session_id, _topics(results), nodes
     )
 
 
@@ -350,9 +355,9 @@ def _new_id(context: RequestContext) -> int:
     return context.connection.id % (2**31 - 1) + 1
 
 
-def _topics(found: dict[FetchPartitionKey, PartitionData]) -> list[FetchableTopicResponse]:
+def _topics(results: dict[FetchPartitionKey, PartitionData]) -> list[FetchableTopicResponse]:
     topics: dict[bytes | str, list[PartitionData]] = {}
-    for key, data in found.items():
+    for key, data in results.items():
         topics.setdefault(key.topic, []).append(data)
     return [
         FetchableTopicResponse(topic_id=topic, partitions=data)

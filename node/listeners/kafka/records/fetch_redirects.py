@@ -1,4 +1,7 @@
-"""Decides to which follower a leader redirects a Kafka consumer (KIP-392), and how often (rules 90, 91). Pure."""
+"""Decides to which follower a leader redirects a Kafka consumer (KIP-392), and how often (rules 90, 91). Pure.
+
+Rule numbers refer to docs/replication-rules.md.
+"""
 
 from collections import OrderedDict
 from typing import NamedTuple

@@ -44,7 +44,7 @@ class FetchSession:
         self.epoch = 1
         """The epoch that the next request must have."""
         self.wanted: dict[FetchPartitionKey, FetchPartition] = {}
-        self._shown: dict[FetchPartitionKey, _ReportedOffsets] = {}
+        self._reported: dict[FetchPartitionKey, _ReportedOffsets] = {}
 
     def problem(self, request: FetchRequest, *, by_id: bool = False) -> ErrorCode | None:
         """Return why a request does not continue this session.
@@ -60,7 +60,7 @@ class FetchSession:
         """Apply a request's changes to the session's partitions."""
         for key in forgotten:
             self.wanted.pop(key, None)
-            self._shown.pop(key, None)
+            self._reported.pop(key, None)
         self.wanted.update(changed)
         self.epoch = 1 if self.epoch == _MAX_EPOCH else self.epoch + 1
 
@@ -71,16 +71,16 @@ class FetchSession:
         """
         changes = {}
         for key, data in found.items():
-            shown = _ReportedOffsets(data.high_watermark, data.last_stable_offset, data.log_start_offset)
+            offsets = _ReportedOffsets(data.high_watermark, data.last_stable_offset, data.log_start_offset)
             if data.records:
                 self.wanted[key] = self.wanted.pop(key)
             must_act = data.diverging_epoch.end_offset >= 0 or data.preferred_read_replica >= 0
-            if data.records or data.error_code or must_act or self._shown.get(key) != shown:
+            if data.records or data.error_code or must_act or self._reported.get(key) != offsets:
                 changes[key] = data
             if data.error_code:
-                self._shown.pop(key, None)  # report the partition again after the error
+                self._reported.pop(key, None)  # report the partition again after the error
             else:
-                self._shown[key] = shown
+                self._reported[key] = offsets
         return changes
 
 

@@ -40,42 +40,42 @@ NOTHING = -1
 async def list_offsets(request: ListOffsetsRequest, context: RequestContext) -> ListOffsetsResponse:
     """Find an offset in each partition. One that fails does not affect the others."""
     isolation = ISOLATIONS.get(request.isolation_level, common.ISOLATION_READ_COMMITTED)
-    topics, done = [], itertools.count()
+    topics, partition_count = [], itertools.count()
     for topic in request.topics:
         results = []
         for partition in topic.partitions:
-            await context.connection.limits.heavy.pace(next(done))
+            await context.connection.limits.heavy.pace(next(partition_count))
             try:
-                found = await _find(topic.name, partition, isolation, context)
+                result = await _find(topic.name, partition, isolation, context)
             except PenstockError as error:
                 code = expected("ListOffsets", error, code_of(error))
-                found = ListOffsetsPartitionResponse(partition.partition_index, code)
-            results.append(found)
+                result = ListOffsetsPartitionResponse(partition.partition_index, code)
+            results.append(result)
         topics.append(ListOffsetsTopicResponse(topic.name, results))
     return ListOffsetsResponse(0, topics)
 
 
 async def _find(
-    name: str, asked: ListOffsetsPartition, isolation: int, context: RequestContext
+    name: str, requested: ListOffsetsPartition, isolation: int, context: RequestContext
 ) -> ListOffsetsPartitionResponse:
-    services, index = context.services, asked.partition_index
+    services, index = context.services, requested.partition_index
     topic = topic_of(context, name)
-    epoch = asked.current_leader_epoch if asked.current_leader_epoch >= 0 else None
+    epoch = requested.current_leader_epoch if requested.current_leader_epoch >= 0 else None
     query = pb.OffsetQuery(topic_id=topic.topic_id, partition=max(0, index), leader_epoch=epoch)
-    if asked.timestamp == LARGEST_TIME:
+    if requested.timestamp == LARGEST_TIME:
         found = await largest_time(services.locator.leader_of(topic.topic_id, index), epoch, isolation)
         if found is None:
             return ListOffsetsPartitionResponse(index)
         return _answer(index, services.locator.leader_of(topic.topic_id, index), found)
-    if asked.timestamp in TIERED:
+    if requested.timestamp in TIERED:
         services.locator.leader_of(topic.topic_id, index).earliest(epoch)  # raises unless it leads in this epoch
         return ListOffsetsPartitionResponse(index)
-    if asked.timestamp == LATEST:
+    if requested.timestamp == LATEST:
         query.latest.SetInParent()
-    elif asked.timestamp in (EARLIEST, EARLIEST_LOCAL):
+    elif requested.timestamp in (EARLIEST, EARLIEST_LOCAL):
         query.earliest.SetInParent()
-    elif asked.timestamp >= 0:
-        query.timestamp_ms = asked.timestamp
+    elif requested.timestamp >= 0:
+        query.timestamp_ms = requested.timestamp
     else:
         return ListOffsetsPartitionResponse(index, ErrorCode.UNSUPPORTED_VERSION)
     wanted = pb.ListOffsetsRequest(queries=[query], isolation=isolation)  # type: ignore[arg-type]  # a plain int
@@ -83,7 +83,7 @@ async def _find(
     if result.HasField("error"):
         raise from_status(result.error)
     time_ms = result.found.timestamp_ms if result.found.HasField("timestamp_ms") else None
-    if asked.timestamp >= 0 and time_ms is None:
+    if requested.timestamp >= 0 and time_ms is None:
         return ListOffsetsPartitionResponse(index)
     found = TimestampAndOffset(result.found.offset, time_ms, result.found.leader_epoch)
     return _answer(index, services.locator.leader_of(topic.topic_id, index), found)
@@ -104,17 +104,18 @@ async def largest_time(partition: Partition, leader_epoch: int | None, isolation
 
     The batch headers give the largest timestamp. More than one search is needed only if a client sent a wrong header.
     """
-    found, largest, asked = None, -1, await partition.latest_time(leader_epoch, isolation)
-    if asked is None:
+    found, largest_ms, probe_ms = None, -1, await partition.latest_time(leader_epoch, isolation)
+    if probe_ms is None:
         return None
-    above = asked + 1
-    while largest + 1 < above:
-        later = await partition.find_timestamp(asked, leader_epoch, isolation)
+    upper_bound_ms = probe_ms + 1
+    # Binary search: a record has the timestamp `largest_ms`, and none has `upper_bound_ms` or a later one.
+    while largest_ms + 1 < upper_bound_ms:
+        later = await partition.find_timestamp(probe_ms, leader_epoch, isolation)
         if later.timestamp_ms is None:
-            above = asked
+            upper_bound_ms = probe_ms
         else:
-            found, largest = later, later.timestamp_ms
-        asked = (largest + 1 + above) // 2
+            found, largest_ms = later, later.timestamp_ms
+        probe_ms = (largest_ms + 1 + upper_bound_ms) // 2
     return found
 
 
@@ -133,17 +134,19 @@ async def epoch_ends(request: OffsetForLeaderEpochRequest, context: RequestConte
     return OffsetForLeaderEpochResponse(0, topics)
 
 
-def _epoch_end(name: str, asked: OffsetForLeaderPartition, context: RequestContext) -> EpochEndOffset:
+def _epoch_end(name: str, requested: OffsetForLeaderPartition, context: RequestContext) -> EpochEndOffset:
     locator = context.services.locator
-    partition = locator.leader_of(topic_of(context, name).topic_id, asked.partition)
-    if asked.current_leader_epoch > partition.leader_epoch:
-        return EpochEndOffset(ErrorCode.UNKNOWN_LEADER_EPOCH, asked.partition)
-    partition.earliest(asked.current_leader_epoch if asked.current_leader_epoch >= 0 else None)  # checks the epoch
-    found = partition.shell.leading().log.epochs.end_for_consumer(asked.leader_epoch)
-    if found is None:
-        return EpochEndOffset(ErrorCode.NONE, asked.partition)
-    end_offset = max(found.end_offset, partition.log_start_offset)  # as in Kafka: clients resume there
-    return EpochEndOffset(ErrorCode.NONE, asked.partition, found.leader_epoch, end_offset)
+    partition = locator.leader_of(topic_of(context, name).topic_id, requested.partition)
+    if requested.current_leader_epoch > partition.leader_epoch:
+        return EpochEndOffset(ErrorCode.UNKNOWN_LEADER_EPOCH, requested.partition)
+    partition.earliest(
+        requested.current_leader_epoch if requested.current_leader_epoch >= 0 else None
+    )  # checks the epoch
+    epoch_end = partition.shell.leading().log.epochs.end_for_consumer(requested.leader_epoch)
+    if epoch_end is None:
+        return EpochEndOffset(ErrorCode.NONE, requested.partition)
+    end_offset = max(epoch_end.end_offset, partition.log_start_offset)  # as in Kafka: clients resume there
+    return EpochEndOffset(ErrorCode.NONE, requested.partition, epoch_end.leader_epoch, end_offset)
 
 
 APIS = (

@@ -104,12 +104,12 @@ class _DelayedProduce:
         self._left = 1
         """The number of batches without a result, plus one until all batches have been found."""
         self._leaders: set[LeaderHint] = set()
-        self._arrivals = refused_batches(context.services)
+        self._refused_batches = refused_batches(context.services)
         self._keeps_epoch = bool(request.transactional_id) and context.version < EPOCHS_RISE_SINCE
         self._now_ms = wall_ms()
-        longest = self._services.config.limits.produce_timeout_max_ms
-        asked = request.timeout_ms if request.acks else longest  # without acknowledgements nobody waits
-        self._deadline_ms = monotonic_ms() + max(1, min(longest, asked))
+        max_timeout_ms = self._services.config.limits.produce_timeout_max_ms
+        timeout_ms = request.timeout_ms if request.acks else max_timeout_ms  # without acknowledgements nobody waits
+        self._deadline_ms = monotonic_ms() + max(1, min(max_timeout_ms, timeout_ms))
 
     def begin(self) -> None:
         """Append the batches, at once unless one takes long to check."""
@@ -162,22 +162,22 @@ class _DelayedProduce:
 
     def _find(self) -> list[_ProducedPartitionBatch]:
         """Find the topics, and answer for those that are unknown."""
-        found, context = [], self._context
-        for asked in self._request.topic_data:
-            name = asked.topic_id if context.version >= IDS_SINCE else asked.name
-            results = [_UNANSWERED] * len(asked.partition_data)
-            self._topics.append(new(TopicProduceResponse, (asked.name, asked.topic_id, results)))
+        batches, context = [], self._context
+        for topic_data in self._request.topic_data:
+            name = topic_data.topic_id if context.version >= IDS_SINCE else topic_data.name
+            results = [_UNANSWERED] * len(topic_data.partition_data)
+            self._topics.append(new(TopicProduceResponse, (topic_data.name, topic_data.topic_id, results)))
             self._left += len(results)
             topic = self._topic_or_error(name)
-            for position, (partition, records) in enumerate(asked.partition_data):
+            for position, (partition, records) in enumerate(topic_data.partition_data):
                 slot = new(_ResultSlot, (results, position, partition))
                 arrival = arrival_of(name, partition, records or _EMPTY, context.connection.id)
                 if isinstance(topic, PenstockError):
                     self._note(arrival)
                     self._refuse(slot, topic)
                 else:
-                    found.append(new(_ProducedPartitionBatch, (slot, topic, records or _EMPTY, arrival)))
-        return found
+                    batches.append(new(_ProducedPartitionBatch, (slot, topic, records or _EMPTY, arrival)))
+        return batches
 
     def _topic_or_error(self, name: str | bytes) -> TopicInfo | PenstockError:
         try:
@@ -246,13 +246,14 @@ class _DelayedProduce:
             check_transactions(self._services.image)
         if not permissions.caller.is_open:
             self._locator.owners.check_known(permissions.caller, header.producer_id)
-        acks, kind = ACKS[self._request.acks], batch.topic.config.timestamp_type
-        fields = (header, payload, acks, self._now_ms, self._deadline_ms, None, None, kind, False, continues)
+        acks, timestamp_type = ACKS[self._request.acks], batch.topic.config.timestamp_type
+        # The fields of AppendRequest, in order: `new` builds a named tuple faster than its constructor does.
+        fields = (header, payload, acks, self._now_ms, self._deadline_ms, None, None, timestamp_type, False, continues)
         request, done = new(AppendRequest, fields), partial(self._done, batch.slot, batch.topic)
         if batch.arrival is None:
             leading.append_batch(request, done)
         else:
-            self._arrivals.append(batch.arrival, leading, request, done)
+            self._refused_batches.append(batch.arrival, leading, request, done)
 
     def _done(self, slot: _ResultSlot, topic: TopicInfo, outcome: AppendResult | PenstockError) -> None:
         if isinstance(outcome, PenstockError):
@@ -278,7 +279,7 @@ class _DelayedProduce:
 
     def _note(self, arrival: BatchArrival | None) -> None:
         if arrival is not None:
-            self._arrivals.refuse(arrival)
+            self._refused_batches.refuse(arrival)
 
     def _refuse(self, slot: _ResultSlot, error: PenstockError, topic_id: bytes = b"") -> None:
         error = self._locator.late_schemas.answer(error)
@@ -300,15 +301,20 @@ class _DelayedProduce:
         code = expected("Produce", error, code)
         index = slot.partition
         leader = leader_after(code, self._context.advertised, topic_id, index)
-        known = _NO_HINT
+        leader_hint = _NO_HINT
         if leader is not None:
             self._leaders.add(leader)
-            known = LeaderIdAndEpoch(*leader)
-        at_fault: tuple[BatchIndexAndErrorMessage, ...] = ()
+            leader_hint = LeaderIdAndEpoch(*leader)
+        record_errors: tuple[BatchIndexAndErrorMessage, ...] = ()
         if error.reason is Reason.SCHEMA_MISMATCH:  # clients send the batch's other records again
-            at_fault = (BatchIndexAndErrorMessage(int(error.metadata["record"]), error.message),)
+            record_errors = (BatchIndexAndErrorMessage(int(error.metadata["record"]), error.message),)
         result = PartitionProduceResponse(
-            index, code, -1, record_errors=at_fault, error_message=in_kafkas_words(error), current_leader=known
+            index,
+            code,
+            -1,
+            record_errors=record_errors,
+            error_message=in_kafkas_words(error),
+            current_leader=leader_hint,
         )
         self._settle(slot, result)
 

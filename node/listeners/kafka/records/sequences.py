@@ -1,6 +1,7 @@
 """Decides which batch of a Kafka producer is next in sequence, where the log alone cannot tell (rule 45).
 
 A batch that may be late is refused once, and accepted when its client retries it.
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import struct
@@ -86,8 +87,8 @@ class RefusedBatchTracker:
         if refused.get(arrival.base_sequence) != arrival.connection:
             return False
         sequences = list(refused)
-        since = sequences[sequences.index(arrival.base_sequence) + 1 :]
-        return not any(is_behind(other, arrival.base_sequence) for other in since)
+        refused_later = sequences[sequences.index(arrival.base_sequence) + 1 :]
+        return not any(is_behind(other, arrival.base_sequence) for other in refused_later)
 
     def refuse(self, arrival: BatchArrival) -> None:
         """Record that the batch was refused."""
@@ -185,29 +186,31 @@ class TransactionEpochStamper:
 
         Raises the coordinator's errors, UNKNOWN_PRODUCER if the batch must come again, and DuplicateBatchError.
         """
-        kept = TransactionKey(header.producer_id, header.producer_epoch)
-        known = self._present.get((transactional_id, kept))
-        if known is None or partition.registered_transaction(known.transaction.producer_id) != known.transaction:
-            known = await self._find(transactional_id, kept)
-            _note(self._present, (transactional_id, kept), known)
-        present = known.transaction
+        client_key = TransactionKey(header.producer_id, header.producer_epoch)
+        current = self._present.get((transactional_id, client_key))
+        if current is None or partition.registered_transaction(current.transaction.producer_id) != current.transaction:
+            current = await self._find(transactional_id, client_key)
+            _note(self._present, (transactional_id, client_key), current)
+        present = current.transaction
         if partition.open_transaction(present.producer_id) is None:
-            for producer_id in (kept.producer_id, present.producer_id):
+            for producer_id in (client_key.producer_id, present.producer_id):
                 await partition.recall_producer(producer_id, with_end=True)
-        self._check_connection(_ProducerConnection(kept, arrival.connection), known, arrival)
+        self._check_connection(_ProducerConnection(client_key, arrival.connection), current, arrival)
         if partition.open_transaction(present.producer_id) is None:
-            self._check_first(partition, kept, present, arrival)
+            self._check_first(partition, client_key, present, arrival)
         stamped = header._replace(producer_id=present.producer_id, producer_epoch=present.producer_epoch)
         return EpochStampedBatch(stamped, with_stamp(payload, *present))
 
-    def _check_connection(self, sender: _ProducerConnection, known: CurrentTransaction, arrival: BatchArrival) -> None:
+    def _check_connection(
+        self, sender: _ProducerConnection, current: CurrentTransaction, arrival: BatchArrival
+    ) -> None:
         """Refuse a batch that may have been stuck in a connection since before an abort.
 
         A connection keeps the order. Once a batch of a later transaction has come on it, no batch of the aborted one
         can follow.
         """
-        present, latest = known.transaction, self._taken.get(sender, sender.producer)
-        if latest.producer_id != present.producer_id or latest.producer_epoch < known.committed_since:
+        present, latest = current.transaction, self._taken.get(sender, sender.producer)
+        if latest.producer_id != present.producer_id or latest.producer_epoch < current.committed_since:
             transaction, refused = self._refused.get(sender, (None, frozenset[BatchArrival]()))
             if transaction != present or len(refused) >= REFUSED_BATCHES:
                 refused = frozenset()
@@ -217,13 +220,13 @@ class TransactionEpochStamper:
         _note(self._taken, sender, present)
 
     def _check_first(
-        self, partition: Partition, kept: TransactionKey, present: TransactionKey, arrival: BatchArrival
+        self, partition: Partition, client_key: TransactionKey, present: TransactionKey, arrival: BatchArrival
     ) -> None:
         """Check the first batch of a transaction. It goes on with the sequence of the former one."""
         if (partition.producer_epoch(present.producer_id) or 0) > present.producer_epoch:
             text = f"epoch {present.producer_epoch} of producer {present.producer_id} is over here; try again"
             raise PenstockError(Reason.TRANSACTION_ENDING, text)  # a replaced coordinator has answered
-        sequence, expected = arrival.base_sequence, _next_sequence(partition, kept, present)
+        sequence, expected = arrival.base_sequence, _next_sequence(partition, client_key, present)
         if sequence == expected:
             return
         if expected and is_behind(sequence, expected):
@@ -243,22 +246,24 @@ def epoch_stamper(services: HandlerDependencies) -> TransactionEpochStamper:
     )
 
 
-def _next_sequence(partition: Partition, kept: TransactionKey, present: TransactionKey) -> int | None:
+def _next_sequence(partition: Partition, client_key: TransactionKey, present: TransactionKey) -> int | None:
     """Return the producer's next sequence in this partition, or None if the log does not show it.
 
     After a commit, the producer continues after its last batch. After an abort, it may not know that this batch was
     written, and may use its sequence again.
     """
-    for producer_id in (present.producer_id, kept.producer_id):  # its epochs may have run out
-        over = partition.producer_epoch(producer_id)
-        if over is not None and (producer_id != kept.producer_id or over > kept.producer_epoch):
+    for producer_id in (present.producer_id, client_key.producer_id):  # its epochs may have run out
+        logged_epoch = partition.producer_epoch(producer_id)
+        if logged_epoch is not None and (
+            producer_id != client_key.producer_id or logged_epoch > client_key.producer_epoch
+        ):
             end = partition.last_end(producer_id)
             return None if end is None or not end.committed else advance_sequence(end.last_sequence, 1)
     return 0
 
 
-def _note(known: OrderedDict[Key, Value], key: Key, value: Value) -> None:
-    known[key] = value
-    known.move_to_end(key)
-    if len(known) > REMEMBERED_PRODUCERS:
-        known.popitem(last=False)
+def _note(current: OrderedDict[Key, Value], key: Key, value: Value) -> None:
+    current[key] = value
+    current.move_to_end(key)
+    if len(current) > REMEMBERED_PRODUCERS:
+        current.popitem(last=False)

@@ -53,12 +53,13 @@ class ConnectionAuthenticator:
     def __init__(self, access: AccessControlSubsystem, wall_ms: Callable[[], int]) -> None:
         self._access = access
         self._wall_ms = wall_ms
-        self._is_idle = isinstance(access.audit, NoAuditLog)
+        # A node has no audit log only if access control is off too. Then there is nothing to check or record.
+        self._is_unguarded = isinstance(access.audit, NoAuditLog)
 
     def must_log_in(self, connection: ConnectionState) -> bool:
         """Whether the client of a new connection may do nothing without a login."""
         access = self._access
-        if self._is_idle or not (access.is_on and access.authorizer.enforces):
+        if self._is_unguarded or not (access.is_on and access.authorizer.enforces):
             return False
         try:
             identity = self._without_login(connection)
@@ -70,7 +71,7 @@ class ConnectionAuthenticator:
 
     def identify(self, connection: ConnectionState, api: str) -> None:
         """Identify a client by its certificate if it skips the SASL login. `permissions` checks whether it may."""
-        if not self._is_idle and self._access.is_on and RULES.get(api) is not FOR_EVERYBODY:
+        if not self._is_unguarded and self._access.is_on and RULES.get(api) is not FOR_EVERYBODY:
             with suppress(PenstockError):
                 connection.identity = self._without_login(connection)
 
@@ -82,7 +83,7 @@ class ConnectionAuthenticator:
         may_deny = api not in _OPENING and (api not in {"Produce", "Fetch"} or self._access.authorizer.enforces)
         if may_deny and not self._access.authorizer.is_current():
             raise DisconnectError(f"{api}: this node does not serve, and its metadata may be outdated")
-        if self._is_idle:
+        if self._is_unguarded:
             return open_permissions(api)
         rule = RULES.get(api)
         if rule is None:
@@ -173,10 +174,10 @@ class _SaslLogin:
 
     def _credential(self, user: str) -> ScramCredential:
         """Return the user's stored credential, or a dummy, so that clients cannot learn which users exist."""
-        known, mechanism = self._services.image.access.users.get(user), MECHANISMS[self.mechanism]
-        found = None if known is None else known.scram.get(mechanism)
+        stored_user, mechanism = self._services.image.access.users.get(user), MECHANISMS[self.mechanism]
+        credential = None if stored_user is None else stored_user.scram.get(mechanism)
         salt = hmac.digest(_SECRET, user.encode(), "sha256")[:16]
-        return found or ScramCredential(mechanism, salt, ITERATIONS, b"", b"")
+        return credential or ScramCredential(mechanism, salt, ITERATIONS, b"", b"")
 
 
 class _FailedLoginCount:
@@ -227,8 +228,12 @@ async def authenticate(request: SaslAuthenticateRequest, context: RequestContext
 
 
 def _check_same(connection: ConnectionState, identity: CallerIdentity) -> None:
-    former = connection.identity
-    if former is not None and former.method not in {"", "certificate"} and former.user != identity.user:
+    old_identity = connection.identity
+    if (
+        old_identity is not None
+        and old_identity.method not in {"", "certificate"}
+        and old_identity.user != identity.user
+    ):
         raise LoginError("a connection keeps its user: open another one")
 
 
@@ -254,10 +259,10 @@ async def _failed(error: LoginError | PenstockError, context: RequestContext) ->
 def _plain(message: bytes) -> tuple[str, str]:
     """Return name and password (RFC 4616)."""
     try:
-        other, user, password = message.decode().split("\0")
+        authorization_id, user, password = message.decode().split("\0")
     except ValueError:
         raise LoginError("the message of PLAIN is malformed") from None
-    if other not in {"", user}:
+    if authorization_id not in {"", user}:
         raise LoginError("nobody can log in for another user")
     return user, password
 
@@ -265,8 +270,8 @@ def _plain(message: bytes) -> tuple[str, str]:
 def _bearer(message: bytes) -> str:
     """Return the token (RFC 7628)."""
     header, *fields = message.decode("utf-8", "replace").split("\1")
-    found = [field.partition("=")[2] for field in fields if field.startswith("auth=")]
-    scheme, _, token = found[0].partition(" ") if found else ("", "", "")
+    auth_values = [field.partition("=")[2] for field in fields if field.startswith("auth=")]
+    scheme, _, token = auth_values[0].partition(" ") if auth_values else ("", "", "")
     if not header.startswith(("n,", "y,")) or scheme.lower() != "bearer":
         raise LoginError("the message of OAUTHBEARER is malformed")
     return token.strip()

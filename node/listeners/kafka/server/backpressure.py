@@ -59,13 +59,13 @@ class RequestMemoryPool(Generic[R]):
         self.used = 0
         self.arriving = 0
         """The part of `used` that is not parsed into requests yet. The connections keep it up to date."""
-        self._most_whole = max(limit, LEAST_WHOLE_BYTES)
+        self._max_complete_bytes = max(limit, LEAST_WHOLE_BYTES)
         self._now_s = now_s
         self._finishing: dict[R, int] = {}
         """The reservation of each connection that may finish its request in a full pool. Empty unless it is full."""
         self._reserved = 0
         """The sum of these reservations."""
-        self._moved_s = now_s()
+        self._last_reserved_s = now_s()
         """When a connection last got a reservation."""
         self._line: dict[R, None] = {}
         """The queue of connections that wait for memory, oldest first."""
@@ -80,7 +80,7 @@ class RequestMemoryPool(Generic[R]):
 
     def is_clogged(self) -> bool:
         """Return whether complete requests exceed limit plus reserve. This happens only if they grow when parsed."""
-        return self.used - self.arriving > 2 * self._most_whole
+        return self.used - self.arriving > 2 * self._max_complete_bytes
 
     def count(self, size: int) -> None:
         """Add `size` bytes to the usage. A negative size frees memory."""
@@ -127,18 +127,18 @@ class RequestMemoryPool(Generic[R]):
         enough, none is returned.
         """
         waiter = next((reader for reader in self._stuck if not reader.is_slow), None)
-        if waiter is None or now_s - max(self._stuck[waiter], self._moved_s) <= STALLED_S:
+        if waiter is None or now_s - max(self._stuck[waiter], self._last_reserved_s) <= STALLED_S:
             return []
         self._stuck = {waiter: self._stuck[waiter]} | self._stuck
         self._schedule_resume()
         slow = sorted((reader for reader in self._finishing if reader.is_slow), key=self._finishing.__getitem__)
-        ending, reserved = list[R](), self._reserved
+        to_close, reserved = list[R](), self._reserved
         while not self._fits(waiter.needed_bytes, reserved):
             if not slow:
                 return []
-            ending.append(slow.pop())
-            reserved -= self._finishing[ending[-1]]
-        return ending
+            to_close.append(slow.pop())
+            reserved -= self._finishing[to_close[-1]]
+        return to_close
 
     def _fits(self, size: int, reserved: int) -> bool:
         return not reserved or reserved + size <= self.limit
@@ -152,9 +152,9 @@ class RequestMemoryPool(Generic[R]):
         if size:
             if next(iter(self._stuck), reader) is not reader or not self._fits(size, self._reserved):
                 return False
-            if self.used - self.arriving > self._most_whole:
+            if self.used - self.arriving > self._max_complete_bytes:
                 return False
-            self._moved_s = self._now_s()
+            self._last_reserved_s = self._now_s()
         self._finishing[reader] = size
         self._reserved += size
         return True
@@ -298,14 +298,14 @@ class ReceiveLowWatermark:
 
     def __init__(self, transport: asyncio.Transport) -> None:
         self._socket: socket.socket | None = transport.get_extra_info("socket")
-        self._hidden = 0 if transport.get_extra_info("sslcontext") is None else TLS_RECORD_BYTES
+        self._undecrypted_bytes = 0 if transport.get_extra_info("sslcontext") is None else TLS_RECORD_BYTES
         self._least = 1
 
     def expect(self, missing: int) -> None:
         """Set the watermark for a partial request that lacks `missing` bytes. 0 means that there is none."""
-        least = max(1, min(missing - self._hidden, PIECE_BYTES))
-        if least == self._least or self._socket is None:
+        watermark = max(1, min(missing - self._undecrypted_bytes, PIECE_BYTES))
+        if watermark == self._least or self._socket is None:
             return
-        self._least = least
+        self._least = watermark
         with contextlib.suppress(OSError):  # the connection has ended
-            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, least)
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, watermark)

@@ -406,18 +406,19 @@ class KafkaConnection(asyncio.BufferedProtocol):
             frame = self._frames.lasting(frame)  # its records are read when it begins
         try:
             message, items = api.request.read_within(LIGHT_ITEMS, version, frame, at)
+            # The estimated time in microseconds: a fixed part, one for each KiB, and more if there are many items.
             self._account.spend(REQUEST_US + (size >> 10) + (items * ITEM_US if items > FREE_ITEMS else 0))
         except TooManyItemsError:
-            if (found := self._parse_heavy(api, version, frame, at)) is None:
+            if (parsed := self._parse_heavy(api, version, frame, at)) is None:
                 return False
-            message, items = found
+            message, items = parsed
         sent_s, weight = self._send_times.sent_s(self.used_s), size + ITEM_BYTES * (1 + items)
         self._enqueue(new(QueuedRequest, (api, version, correlation, message, client_id, size, sent_s, weight)))
         return True
 
     def _parse_heavy(self, api: KafkaApi, version: int, frame: memoryview, at: int) -> tuple[Any, int] | None:
         """Parse a request with many items; return it and their number. None if it must wait, as in `_take`."""
-        heavy, most = self.info.limits.heavy, self._shared.most_items
+        heavy, max_items = self.info.limits.heavy, self._shared.most_items
         self._account.spend(REQUEST_US)
         if self.is_stranger:
             raise KafkaDecodeError(f"{api.name} has more than {LIGHT_ITEMS} items before a login")
@@ -425,9 +426,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
             heavy.wait(self._on_turn)
             return None
         try:
-            message, items = api.request.read_within(most, version, frame, at)
+            message, items = api.request.read_within(max_items, version, frame, at)
         except KafkaDecodeError:
-            heavy.spend(min(most, len(frame)))  # an item is read in about a microsecond
+            heavy.spend(min(max_items, len(frame)))  # an item is read in about a microsecond
             raise
         heavy.spend(items * ITEM_US)
         return message, items
@@ -500,7 +501,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if request.api.key in LONG_POLLS:
             request = self._as_long_poll(request)
         pending = _PendingResponse(request, is_small=self._admission.begin())
-        is_noted = self._throttle.begin()
+        is_metered = self._throttle.begin()
         self._running.append(pending)
         shared, info, api = self._shared, self.info, request.api
         shared.counts.begin(api.name)
@@ -508,7 +509,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             permissions = shared.authenticator.permissions(info, api.name)
             context = new(RequestContext, (request.version, request.client_id, info, shared.services, permissions))
             info.client_id = request.client_id
-            work = throttling.begin(request, context) if is_noted else api.handle(request.message, context)
+            work = throttling.begin(request, context) if is_metered else api.handle(request.message, context)
             pending.future = work if isinstance(work, asyncio.Future) else asyncio.ensure_future(work)
         except DisconnectError as error:
             self.refuse(str(error))
@@ -689,9 +690,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Return for how long the client has held memory and done nothing that would free it."""
         if not self._may_write and self._bytes > SMALL_SHARE * self._shared.memory.limit:
             return now_s - self._blocked_s
-        first = self._running[0].request if self._running else None
-        if first is not None and first.api.key in LONG_POLLS:
-            freed_soon = first.weight if first.api.key in FETCHES else 0
+        oldest_request = self._running[0].request if self._running else None
+        if oldest_request is not None and oldest_request.api.key in LONG_POLLS:
+            freed_soon = oldest_request.weight if oldest_request.api.key in FETCHES else 0
             if self._bytes - freed_soon > LONG_POLL_BYTES:
                 return now_s - self.used_s
         return self._silent_s(now_s) if self._held and self._may_read else 0.0
@@ -724,8 +725,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
     @property
     def is_crowded(self) -> bool:
         """Whether requests that wait for their clients' quotas take half of the node's memory for requests."""
-        shared, most = self._shared, self._shared.memory.limit // 2
-        return shared.memory.used > most and sum(one.throttled_bytes for one in shared.connections.values()) > most
+        shared, half_limit = self._shared, self._shared.memory.limit // 2
+        return (
+            shared.memory.used > half_limit
+            and sum(one.throttled_bytes for one in shared.connections.values()) > half_limit
+        )
 
     def shed(self) -> bool:
         """Drop the waiting requests if the node `is_crowded`, and return whether it was.

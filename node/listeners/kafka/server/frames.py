@@ -34,6 +34,7 @@ _SIZE = Struct(">i")
 _HEADER = Struct(">hhi")
 _RESPONSE_HEADER = Struct(">ii")
 _WITHOUT_LISTS = (12, 17, 18, 22, 25, 26, 29, 36, 60)
+"""The keys of the APIs whose requests are always small, such as Heartbeat (12) and ApiVersions (18)."""
 _LARGEST = {0: MAX_FRAME_BYTES} | dict.fromkeys(_WITHOUT_LISTS, ROOM_BYTES)
 """The largest request by API key, if it is not MAX_OTHER_BYTES."""
 _NOTHING = memoryview(b"")
@@ -65,6 +66,7 @@ class FrameReader:
         """The bytes that were received and not taken yet. Read-only for other classes."""
         self._part: bytearray | None = None  # the beginning of a request that has not fully arrived
         self._filled = 0
+        # The size of the arriving request with its 4-byte prefix. It is 4 while the prefix itself is incomplete.
         self._size = 0
         self._first = _NOTHING  # a request that was put back
         self.limit = MAX_FRAME_BYTES
@@ -183,6 +185,7 @@ class FrameReader:
 
     def _check_size(self, begun: Buffer | bytearray) -> None:
         if self._size > ROOM_BYTES and len(begun) >= 6:
+            # The API key follows the size prefix.
             key = int.from_bytes(begun[4:6], "big")
             if self._size - 4 > _LARGEST.get(key, MAX_OTHER_BYTES):
                 raise KafkaDecodeError(f"a request of API {key} with {self._size} bytes")

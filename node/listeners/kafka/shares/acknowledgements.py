@@ -46,22 +46,22 @@ def actions_of(
     partition: TopicPartition, ranges: Sequence[AcknowledgedRange], room: int
 ) -> list[tuple[JobPosition, int]]:
     """Return each acknowledged job of a partition with its action, at most `room`. Raises INVALID_ARGUMENT."""
-    found: list[tuple[JobPosition, int]] = []
-    former = -1
+    job_actions: list[tuple[JobPosition, int]] = []
+    previous_last = -1
     for first, last, types in ranges:
         count = last - first + 1
-        if first <= former or count < 1:
-            raise _invalid(f"the acknowledged offsets {first} to {last} do not ascend from {former + 1}")
-        if len(found) + count > room:
+        if first <= previous_last or count < 1:
+            raise _invalid(f"the acknowledged offsets {first} to {last} do not ascend from {previous_last + 1}")
+        if len(job_actions) + count > room:
             raise _invalid(f"the request acknowledges more than {MAX_SETTLEMENTS} offsets, the limit")
         if len(types) not in {1, count}:
             raise _invalid(f"the {count} offsets from {first} on have {len(types)} types of acknowledgement")
         if unknown := set(types) - ACTIONS.keys():
             raise _invalid(f"{min(unknown)} is no type of acknowledgement")
         actions = [ACTIONS[kind] for kind in types] * (count // len(types))
-        found += (((*partition, first + at), action) for at, action in enumerate(actions))
-        former = last
-    return found
+        job_actions += (((*partition, first + at), action) for at, action in enumerate(actions))
+        previous_last = last
+    return job_actions
 
 
 def _invalid(text: str) -> PenstockError:
@@ -72,6 +72,7 @@ def refusals_of(settlements: Sequence[Settlement], response: WorkerResponse) -> 
     """Return the first failure of each partition that has one. Its other settlements still take effect."""
     refusals: dict[TopicPartition, Refusal] = {}
     for settlement, result in zip(settlements, response.results, strict=False):  # closing a session adds results
+        # A settlement's first two fields are its topic id and partition.
         if result != OK and settlement[:2] not in refusals:
             refusal = _refusal(settlement, result, is_repeated=response.is_repeated)
             if refusal is not None:

@@ -103,31 +103,38 @@ async def describe_offsets(
     request: describing.DescribeShareGroupOffsetsRequest, context: RequestContext
 ) -> describing.DescribeShareGroupOffsetsResponse:
     """Return each partition's start offset and its lag, the number of unacknowledged jobs. Any node can answer."""
-    groups, whole = [], {one.group_id: one for one in request.groups if one.topics is None}  # each of these only once
-    for at, (name, asked) in enumerate([*whole.values(), *(one for one in request.groups if one.topics is not None)]):
+    groups, for_all_topics = (
+        [],
+        {one.group_id: one for one in request.groups if one.topics is None},
+    )  # each of these only once
+    for at, (name, requested) in enumerate(
+        [*for_all_topics.values(), *(one for one in request.groups if one.topics is not None)]
+    ):
         try:
             _check_count(at)
-            groups.append(describing.DescribeShareGroupOffsetsResponseGroup(name, await _offsets(name, asked, context)))
+            groups.append(
+                describing.DescribeShareGroupOffsetsResponseGroup(name, await _offsets(name, requested, context))
+            )
         except PenstockError as error:
             groups.append(describing.DescribeShareGroupOffsetsResponseGroup(name, (), group_code(error), error.message))
     return describing.DescribeShareGroupOffsetsResponse(0, groups)
 
 
 async def _offsets(
-    name: str, asked: Sequence[tuple[str, Sequence[int]]] | None, context: RequestContext
+    name: str, requested: Sequence[tuple[str, Sequence[int]]] | None, context: RequestContext
 ) -> list[_DescribedTopic]:
     context.permissions.check(GROUP, name)
     context.services.locator.check_serving()
-    known: dict[str, dict[int, v1.QueuePartition]] = {}
+    by_topic: dict[str, dict[int, v1.QueuePartition]] = {}
     if name in context.services.image.queues:
         for one in (await context.services.queues.router.describe(name, CHANGE_TIMEOUT_S)).partitions:
-            known.setdefault(one.topic, {})[one.partition] = one
-    if asked is None:
-        asked = [(topic, list(known[topic])) for topic in known if context.permissions.may(TOPIC, topic)]
+            by_topic.setdefault(one.topic, {})[one.partition] = one
+    if requested is None:
+        requested = [(topic, list(by_topic[topic])) for topic in by_topic if context.permissions.may(TOPIC, topic)]
     image, topics = context.services.image, []
-    for topic, indexes in asked:
+    for topic, indexes in requested:
         if context.permissions.permits(TOPIC, topic):
-            partitions = [_offset(index, known.get(topic, {}).get(index), image) for index in indexes]
+            partitions = [_offset(index, by_topic.get(topic, {}).get(index), image) for index in indexes]
             topics.append(_DescribedTopic(topic, image.topic_ids.get(topic, NO_TOPIC), partitions))
         else:
             denied = UNKNOWN, UNKNOWN, UNKNOWN, ErrorCode.TOPIC_AUTHORIZATION_FAILED
@@ -166,13 +173,13 @@ async def alter_offsets(
 
 
 def _altered(
-    asked: altering.AlterShareGroupOffsetsRequestTopic, reset: v1.ResetQueueRequest, context: RequestContext
+    requested: altering.AlterShareGroupOffsetsRequestTopic, reset: v1.ResetQueueRequest, context: RequestContext
 ) -> altering.AlterShareGroupOffsetsResponseTopic:
     """Add the offsets of a topic to `reset`, and return what to answer once that is done."""
     topic_id, partitions = NO_TOPIC, []
-    for index, offset in asked.partitions:
+    for index, offset in requested.partitions:
         try:
-            topic = topic_of(context, asked.topic_name)
+            topic = topic_of(context, requested.topic_name)
             topic_id = topic.topic_id
             partition_of_topic(topic, index)
         except PenstockError as error:
@@ -180,7 +187,7 @@ def _altered(
         else:
             reset.offsets.add(topic=topic.name, topic_id=topic_id, partition=index, offset=offset)
             partitions.append(altering.AlterShareGroupOffsetsResponsePartition(index))
-    return altering.AlterShareGroupOffsetsResponseTopic(asked.topic_name, topic_id, partitions)
+    return altering.AlterShareGroupOffsetsResponseTopic(requested.topic_name, topic_id, partitions)
 
 
 async def delete_offsets(
@@ -191,8 +198,8 @@ async def delete_offsets(
     try:
         with context.permissions.changing(GROUP, name):
             members_of(context, name)
-            met = set((await context.services.queues.router.describe(name, CHANGE_TIMEOUT_S)).summary.topics)
-            topics = [_deleted(topic.topic_name, met, context) for topic in request.topics]
+            queue_topics = set((await context.services.queues.router.describe(name, CHANGE_TIMEOUT_S)).summary.topics)
+            topics = [_deleted(topic.topic_name, queue_topics, context) for topic in request.topics]
             reset.topics.extend({topic.topic_name for topic in topics if not topic.error_code})
             if reset.topics:  # an empty list would mean all topics
                 await _reset(reset, context)
@@ -201,12 +208,14 @@ async def delete_offsets(
     return deleting.DeleteShareGroupOffsetsResponse(responses=topics)
 
 
-def _deleted(name: str, met: set[str], context: RequestContext) -> deleting.DeleteShareGroupOffsetsResponseTopic:
+def _deleted(
+    name: str, queue_topics: set[str], context: RequestContext
+) -> deleting.DeleteShareGroupOffsetsResponseTopic:
     try:
         topic_id = topic_of(context, name).topic_id
     except PenstockError as error:
         return deleting.DeleteShareGroupOffsetsResponseTopic(name, NO_TOPIC, code_of(error), error.message)
-    if name not in met:
+    if name not in queue_topics:
         text = f"the share group has no offsets in topic {name!r}"
         return deleting.DeleteShareGroupOffsetsResponseTopic(name, topic_id, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, text)
     return deleting.DeleteShareGroupOffsetsResponseTopic(name, topic_id)

@@ -110,8 +110,8 @@ class ShareExchange:
             connection.state[_HAS_FETCHED] = True
         origin = connection.id, request.is_fetch, connection.state.get(_HAS_FETCHED) is True
         changes = request.named if request.is_fetch else (), request.forgotten
-        own = SessionRequest(self._key, request.epoch, self._call.queue_id, *origin, *changes)
-        self._session = self._sessions.enter(own, monotonic_ms())
+        session_request = SessionRequest(self._key, request.epoch, self._call.queue_id, *origin, *changes)
+        self._session = self._sessions.enter(session_request, monotonic_ms())
         self._opening = self._session.openings
         if not is_checked_first:
             self._check()
@@ -241,6 +241,7 @@ class ShareExchange:
 
     @property
     def _is_awaited(self) -> bool:
+        """Whether the client still awaits this response: its session was neither closed nor reopened since."""
         return self._session.openings == self._opening
 
     def _deliver(self, response: WorkerResponse) -> None:
@@ -259,9 +260,9 @@ class ShareExchange:
 
     async def _put_back(self, response: WorkerResponse) -> None:
         """Return jobs that cannot be sent to the queue. If this fails, their leases expire."""
-        if back := [Settlement(*job[:3], response.lease, UNTOUCHED) for job in response.jobs]:
+        if releases := [Settlement(*job[:3], response.lease, UNTOUCHED) for job in response.jobs]:
             with contextlib.suppress(PenstockError):
-                await self._work(self._call._replace(settlements=back))
+                await self._work(self._call._replace(settlements=releases))
 
     def _unawaited(self, work: Coroutine[Any, Any, Result]) -> "asyncio.Task[Result]":
         """Start a task that outlives the connection, and keep a reference to it: the loop's own is weak."""

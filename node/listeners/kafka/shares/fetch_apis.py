@@ -41,9 +41,9 @@ SHORT_WAIT_S = 1.0
 async def share_fetch(request: fetching.ShareFetchRequest, context: RequestContext) -> fetching.ShareFetchResponse:
     """Acknowledge jobs, and lease others from the partitions that this node leads."""
     forgotten = [(topic_id, index) for topic_id, indexes in request.forgotten_topics_data for index in indexes]
-    own = _shared(request)._replace(is_fetch=True, forgotten=forgotten)
+    share_request = _shared(request)._replace(is_fetch=True, forgotten=forgotten)
     try:
-        exchange = ShareExchange(own, context)
+        exchange = ShareExchange(share_request, context)
     except (SessionError, PenstockError) as error:
         code, text = _whole_refusal(error)
         if code not in _OPENS_ANEW:
@@ -51,23 +51,26 @@ async def share_fetch(request: fetching.ShareFetchRequest, context: RequestConte
         await pause_for_requests(context)
         return fetching.ShareFetchResponse(0, code, text)
     await exchange.run(_demand(request, context))
-    return _fetched(own, exchange, context.advertised)
+    return _fetched(share_request, exchange, context.advertised)
 
 
 async def share_acknowledge(
     request: acknowledging.ShareAcknowledgeRequest, context: RequestContext
 ) -> acknowledging.ShareAcknowledgeResponse:
     """Acknowledge jobs. Answered when that is durable."""
-    own = _shared(request)
+    share_request = _shared(request)
     try:
-        exchange = ShareExchange(own, context)
+        exchange = ShareExchange(share_request, context)
     except (SessionError, PenstockError) as error:
         await pause_for_requests(context)
         return acknowledging.ShareAcknowledgeResponse(0, *_whole_refusal(error))
     await exchange.run(Demand())
-    refusals, nobody = exchange.acknowledge_refusals, acknowledging.LeaderIdAndEpoch(*_NO_LEADER)
-    found = {one: acknowledging.PartitionData(one[1], *refusals.get(one, NO_REFUSAL), nobody) for one in own.named}
-    topics = [acknowledging.ShareAcknowledgeTopicResponse(*topic) for topic in _by_topic(found)]
+    refusals, no_leader = exchange.acknowledge_refusals, acknowledging.LeaderIdAndEpoch(*_NO_LEADER)
+    results = {
+        one: acknowledging.PartitionData(one[1], *refusals.get(one, NO_REFUSAL), no_leader)
+        for one in share_request.named
+    }
+    topics = [acknowledging.ShareAcknowledgeTopicResponse(*topic) for topic in _by_topic(results)]
     return acknowledging.ShareAcknowledgeResponse(0, ErrorCode.NONE, None, exchange.lease_ms, topics)
 
 
@@ -99,28 +102,28 @@ def _fetched(request: ShareRequest, exchange: ShareExchange, image: MetadataImag
     jobs: dict[TopicPartition, list[Job]] = {}
     for job in sorted(exchange.jobs, key=lambda job: job.offset):
         jobs.setdefault(job[:2], []).append(job)
-    found, leaders = {}, set()
+    results, leaders = {}, set()
     for partition in {**request.named, **exchange.fetch_refusals, **jobs}:
-        refusal, own = exchange.fetch_refusals.get(partition, NO_REFUSAL), jobs.get(partition, ())
+        refusal, partition_jobs = exchange.fetch_refusals.get(partition, NO_REFUSAL), jobs.get(partition, ())
         leader, topic = leader_after(refusal.code, image, *partition), image.topics.get(partition[0])
         leaders |= {leader} if leader else set()
         append_time = topic is not None and topic.config.timestamp_type == TIMESTAMP_TYPE_APPEND
-        found[partition] = fetching.PartitionData(
+        results[partition] = fetching.PartitionData(
             partition[1],
             *refusal,
             *exchange.acknowledge_refusals.get(partition, NO_REFUSAL),
             fetching.LeaderIdAndEpoch(*(leader or _NO_LEADER)),
-            record_batches(own, append_time=append_time),
-            acquired_ranges(own),
+            record_batches(partition_jobs, append_time=append_time),
+            acquired_ranges(partition_jobs),
         )
-    topics = [fetching.ShareFetchableTopicResponse(*topic) for topic in _by_topic(found)]
+    topics = [fetching.ShareFetchableTopicResponse(*topic) for topic in _by_topic(results)]
     nodes = [fetching.NodeEndpoint(*node) for node in endpoints(image, leaders)]
     return fetching.ShareFetchResponse(0, ErrorCode.NONE, None, exchange.lease_ms, topics, nodes)
 
 
-def _by_topic(found: Mapping[TopicPartition, Data]) -> Iterable[tuple[bytes, Sequence[Data]]]:
+def _by_topic(results: Mapping[TopicPartition, Data]) -> Iterable[tuple[bytes, Sequence[Data]]]:
     topics: dict[bytes, list[Data]] = {}
-    for (topic_id, _), data in found.items():
+    for (topic_id, _), data in results.items():
         topics.setdefault(topic_id, []).append(data)
     return topics.items()
 

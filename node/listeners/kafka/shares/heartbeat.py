@@ -1,7 +1,7 @@
 """Handles ShareGroupHeartbeat, by which a consumer joins a share group, stays in it and leaves it.
 
 Penstock implements a share group as a *queue*. The handler creates the queue, sets its start offsets in the member's
-topics, and assigns the member all partitions of those topics.
+topics, and assigns the member all partitions of those topics. Rule numbers refer to docs/replication-rules.md.
 """
 
 from penstock.node.guard.access.call_rules import GROUP, TOPIC
@@ -87,11 +87,13 @@ async def _serve(name: str, beat: ShareHeartbeat, context: RequestContext) -> Sh
         raise
     group.assign(member, assignment)
     member.queue_id = queue.queue_id
-    told = None
+    sent_assignment = None
     if beat.topics is not None or beat.epoch != member.epoch:
-        told = Assignment([TopicPartitions(topic_id, range(count)) for topic_id, count in assignment])
+        sent_assignment = Assignment([TopicPartitions(topic_id, range(count)) for topic_id, count in assignment])
     interval_ms = INTERVAL_MS if len(assignment) == len(member.topics) else AWAITING_INTERVAL_MS
-    return ShareGroupHeartbeatResponse(0, ErrorCode.NONE, None, member.member_id, member.epoch, interval_ms, told)
+    return ShareGroupHeartbeatResponse(
+        0, ErrorCode.NONE, None, member.member_id, member.epoch, interval_ms, sent_assignment
+    )
 
 
 async def _begin(name: str, queue_id: int, member: ShareMember, context: RequestContext) -> ShareAssignment:
@@ -100,8 +102,8 @@ async def _begin(name: str, queue_id: int, member: ShareMember, context: Request
     for topic in member.topics:
         context.permissions.check(TOPIC, topic)
     topics = [image.topics[image.topic_ids[topic]] for topic in member.topics if topic in image.topic_ids]
-    begun = dict(member.assignment or ()) if member.queue_id == queue_id else {}
-    if new := [topic.topic_id for topic in topics if topic.topic_id not in begun]:
+    started_topics = dict(member.assignment or ()) if member.queue_id == queue_id else {}
+    if new := [topic.topic_id for topic in topics if topic.topic_id not in started_topics]:
         await context.services.queues.router.attach(name, new, CHANGE_TIMEOUT_S)
     return tuple((topic.topic_id, len(topic.partitions)) for topic in topics)
 

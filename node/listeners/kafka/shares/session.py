@@ -7,6 +7,8 @@ client may fetch on one and acknowledge on another. Invariants:
 - Only a session that is closed releases jobs. After a broken connection the application may still work on them.
 - A release names the number of the lease that this session has sent, or none (rule 56). So forgetting a lease is safe:
   the job then comes again when its lease has run out.
+
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import hashlib

@@ -81,10 +81,10 @@ def _with(settings: QueueSettings, name: str, value: str | None) -> QueueSetting
 def _with_start(settings: QueueSettings, value: str) -> QueueSettings:
     if value.lower() in _STARTS:
         return settings._replace(start=_STARTS[value.lower()], start_duration_ms=0)
-    found = _DURATION.fullmatch(value)
-    if found is None:
+    match = _DURATION.fullmatch(value)
+    if match is None:
         raise _invalid(START, f"{value[:100]!r} is not earliest, latest, or a duration such as by_duration:PT1H")
-    duration_ms = sum(round(float(part or 0) * unit) for part, unit in zip(found.groups(), _UNITS_MS, strict=True))
+    duration_ms = sum(round(float(part or 0) * unit) for part, unit in zip(match.groups(), _UNITS_MS, strict=True))
     return settings._replace(start=QUEUE_START_BY_DURATION, start_duration_ms=duration_ms)
 
 
