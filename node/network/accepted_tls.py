@@ -47,8 +47,8 @@ class _SizedReads(asyncio.BufferedProtocol):
         self._tls.connection_lost(exc)
 
     def get_buffer(self, sizehint: int) -> Any:
-        room = self._tls.get_buffer(sizehint)
-        return room if self in _large else room[:SMALL_READ_BYTES]
+        buffer = self._tls.get_buffer(sizehint)
+        return buffer if self in _large else buffer[:SMALL_READ_BYTES]
 
     def buffer_updated(self, nbytes: int) -> None:
         if self.on_handshake_bytes is not None:
@@ -77,9 +77,9 @@ async def shake_hands(
 ) -> None:
     """Begin a protocol over TLS on a socket. `on_bytes` is told of each read of the handshake. Raises OSError."""
     loop = asyncio.get_running_loop()
-    kind: Any = uvloop.loop.SSLProtocol if isinstance(loop, uvloop.Loop) else sslproto.SSLProtocol  # type: ignore[attr-defined]  # the stubs lack it
+    tls_class: Any = uvloop.loop.SSLProtocol if isinstance(loop, uvloop.Loop) else sslproto.SSLProtocol  # type: ignore[attr-defined]  # the stubs lack it
     done = loop.create_future()
-    tls = kind(
+    tls = tls_class(
         loop,
         protocol,
         context,

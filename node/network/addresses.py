@@ -20,12 +20,12 @@ def address_of(host: str) -> str | None:
     machine has its own names for them.
     """
     try:
-        found = ipaddress.ip_address(host[1:-1] if host.startswith("[") and host.endswith("]") else host)
+        address = ipaddress.ip_address(host[1:-1] if host.startswith("[") and host.endswith("]") else host)
     except ValueError:
         return None
-    if isinstance(found, ipaddress.IPv6Address):
-        return str(found.ipv4_mapped or ipaddress.IPv6Address(found.packed))
-    return str(found)
+    if isinstance(address, ipaddress.IPv6Address):
+        return str(address.ipv4_mapped or ipaddress.IPv6Address(address.packed))
+    return str(address)
 
 
 def is_same_host(one: str, other: str) -> bool:

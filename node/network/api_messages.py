@@ -46,13 +46,13 @@ class TopicMessageCache:
 
     def message(self, topic: TopicInfo) -> topics.Topic:
         """Return `topic_message(topic)`. The caller must not change it."""
-        known = self._found.get(topic.topic_id)
-        if known is None or known[0] is not topic:
+        cached = self._found.get(topic.topic_id)
+        if cached is None or cached[0] is not topic:
             self._partitions += len(topic.partitions)
             if self._partitions > CACHED_PARTITIONS:
                 self._found, self._partitions = {}, len(topic.partitions)
-            known = self._found[topic.topic_id] = (topic, topic_message(topic))
-        return known[1]
+            cached = self._found[topic.topic_id] = (topic, topic_message(topic))
+        return cached[1]
 
 
 def broker_message(node: NodeInfo) -> cluster.Broker:

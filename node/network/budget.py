@@ -128,8 +128,8 @@ class NodeBudget:
         return self._handshakes[-1][1]
 
     def _room_for_young(self) -> int:
-        born_s = loop_s() - YOUNG_S
-        young = sum(size for account, size in self._unauthenticated.items() if account.since_s > born_s)
+        young_since_s = loop_s() - YOUNG_S
+        young = sum(size for account, size in self._unauthenticated.items() if account.since_s > young_since_s)
         return (YOUNG_BYTES - young) // TLS_BYTES
 
     def _begin_newest(self) -> None:
@@ -150,10 +150,10 @@ class NodeBudget:
         self._set(account, size)
         while self.unauthenticated_bytes > UNAUTHENTICATED_BYTES:
             now_s, sizes, by_host = loop_s(), self._unauthenticated, self._by_host
-            worst = max(sizes, key=lambda one: (by_host[one.host], sizes[one] * (now_s - one.since_s)))
-            self._complaints.say(f"too many connections have not authenticated; ended one from {worst.host}")
-            abort = worst.abort
-            worst.close()
+            victim = max(sizes, key=lambda one: (by_host[one.host], sizes[one] * (now_s - one.since_s)))
+            self._complaints.say(f"too many connections have not authenticated; ended one from {victim.host}")
+            abort = victim.abort
+            victim.close()
             abort()
 
     def forget(self, account: "ConnectionAccount") -> None:

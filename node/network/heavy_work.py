@@ -10,6 +10,7 @@ from penstock.node.network.budget import TURN_US
 LONG_US = 100_000
 """A round that exceeds its time by more than this is followed by a rest as long as the excess."""
 CLOGGED_S = 0.05
+"""How often waiting requests check again whether memory was freed."""
 MAX_PASSED = 20
 """After this many rounds with no time left for new requests, new requests go first in one round."""
 SLICE_ITEMS = 500
@@ -33,9 +34,9 @@ class HeavyWork:
         self._is_clogged = is_clogged
         self._line: deque[Callable[[], None]] = deque()
         self._begun: deque[Callable[[], None]] = deque()
-        self._passed = 0
+        self._rounds_without_new = 0
         self._is_due = False
-        self._look: asyncio.TimerHandle | None = None
+        self._poll_timer: asyncio.TimerHandle | None = None
 
     @property
     def has_room(self) -> bool:
@@ -94,8 +95,8 @@ class HeavyWork:
             asyncio.get_running_loop().call_later(rest_s, self._renew)
             return
         self._is_due, self.left_us = False, TURN_US
-        self._passed += 1
-        if self._passed > MAX_PASSED:
+        self._rounds_without_new += 1
+        if self._rounds_without_new > MAX_PASSED:
             self._admit()
         while self._begun and self.left_us > 0:
             self._begun.popleft()()
@@ -103,17 +104,17 @@ class HeavyWork:
 
     def _admit(self) -> None:
         while self._line and self.has_room:
-            self._passed = 0
+            self._rounds_without_new = 0
             self._line.popleft()()
         if not self._line:
-            self._passed = 0
+            self._rounds_without_new = 0
         self._schedule_poll()
 
     def _schedule_poll(self) -> None:
         """Poll while the queue waits for memory, because no round may be due when some is freed."""
-        if self._line and self.left_us > 0 and self._look is None:
-            self._look = asyncio.get_running_loop().call_later(CLOGGED_S, self._look_again)
+        if self._line and self.left_us > 0 and self._poll_timer is None:
+            self._poll_timer = asyncio.get_running_loop().call_later(CLOGGED_S, self._look_again)
 
     def _look_again(self) -> None:
-        self._look = None
+        self._poll_timer = None
         self._admit()

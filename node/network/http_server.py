@@ -56,13 +56,13 @@ class HttpMemory:
 
         With `is_due`, it cannot wait and may fill twice the limit. A connection that is alone may keep any size.
         """
-        had = self._held.get(connection, 0)
-        most = 2 * MAX_HELD_BYTES if is_due else MAX_HELD_BYTES if size <= LARGE_BYTES else MAX_HELD_BYTES * 3 // 4
+        reserved = self._held.get(connection, 0)
+        limit = 2 * MAX_HELD_BYTES if is_due else MAX_HELD_BYTES if size <= LARGE_BYTES else MAX_HELD_BYTES * 3 // 4
         if size <= FREE_BYTES:
             self.size -= self._held.pop(connection, 0)
-        elif size <= had or self.size == had or self.size - had + size <= most:
+        elif size <= reserved or self.size == reserved or self.size - reserved + size <= limit:
             self._held[connection] = size
-            self.size += size - had
+            self.size += size - reserved
         else:
             self._end_stalled()
             return False
@@ -273,6 +273,7 @@ class HttpConnection(asyncio.Protocol, ABC):
             await self._account.turn(owed_us + _PREPAID_US)
 
     def _moved(self, size: int) -> None:
+        """Credit the client with the waiting time that it has earned by sending or reading `size` bytes."""
         self._patience_s = min(STALL_S, self._patience_s + size / LEAST_BYTES_PER_S)
 
     # ---- receiving
@@ -296,11 +297,11 @@ class HttpConnection(asyncio.Protocol, ABC):
 
         h11 gets anything else a line at a time. So a head, or the frame of a chunk, is checked before h11 parses it.
         """
-        data, lines, end = b"", 0, b""
+        data, lines, tail = b"", 0, b""
         while (event := self._http.next_event()) is h11.NEED_DATA:
             lines += data.endswith(b"\n")
-            end = end[-MAX_BLANKS:] + data.replace(b"\t", b" ")
-            if lines > MAX_HEAD_LINES or b" " * (MAX_BLANKS + 1) in end:
+            tail = tail[-MAX_BLANKS:] + data.replace(b"\t", b" ")
+            if lines > MAX_HEAD_LINES or b" " * (MAX_BLANKS + 1) in tail:
                 raise h11.RemoteProtocolError("it has too many headers, or too many spaces in a row", 431)
             await self._pay(len(data) // 8)
             data = await self._read(left)
@@ -617,10 +618,10 @@ class HttpListener:
             if connection.is_idle:
                 connection.close()
         if self._connections:
-            _, late = await asyncio.wait(self._connections, timeout=grace_s)
-            for task in late:
+            _, unfinished = await asyncio.wait(self._connections, timeout=grace_s)
+            for task in unfinished:
                 task.cancel()
-            await asyncio.gather(*late, return_exceptions=True)
+            await asyncio.gather(*unfinished, return_exceptions=True)
 
     def accept(self, connection: HttpConnection) -> None:
         """Serve a new connection, or end it."""

@@ -82,24 +82,28 @@ class InFlightLimit:
 
     def enter(self, size: int, *, is_small: bool) -> bool:
         """Admit a request if it need not wait. Return whether it was admitted."""
-        may = self.used <= self.limit and not self._small if is_small else not self._large and self._is_backlog_short()
-        if may:
+        # A small request needs room and no small one waiting. A large one needs a short backlog and no large one
+        # waiting.
+        is_admitted = (
+            self.used <= self.limit and not self._small if is_small else not self._large and self._is_backlog_short()
+        )
+        if is_admitted:
             self.add(size, is_small=is_small)
-        return may
+        return is_admitted
 
     async def turn(self, size: int, *, is_small: bool, every_s: float, waits_on: Callable[[], None]) -> None:
         """Wait for admission after `enter` has failed. `waits_on` is called every `every_s`, and may raise."""
-        line, call = self._small if is_small else self._large, asyncio.get_running_loop().create_future()
-        line[call] = size
+        line, admission = self._small if is_small else self._large, asyncio.get_running_loop().create_future()
+        line[admission] = size
         self._queued_bytes += size
         try:
-            while not call.done():
-                await asyncio.wait((call,), timeout=every_s)
+            while not admission.done():
+                await asyncio.wait((admission,), timeout=every_s)
                 self.release(0)  # time alone may make room
-                if not call.done():
+                if not admission.done():
                     waits_on()
         except BaseException:
-            if line.pop(call, None) is None:
+            if line.pop(admission, None) is None:
                 self.release(size, is_small=is_small)
             raise
         finally:
@@ -120,9 +124,9 @@ class InFlightLimit:
         raise PenstockError(Reason.OVERLOADED, text)
 
     def _admit(self, line: _AdmissionQueue) -> None:
-        call = next(iter(line))
-        self.add(line.pop(call), is_small=line is self._small)
-        call.set_result(None)
+        admission = next(iter(line))
+        self.add(line.pop(admission), is_small=line is self._small)
+        admission.set_result(None)
 
     def _is_backlog_short(self) -> bool:
         """Whether the backlog of large requests is short enough to admit another one."""

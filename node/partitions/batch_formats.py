@@ -107,19 +107,19 @@ class BatchConversionCache:
     async def _converted(
         self, partition: PartitionKey, batch: LogBatch, steps: Callable[[LogBatch], Conversion]
     ) -> bytes:
-        seen = batch.payload[:_SEEN_BYTES]
-        key = (partition, batch.base_offset, batch.last_offset, len(batch.payload), seen)
-        found = self._kept.get(key)
-        if found is None:
+        payload_prefix = batch.payload[:_SEEN_BYTES]
+        key = (partition, batch.base_offset, batch.last_offset, len(batch.payload), payload_prefix)
+        converted = self._kept.get(key)
+        if converted is None:
             await self._pause(batch.header.record_count)
             conversion = steps(batch)
-            found = _at_once(conversion) if batch.header.record_count <= PIECE_RECORDS else None
-            if found is None:
+            converted = _at_once(conversion) if batch.header.record_count <= PIECE_RECORDS else None
+            if converted is None:
                 async with self._large:
-                    found = self._kept.get(key) or await _in_pieces(conversion)
-            self._keep(key, found)
+                    converted = self._kept.get(key) or await _in_pieces(conversion)
+            self._keep(key, converted)
         self._kept.move_to_end(key)
-        return found
+        return converted
 
     async def _pause(self, more: int) -> None:
         """Let the loop serve others before too many small batches are converted one after the other."""
@@ -144,14 +144,14 @@ async def _ends_without_record(batch: LogBatch, payload: bytes, end: int) -> boo
     """
     if not payload:
         return True
-    last = batch.last_offset - batch.base_offset
-    if batch.last_offset + 1 < end or batch.header.record_count > last:
+    last_delta = batch.last_offset - batch.base_offset
+    if batch.last_offset + 1 < end or batch.header.record_count > last_delta:
         return False
     try:
         records = await asyncio.to_thread(kafka_records, payload)
     except InvalidBatchError:  # its readers will notice
         return False
-    return records.offset_deltas[-1] < last
+    return records.offset_deltas[-1] < last_delta
 
 
 def _into_kafka(batch: LogBatch) -> Conversion:

@@ -1,7 +1,7 @@
 """The reads of consumers at a follower (rules 84 to 89).
 
 A follower serves only what is certainly committed. In every other case it raises NOT_LEADER, so that the leader alone
-judges a consumer's position. Loop thread only.
+judges a consumer's position. Loop thread only. Rule numbers refer to docs/replication-rules.md.
 """
 
 from penstock.node.partitions.replication.follower import FollowerCore
@@ -39,7 +39,7 @@ class FollowerReader:
         if request.offset >= end:
             return []
         try:
-            found, aborted = await self._shell.read_decided(request.offset, end, request.max_bytes)
+            batches, aborted = await self._shell.read_decided(request.offset, end, request.max_bytes)
         except DamagedBlockError as error:
             self._shell.note_damage(error)
             raise self._refusal() from None
@@ -47,7 +47,7 @@ class FollowerReader:
             raise self._refusal() from None
         if self._serving().session != session:  # rule 87: the log may have been truncated during the read
             raise self._refusal()
-        return visible(found, aborted if request.isolation == ISOLATION_READ_COMMITTED else frozenset())
+        return visible(batches, aborted if request.isolation == ISOLATION_READ_COMMITTED else frozenset())
 
     def _serving(self) -> FollowerCore:
         """Return the follower's core if the replica follows and is in the ISR (rule 89). Raises NOT_LEADER."""

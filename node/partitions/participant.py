@@ -3,6 +3,7 @@
 It registers transactions with their coordinators, and has commit and abort markers appended. Two things wait here: the
 results of batches, for a coordinator's answer, and requests to end a transaction, for their marker. Each is answered
 once: when its wait is over, at its deadline, or when the leadership ends. Loop thread only.
+Rule numbers refer to docs/replication-rules.md.
 """
 
 from collections.abc import Callable, Iterable
@@ -123,9 +124,9 @@ class PartitionTransactionManager:
                 text = f"partition {self._leader.name}: {OPEN_TRANSACTIONS} transactions are already open in it"
                 raise PenstockError(Reason.OVERLOADED, f"{text}: {CountLimit.OPEN_TRANSACTIONS.remedy}")
             return
-        local = transactions.find(header.producer_id)
-        if local is not None and refusal is TransactionalAppendRefusal.ENDING:
-            self._ask(local, is_urgent=True)
+        open_txn = transactions.find(header.producer_id)
+        if open_txn is not None and refusal is TransactionalAppendRefusal.ENDING:
+            self._ask(open_txn, is_urgent=True)
         stamp = f"producer {header.producer_id} epoch {header.producer_epoch}"
         raise PenstockError(_REASONS[refusal], f"partition {self._leader.name}: {stamp}: {refusal.value}")
 
@@ -140,13 +141,14 @@ class PartitionTransactionManager:
     def on_batch(self, header: BatchHeader, base_offset: int, *, is_named: bool) -> PartitionTransaction:
         """A transactional batch was appended. `is_named`: see AppendRequest."""
         self.is_used = True
-        local = self._transactions.on_batch(header, base_offset, self._leader.now_ms(), is_named=is_named)
-        if local.standing is TransactionRegistrationStatus.UNKNOWN:
-            self._ask(local)
-        return local
+        open_txn = self._transactions.on_batch(header, base_offset, self._leader.now_ms(), is_named=is_named)
+        if open_txn.standing is TransactionRegistrationStatus.UNKNOWN:
+            self._ask(open_txn)
+        return open_txn
 
     def lets_pass(self, item: PendingAppend, local: PartitionTransaction) -> bool:
         """Return whether a committed batch may be acknowledged. If not, it was answered or is held back (rule 33)."""
+        # `local` is the batch's open transaction in this partition, and `standing` is its registration status.
         if local.standing is TransactionRegistrationStatus.UNKNOWN and not local.is_named:
             self._held.setdefault(local, OffsetWaitQueue()).add_waiter(0, item.deadline_ms, item)
             self.held += 1
@@ -159,28 +161,28 @@ class PartitionTransactionManager:
 
     # ---- asking coordinators for a transaction's status
 
-    def _ask(self, local: PartitionTransaction, *, is_urgent: bool = False) -> None:
-        if self._transactions.must_ask(local, self._leader.now_ms(), is_urgent=is_urgent):
-            self._send(local)
+    def _ask(self, open_txn: PartitionTransaction, *, is_urgent: bool = False) -> None:
+        if self._transactions.must_ask(open_txn, self._leader.now_ms(), is_urgent=is_urgent):
+            self._send(open_txn)
 
     def _ask_due(self) -> None:
-        for local in self._transactions.due(self._leader.now_ms()):
-            self._send(local)
+        for open_txn in self._transactions.due(self._leader.now_ms()):
+            self._send(open_txn)
 
-    def _send(self, local: PartitionTransaction) -> None:
-        self._registrar.ask(local.transaction, self._leader.key, partial(self._answered, local))
+    def _send(self, open_txn: PartitionTransaction) -> None:
+        self._registrar.ask(open_txn.transaction, self._leader.key, partial(self._answered, open_txn))
 
-    def _answered(self, local: PartitionTransaction, standing: TransactionRegistrationStatus) -> None:
+    def _answered(self, open_txn: PartitionTransaction, status: TransactionRegistrationStatus) -> None:
         if self._is_closed:
             return
-        self._transactions.on_answer(local, standing, self._leader.now_ms())
-        self._release(local)
+        self._transactions.on_answer(open_txn, status, self._leader.now_ms())
+        self._release(open_txn)
         self._write_markers()
 
-    def _release(self, local: PartitionTransaction) -> None:
-        if local.standing is TransactionRegistrationStatus.UNKNOWN:
+    def _release(self, open_txn: PartitionTransaction) -> None:
+        if open_txn.standing is TransactionRegistrationStatus.UNKNOWN:
             return
-        waiting = self._held.pop(local, None)
+        waiting = self._held.pop(open_txn, None)
         if waiting is not None:
             self.held -= len(waiting)
             self._leader.answer(waiting.reached(0))
@@ -195,16 +197,16 @@ class PartitionTransactionManager:
             text = f"partition {leader.name}: {WAITING_ENDS} ends of transactions are already waiting"
             done(PenstockError(Reason.OVERLOADED, text))
             return
-        local = transactions.find(transaction.producer_id)
+        open_txn = transactions.find(transaction.producer_id)
         action = transactions.on_end(transaction, leader.producer_epoch(transaction.producer_id))
-        if action is EndTransactionAction.ASK and local is not None:
-            self._ask(local, is_urgent=True)
+        if action is EndTransactionAction.ASK and open_txn is not None:
+            self._ask(open_txn, is_urgent=True)
             text = f"partition {leader.name}: a former transaction of producer {transaction.producer_id} is still open"
             done(PenstockError(Reason.TRANSACTION_ENDING, text))
             return
         if action is EndTransactionAction.WRITE:
             try:
-                self._write(transaction, local, committed=committed)
+                self._write(transaction, open_txn, committed=committed)
             except PenstockError as error:
                 done(error)
                 return
@@ -218,23 +220,23 @@ class PartitionTransactionManager:
         else:
             self._ends.add_waiter(end, self._leader.now_ms() + END_TIMEOUT_MS, done)
 
-    def _write(self, transaction: TransactionKey, local: PartitionTransaction | None, *, committed: bool) -> None:
-        if local is None:
+    def _write(self, transaction: TransactionKey, open_txn: PartitionTransaction | None, *, committed: bool) -> None:
+        if open_txn is None:
             self._leader.append_marker(transaction, committed=committed)
             return
-        self._transactions.decide(local, committed=committed)
-        self._release(local)
-        self._write_marker(local)
+        self._transactions.decide(open_txn, committed=committed)
+        self._release(open_txn)
+        self._write_marker(open_txn)
 
-    def _write_marker(self, local: PartitionTransaction) -> None:
-        committed = local.standing is TransactionRegistrationStatus.COMMITTED
-        self._transactions.on_marker(local, self._leader.append_marker(local.transaction, committed=committed))
+    def _write_marker(self, open_txn: PartitionTransaction) -> None:
+        committed = open_txn.standing is TransactionRegistrationStatus.COMMITTED
+        self._transactions.on_marker(open_txn, self._leader.append_marker(open_txn.transaction, committed=committed))
 
     def _write_markers(self) -> None:
         """Append the markers of decided transactions. What fails is tried again at the next tick."""
-        for local in self._transactions.unwritten():
+        for open_txn in self._transactions.unwritten():
             try:
-                self._write_marker(local)
+                self._write_marker(open_txn)
             except PenstockError:
                 return
 
@@ -242,9 +244,9 @@ class PartitionTransactionManager:
 
     def advanced(self, mark: int) -> None:
         """The high watermark has moved."""
-        for local in self._transactions.on_high_watermark(mark):
-            if local.standing is TransactionRegistrationStatus.ABORTED and local.marker_offset is not None:
-                self.aborts.add(local.transaction.producer_id, local.first_offset, local.marker_offset)
+        for open_txn in self._transactions.on_high_watermark(mark):
+            if open_txn.standing is TransactionRegistrationStatus.ABORTED and open_txn.marker_offset is not None:
+                self.aborts.add(open_txn.transaction.producer_id, open_txn.first_offset, open_txn.marker_offset)
         if self._ends:
             for done in self._ends.reached(mark):
                 done(None)
@@ -267,10 +269,10 @@ class PartitionTransactionManager:
             return
         self._ask_due()
         self._write_markers()
-        late = [item for waiting in self._held.values() for item in waiting.expired(now_ms)]
-        self.held -= len(late)
+        expired = [item for waiting in self._held.values() for item in waiting.expired(now_ms)]
+        self.held -= len(expired)
         name = self._leader.name
-        for item in late:
+        for item in expired:
             text = f"partition {name}: the coordinator of the batch's transaction did not answer in time"
             item.done(PenstockError(Reason.OUTCOME_UNKNOWN, text))
         for done in self._ends.expired(now_ms):

@@ -2,6 +2,7 @@
 
 Owns the appends that wait for an acknowledgement. The replica core implements the protocol, and the replica shell
 performs its effects. Runs in the loop thread only, without an await between a check and the action that relies on it.
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -114,6 +115,7 @@ class Partition:
         """The tiered storage with the records below the local start, if the topic has or had `remote_storage`."""
         self._follower_reader = FollowerReader(self.shell)
         self._producers = ProducerStateManager(self._load_producer, self._load_end)
+        # Appends with acks ALL wait in `_in_sync` for the high watermark, the others in `_local` for the durable end.
         self._in_sync: OffsetWaitQueue[PendingAppend] = OffsetWaitQueue()
         self._local: OffsetWaitQueue[PendingAppend] = OffsetWaitQueue()
         self._participant = PartitionTransactionManager(self, dependencies.registrar)
@@ -269,23 +271,25 @@ class Partition:
             return []
         if self.tier is not None and request.offset < self.local_start:
             return await self.tier.read(request, min(end, self.local_start))
-        hot = self.shell.tail.read(request.offset, end, request.max_bytes)
-        if hot is not None:
-            if not has_transactions(hot):
-                return list(hot)
-            recent = self._participant.aborts.among(hot) if is_committed(request.isolation) else frozenset()
-            if recent is not None:
-                return visible(hot, recent)
+        cached_batches = self.shell.tail.read(request.offset, end, request.max_bytes)
+        if cached_batches is not None:
+            if not has_transactions(cached_batches):
+                return list(cached_batches)
+            aborted_offsets = (
+                self._participant.aborts.among(cached_batches) if is_committed(request.isolation) else frozenset()
+            )
+            if aborted_offsets is not None:
+                return visible(cached_batches, aborted_offsets)
         return await self._read_stored(request, end)
 
     async def _read_stored(self, request: PartitionReadRequest, end: int) -> list[LogBatch]:
         try:
-            found, aborted = await self._repaired(
+            batches, aborted = await self._repaired(
                 partial(self.shell.read_decided, request.offset, end, request.max_bytes)
             )
-            if not has_transactions(found):
-                return found
-            return visible(found, aborted if is_committed(request.isolation) else frozenset())
+            if not has_transactions(batches):
+                return batches
+            return visible(batches, aborted if is_committed(request.isolation) else frozenset())
         except OffsetBelowStartError:  # the records were removed during the read
             if self.is_leader and self.tier is not None and self.tier.log_start(end) <= request.offset:
                 return await self.tier.read(request, request.offset + 1)
@@ -336,14 +340,14 @@ class Partition:
 
     def _check_divergence(self, offset: int, last_epoch: int) -> None:
         """Check that the record which the consumer read last is in this log (rule 3, KIP-320)."""
-        found = self.shell.leading().log.epochs.end_for_consumer(last_epoch)
-        if found is None or (found.leader_epoch == last_epoch and offset <= found.end_offset):
+        epoch_end = self.shell.leading().log.epochs.end_for_consumer(last_epoch)
+        if epoch_end is None or (epoch_end.leader_epoch == last_epoch and offset <= epoch_end.end_offset):
             return
-        end = min(offset, found.end_offset)
+        end = min(offset, epoch_end.end_offset)
         text = (
             f"partition {self.name}: the log diverges at offset {end} from what was read in leader epoch {last_epoch}"
         )
-        metadata = {"end_offset": str(end), "leader_epoch": str(found.leader_epoch)}
+        metadata = {"end_offset": str(end), "leader_epoch": str(epoch_end.leader_epoch)}
         raise PenstockError(Reason.DIVERGED, text, metadata)
 
     def earliest(self, leader_epoch: int | None) -> TimestampAndOffset:
@@ -384,9 +388,18 @@ class Partition:
         if log is None:
             return latest
         search = partial(log.search, 0, latest.offset, timestamp_ms=timestamp_ms, committed=is_committed(isolation))
-        found = await self._repaired(partial(self._search, search))
-        found = await self._find_in_tier(log, 0, latest.offset if found is None else found[0], timestamp_ms) or found
-        return latest if found is None else TimestampAndOffset(found[0], found[1], latest.leader_epoch)
+        offset_and_time = await self._repaired(partial(self._search, search))
+        offset_and_time = (
+            await self._find_in_tier(
+                log, 0, latest.offset if offset_and_time is None else offset_and_time[0], timestamp_ms
+            )
+            or offset_and_time
+        )
+        return (
+            latest
+            if offset_and_time is None
+            else TimestampAndOffset(offset_and_time[0], offset_and_time[1], latest.leader_epoch)
+        )
 
     async def find_offset(self, offset: int, leader_epoch: int | None, isolation: int) -> TimestampAndOffset:
         """Return the first record at or after an offset, with its time. If there is none, return the same as `latest`.
@@ -396,24 +409,31 @@ class Partition:
         latest = self.latest(leader_epoch, isolation)
         if offset < 0:
             raise PenstockError(Reason.INVALID_ARGUMENT, f"partition {self.name}: offset {offset} is negative")
-        mark = self.high_watermark
-        if offset > mark:
-            text = f"partition {self.name}: offset {offset} is above the end {mark}"
-            raise PenstockError(Reason.OFFSET_ABOVE_END, text, {"high_watermark": str(mark)})
+        high_watermark = self.high_watermark
+        if offset > high_watermark:
+            text = f"partition {self.name}: offset {offset} is above the end {high_watermark}"
+            raise PenstockError(Reason.OFFSET_ABOVE_END, text, {"high_watermark": str(high_watermark)})
         log = self.shell.log
         if log is None or offset >= latest.offset:  # later records are not decided yet
             return latest._replace(offset=max(offset, latest.offset))
         search = partial(log.search, offset, latest.offset, committed=is_committed(isolation))
-        found = await self._repaired(partial(self._search, search))
+        offset_and_time = await self._repaired(partial(self._search, search))
         try:
-            found = (
-                await self._find_in_tier(log, offset, latest.offset if found is None else found[0], NO_MAXIMUM) or found
+            offset_and_time = (
+                await self._find_in_tier(
+                    log, offset, latest.offset if offset_and_time is None else offset_and_time[0], NO_MAXIMUM
+                )
+                or offset_and_time
             )
         except PenstockError as error:  # the tier is unavailable, but readers and group lag still need an offset
             if error.reason is not Reason.LEADER_NOT_AVAILABLE:
                 raise
             return latest._replace(offset=max(offset, self.log_start_offset))
-        return latest if found is None else TimestampAndOffset(found[0], found[1], latest.leader_epoch)
+        return (
+            latest
+            if offset_and_time is None
+            else TimestampAndOffset(offset_and_time[0], offset_and_time[1], latest.leader_epoch)
+        )
 
     async def _find_in_tier(self, log: Log, start: int, end: int, timestamp_ms: int) -> tuple[int, int] | None:
         """Search the tier after the log, so that records which leave the disk meanwhile are not missed (rule 101)."""
@@ -428,20 +448,20 @@ class Partition:
         if log is None:
             return None
         search = partial(log.latest_time, end, committed=is_committed(isolation))
-        found = await self._repaired(partial(self._search, search))
+        latest_ms = await self._repaired(partial(self._search, search))
         if self.tier is not None and self.log_start_offset < log.state.log_start_offset:
-            return max(NO_TIMESTAMP if found is None else found, self.tier.pointer.max_timestamp_ms)
-        return found
+            return max(NO_TIMESTAMP if latest_ms is None else latest_ms, self.tier.pointer.max_timestamp_ms)
+        return latest_ms
 
     async def _search(self, search: Callable[[], Iterator[Found]]) -> Found | None:
         """Return what the last step yields. A thread takes a few steps at a time, so a cancelled search stops soon."""
-        steps, found, leader_epoch = search(), None, self.leader_epoch
+        steps, result, leader_epoch = search(), None, self.leader_epoch
         while True:
             async with self._dependencies.searches:
-                taken = await asyncio.to_thread(list, islice(steps, SEARCH_STEPS))
-            found = taken[-1] if taken else found
-            if len(taken) < SEARCH_STEPS:
-                return found
+                step_results = await asyncio.to_thread(list, islice(steps, SEARCH_STEPS))
+            result = step_results[-1] if step_results else result
+            if len(step_results) < SEARCH_STEPS:
+                return result
             self._check_leading(leader_epoch)
 
     # ---- checks
@@ -451,12 +471,14 @@ class Partition:
         core = self.shell.core
         if core is None or core.leader is None:
             raise PenstockError(Reason.NOT_LEADER, f"this node does not lead partition {self.name}")
-        known = core.leader.leader_epoch
-        if leader_epoch is None or leader_epoch == known:
+        current_epoch = core.leader.leader_epoch
+        if leader_epoch is None or leader_epoch == current_epoch:
             return core
-        if leader_epoch < known:  # rule 3: a stale epoch is fenced
-            text = f"partition {self.name} is in leader epoch {known}, but the request names epoch {leader_epoch}"
-            raise PenstockError(Reason.STALE_LEADER_EPOCH, text, {"leader_epoch": str(known)})
+        if leader_epoch < current_epoch:  # rule 3: a stale epoch is fenced
+            text = (
+                f"partition {self.name} is in leader epoch {current_epoch}, but the request names epoch {leader_epoch}"
+            )
+            raise PenstockError(Reason.STALE_LEADER_EPOCH, text, {"leader_epoch": str(current_epoch)})
         text = f"this node does not know leader epoch {leader_epoch} of partition {self.name} yet"
         raise PenstockError(Reason.NOT_LEADER, text)
 
@@ -475,7 +497,18 @@ class Partition:
 
         `done` is called once, possibly before this returns: when its acks are met or it has failed.
         """
-        header, payload, acks, now_ms, deadline_ms, expected_offset, leader_epoch, kind, is_named, continues = request
+        (
+            header,
+            payload,
+            acks,
+            now_ms,
+            deadline_ms,
+            expected_offset,
+            leader_epoch,
+            timestamp_type,
+            is_named,
+            continues,
+        ) = request
         core = self._check_leading(leader_epoch)
         if header.transactional and acks != ACKS_ALL:
             text = f"partition {self.name}: transactional batches need acks ALL"
@@ -490,17 +523,19 @@ class Partition:
         if type(verdict) is SequenceRefusal:
             raise self._out_of_sequence(header, verdict)
         self._check_offset_and_room(expected_offset)
-        base, last, epoch, _, _, _, _ = self._append(core, header, payload, now_ms, kind)
-        local = self._participant.on_batch(header, base, is_named=is_named) if header.transactional else None
-        item = new(PendingAppend, (base, epoch, now_ms, acks, False, done, perf_counter(), local, deadline_ms))
+        base, last, epoch, _, _, _, _ = self._append(core, header, payload, now_ms, timestamp_type)
+        open_txn = self._participant.on_batch(header, base, is_named=is_named) if header.transactional else None
+        item = new(PendingAppend, (base, epoch, now_ms, acks, False, done, perf_counter(), open_txn, deadline_ms))
         # With acks NONE too: until `done`, the caller counts the batch's memory and slows its client down.
         (self._in_sync if acks == ACKS_ALL else self._local).add_waiter(last + 1, deadline_ms, item)
 
-    def _append(self, core: ReplicaCore, header: BatchHeader, payload: bytes, now_ms: int, kind: int) -> LogBatch:
-        """Give a batch its offsets, and pass it to the writer and the followers. `kind`: v1.TimestampType."""
+    def _append(
+        self, core: ReplicaCore, header: BatchHeader, payload: bytes, now_ms: int, timestamp_type: int
+    ) -> LogBatch:
+        """Give a batch its offsets, and pass it to the writer and the followers. `timestamp_type`: v1.TimestampType."""
         count, traffic = header.record_count, self.traffic
         base = core.append_records(count)
-        batch = new(LogBatch, (base, base + count - 1, core.acted_epoch, now_ms, header, payload, kind))
+        batch = new(LogBatch, (base, base + count - 1, core.acted_epoch, now_ms, header, payload, timestamp_type))
         self._producers.note(batch, core.log.durable_end)
         traffic.received_batches += 1
         traffic.received_records += count
@@ -533,6 +568,7 @@ class Partition:
         self._check_offset_and_room(base)
         core.append_records(end - base)
         epoch, traffic = core.acted_epoch, self.traffic
+        # Each batch gets this leader's epoch, which is its third field.
         self.shell.append_batches(tuple(new(LogBatch, (*batch[:2], epoch, *batch[3:])) for batch in batches))
         traffic.received_batches += len(batches)
         traffic.received_records += sum(batch.header.record_count for batch in batches)
@@ -554,10 +590,10 @@ class Partition:
         if refusal is SequenceRefusal.FENCED and header.transactional:
             reason = Reason.TRANSACTION_OVER
         stamp = f"producer {header.producer_id} epoch {header.producer_epoch} sequence {header.base_sequence}"
-        known = {}
+        metadata = {}
         if refusal is SequenceRefusal.OUT_OF_ORDER:
-            known["next_sequence"] = str(self._producers.next_sequence(header))
-        return PenstockError(reason, f"partition {self.name}: {stamp}: {reason.text}", known)
+            metadata["next_sequence"] = str(self._producers.next_sequence(header))
+        return PenstockError(reason, f"partition {self.name}: {stamp}: {reason.text}", metadata)
 
     def _check_offset_and_room(self, expected_offset: int | None) -> None:
         """Refuse an append that expects another offset, or for which the queue of waiting appends has no room."""
@@ -626,16 +662,16 @@ class Partition:
 
     def open_transaction(self, producer_id: int) -> TransactionKey | None:
         """Return the producer's transaction that is open here."""
-        local = self._participant.open_of(producer_id)
-        return None if local is None else local.transaction
+        open_txn = self._participant.open_of(producer_id)
+        return None if open_txn is None else open_txn.transaction
 
     def registered_transaction(self, producer_id: int) -> TransactionKey | None:
         """Like `open_transaction`, if its coordinator knows this partition. The next begins once it ends here."""
-        local = self._participant.open_of(producer_id)
+        open_txn = self._participant.open_of(producer_id)
         return (
             None
-            if local is None or local.standing is not TransactionRegistrationStatus.REGISTERED
-            else local.transaction
+            if open_txn is None or open_txn.standing is not TransactionRegistrationStatus.REGISTERED
+            else open_txn.transaction
         )
 
     def last_end(self, producer_id: int) -> TransactionEnd | None:
@@ -671,8 +707,8 @@ class Partition:
     def expire(self, now_ms: int) -> None:
         """Answer appends past their deadline with OUTCOME_UNKNOWN. `now_ms`: monotonic time."""
         for waiting in (self._in_sync, self._local):
-            if waiting and (late := waiting.expired(now_ms)):
-                self._fail(late, Reason.OUTCOME_UNKNOWN, "the replicas did not acknowledge the batch in time")
+            if waiting and (expired := waiting.expired(now_ms)):
+                self._fail(expired, Reason.OUTCOME_UNKNOWN, "the replicas did not acknowledge the batch in time")
         participant = self._participant
         if participant.is_used:
             participant.tick(now_ms)
@@ -765,15 +801,15 @@ class Partition:
             return
         if core.leader is not None:  # nothing waits for an answer at a follower
             log = core.log
-            mark, durable_end = log.high_watermark, log.durable_end
+            high_watermark, durable_end = log.high_watermark, log.durable_end
             self._producers.durable_end = durable_end
-            self._replication_wait.look(durable_end, mark)
-            if self._in_sync and (reached := self._in_sync.reached(mark)):
+            self._replication_wait.look(durable_end, high_watermark)
+            if self._in_sync and (reached := self._in_sync.reached(high_watermark)):
                 self._succeed(reached)
             if self._local and (reached := self._local.reached(durable_end)):
                 self._succeed(reached)
             if self._participant.is_used:
-                self._participant.advanced(mark)
+                self._participant.advanced(high_watermark)
         if self._watchers:
             self._notify_watchers()
 
@@ -790,8 +826,8 @@ class Partition:
         """A role has begun, on a log whose state is known."""
         self._producers.clear()
         log = self.shell.log
-        found = log.open_transactions() if log is not None and self.is_leader else []
-        self._participant = PartitionTransactionManager(self, self._dependencies.registrar, found)
+        open_transactions = log.open_transactions() if log is not None and self.is_leader else []
+        self._participant = PartitionTransactionManager(self, self._dependencies.registrar, open_transactions)
         self._notify_watchers()
 
     def append_failed(self, error: StorageError, *, pushed: bool) -> None:
@@ -813,11 +849,11 @@ class Partition:
     def _finish_all(self, reason: Reason, text: str) -> None:
         """Answer every waiting append: successfully if HW or durable end has reached it, otherwise with the error."""
         core = self.shell.core
-        mark, durable = (core.log.high_watermark, core.log.durable_end) if core is not None else (0, 0)
-        committed, unsure = self._in_sync.drain(mark)
+        high_watermark, durable = (core.log.high_watermark, core.log.durable_end) if core is not None else (0, 0)
+        committed, uncommitted = self._in_sync.drain(high_watermark)
         written, lost = self._local.drain(durable)
         self._succeed(committed + written)
-        self._fail(unsure + lost, reason, text)
+        self._fail(uncommitted + lost, reason, text)
 
     def _load_producer(self, producer_id: int) -> ProducerState | None:
         return None if self.shell.log is None else self.shell.log.producer(producer_id)

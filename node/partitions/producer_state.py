@@ -2,6 +2,7 @@
 
 Combines the durable state in the log with the batches that were appended but are not durable yet.
 Invariant: a state that includes a batch above the durable end is removed only by `clear`.
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -69,8 +70,8 @@ class ProducerStateManager:
         """Decide whether to append a batch. `continues`: see AppendRequest.continues_sequence."""
         if header.producer_id == NO_PRODUCER:
             return ACCEPT
-        known = self._states.get(header.producer_id)
-        state = self._state(header.producer_id) if known is None else known[0]
+        entry = self._states.get(header.producer_id)
+        state = self._state(header.producer_id) if entry is None else entry[0]
         verdict = check(state, header)
         if (
             continues
@@ -102,8 +103,8 @@ class ProducerStateManager:
         producer_id = header.producer_id
         if producer_id == NO_PRODUCER:
             return
-        known = self._states.pop(producer_id, None)
-        before = self._state(producer_id) if known is None else known[0]
+        entry = self._states.pop(producer_id, None)
+        before = self._state(producer_id) if entry is None else entry[0]
         if header.control:
             self._ends[producer_id] = ended_by(header, before)
         self._states[producer_id] = (advance(before, header, base_offset, time_ms, last_offset), last_offset + 1)
@@ -122,18 +123,18 @@ class ProducerStateManager:
         self.durable_end = 0
 
     def _state(self, producer_id: int) -> ProducerState | None:
-        known = self._states.pop(producer_id, None)
-        if known is None:
-            known = (self._load(producer_id), 0)
-            self._keep(producer_id, known)
+        entry = self._states.pop(producer_id, None)
+        if entry is None:
+            entry = (self._load(producer_id), 0)
+            self._keep(producer_id, entry)
         else:
-            self._states[producer_id] = known
-        return known[0]
+            self._states[producer_id] = entry
+        return entry[0]
 
-    def _keep(self, producer_id: int, known: tuple[ProducerState | None, int]) -> None:
+    def _keep(self, producer_id: int, entry: tuple[ProducerState | None, int]) -> None:
         """Remember what was read. Duplicates and refused batches must not fill the memory either."""
         self._shorten()
-        self._states[producer_id] = known
+        self._states[producer_id] = entry
 
     def _shorten(self) -> None:
         while len(self._states) > PRODUCERS_IN_MEMORY:

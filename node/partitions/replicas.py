@@ -3,7 +3,7 @@
 Owns the lifecycle of the partitions. Invariants: a replica acts only on metadata that includes this node's current
 registration (rule 26). Data is deleted only when the removal of its topic's id has been applied, or at a registration
 after the partition has moved to other nodes; logs of unknown topics are kept and listed as *strays* (rule 28). Runs in
-the loop thread only.
+the loop thread only. Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -199,8 +199,8 @@ class ReplicaManager:
 
         An operator decides about them (rule 28).
         """
-        known = self._partitions.keys() | self._to_create.keys() | self._deleting | self._undropped.keys()
-        return [log.key for log in self._store.logs() if log.key not in known]
+        accounted_for = self._partitions.keys() | self._to_create.keys() | self._deleting | self._undropped.keys()
+        return [log.key for log in self._store.logs() if log.key not in accounted_for]
 
     def handler(self) -> grpc.GenericRpcHandler:
         """The replication service, for the peer listener."""
@@ -228,13 +228,17 @@ class ReplicaManager:
         All replicas that exist have acted on it when this returns. Of many new ones, some are created in later steps.
         """
         self._stop_creating()
-        former, self._image = self._image, image
+        old_image, self._image = self._image, image
         self._durabilities.clear()
         self._copy_pace.override(image.copy_bytes_per_second)
-        gone = {} if former is None else {key: former.topics[key].name for key in former.topics.keys() - image.topics}
-        self._drop_removed({**gone, **(deleted or {})})
-        if former is not None and former.nodes is not image.nodes:
-            self._fetcher.restart(_started_again(former, image))  # a machine that loses power closes no stream
+        removed_topics = (
+            {}
+            if old_image is None
+            else {key: old_image.topics[key].name for key in old_image.topics.keys() - image.topics}
+        )
+        self._drop_removed({**removed_topics, **(deleted or {})})
+        if old_image is not None and old_image.nodes is not image.nodes:
+            self._fetcher.restart(_started_again(old_image, image))  # a machine that loses power closes no stream
         node = image.nodes.get(self.node_id)
         if node_epoch is None or node is None or node.node_epoch != node_epoch:
             return  # rule 26: the metadata must include the command that gave this node its node_epoch
@@ -357,7 +361,7 @@ class ReplicaManager:
     def on_outcomes(self, outcomes: Sequence[Outcome]) -> None:
         """Pass on the outcomes of one commit. Called on the loop."""
         appended: dict[Partition, list[AppendOutcome]] = {}
-        led, partitions = 0, self._partitions
+        new_leaderships, partitions = 0, self._partitions
         for outcome in outcomes:
             write, log, error = outcome
             if type(write) is Append:  # nearly all
@@ -377,11 +381,11 @@ class ReplicaManager:
                 self._created(partition, outcome)
                 continue
             partition.shell.on_outcome(outcome)
-            led += type(write) is ActIn and partition.is_leader
+            new_leaderships += type(write) is ActIn and partition.is_leader
         for partition, appends in appended.items():
             partition.shell.on_appends(appends)
-        if led:
-            LOG.info("this node leads %d more partition%s", led, "s" * (led != 1))
+        if new_leaderships:
+            LOG.info("this node leads %d more partition%s", new_leaderships, "s" * (new_leaderships != 1))
 
     def _deleted(self, write: Write, error: StorageError | None) -> None:
         """Handle a deletion's outcome. Only a log's deletion is retried; for other kinds, a later write catches up."""
@@ -424,12 +428,14 @@ class ReplicaManager:
         for key in self._undropped if self._ticks % CHECKPOINT_TICKS == 0 else ():
             if key not in self._deleting:
                 self._drop(key)
-        turn = dict.fromkeys(list(self._partitions.values())[self._ticks % CHECKPOINT_TICKS :: CHECKPOINT_TICKS])
-        for partition in turn | dict.fromkeys(islice(self._busy, BUSY_PER_TICK)):
+        due_for_checkpoint = dict.fromkeys(
+            list(self._partitions.values())[self._ticks % CHECKPOINT_TICKS :: CHECKPOINT_TICKS]
+        )
+        for partition in due_for_checkpoint | dict.fromkeys(islice(self._busy, BUSY_PER_TICK)):
             self._busy.pop(partition, None)
             if partition.shell.log is None:
                 self.submit(CreateLog(partition.key))
-            partition.shell.tick(now_ms, checkpoint=partition in turn, unfit=self.unfit)
+            partition.shell.tick(now_ms, checkpoint=partition in due_for_checkpoint, unfit=self.unfit)
             partition.expire(now_ms)
             if partition.is_waiting or not partition.shell.is_quiescent:
                 self._busy[partition] = None  # behind the others
@@ -459,12 +465,12 @@ class ReplicaManager:
 
     def durability_of(self, nodes: frozenset[int]) -> int:
         """Return the weakest v1.Durability of these nodes."""
-        found = self._durabilities.get(nodes)
-        if found is None:
-            known = self._image.nodes if self._image is not None else {}
-            durabilities = (known[node].durability for node in nodes if node in known)
-            found = self._durabilities[nodes] = min(durabilities, default=common_pb2.DURABILITY_OS)
-        return found
+        weakest = self._durabilities.get(nodes)
+        if weakest is None:
+            node_infos = self._image.nodes if self._image is not None else {}
+            durabilities = (node_infos[node].durability for node in nodes if node in node_infos)
+            weakest = self._durabilities[nodes] = min(durabilities, default=common_pb2.DURABILITY_OS)
+        return weakest
 
     def propose(self, replica: ReplicaShell, proposal: IsrProposal) -> None:
         """Send an ISR change to the controller, repeatedly, until it is applied or refused."""
@@ -569,10 +575,10 @@ async def _unrepaired(error: DamagedBlockError) -> None:
     raise error
 
 
-def _started_again(former: MetadataImage, image: MetadataImage) -> set[int]:
+def _started_again(old_image: MetadataImage, image: MetadataImage) -> set[int]:
     """Return the nodes of which another process has registered between two images."""
-    both = former.nodes.keys() & image.nodes.keys()
-    return {node_id for node_id in both if former.nodes[node_id].start_id != image.nodes[node_id].start_id}
+    both = old_image.nodes.keys() & image.nodes.keys()
+    return {node_id for node_id in both if old_image.nodes[node_id].start_id != image.nodes[node_id].start_id}
 
 
 def _view_of(topic: TopicInfo, info: PartitionInfo) -> LeaderAndIsr:

@@ -94,6 +94,7 @@ class Http2Connection(asyncio.Protocol, ABC):
         self.loop = asyncio.get_running_loop()
         self.limits = limits
         self._events: list[tuple[int, int, Any]] = []
+        # The session takes the first four limits: window, frame size, header list size and streams.
         self.session = Session(self._events, is_server, limits[:4])
         self.streams: dict[int, StreamListener] = {}
         self.held_bytes = 0

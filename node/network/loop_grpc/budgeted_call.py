@@ -212,10 +212,10 @@ class BudgetedCall(ServedCall):
 
     async def _decompress(self, message: bytes) -> bytes:
         self._unwatch()
-        pool, most = self._memory.unpacked, min(len(message) * MOST_EXPANSION, self._inbox.max_bytes)
-        if most > FIRST_WINDOW_BYTES:
-            await self._reserve(pool, most)
-        await self._account.turn(MESSAGE_US + min(most, LOOP_DECOMPRESS_BYTES) // UNPACKED_BYTES_PER_US)
+        pool, max_plain_bytes = self._memory.unpacked, min(len(message) * MOST_EXPANSION, self._inbox.max_bytes)
+        if max_plain_bytes > FIRST_WINDOW_BYTES:
+            await self._reserve(pool, max_plain_bytes)
+        await self._account.turn(MESSAGE_US + min(max_plain_bytes, LOOP_DECOMPRESS_BYTES) // UNPACKED_BYTES_PER_US)
         plain = b"" if self._has_ended else await super()._decompress(message)
         self._keep(len(plain))
         pool.release(self, len(plain))

@@ -27,8 +27,8 @@ def caller_of(transport: asyncio.BaseTransport, *, is_secure: bool) -> Caller:
     port = (transport.get_extra_info("sockname") or ("", 0))[1]
     if not is_secure:
         return Caller(peer, {"transport_security_type": [b"insecure"], "security_level": [b"TSI_SECURITY_NONE"]}, port)
-    shown = {"transport_security_type": [b"ssl"], "security_level": [b"TSI_PRIVACY_AND_INTEGRITY"]}
-    return Caller(peer, shown | _certificate(transport.get_extra_info("ssl_object")), port)
+    auth_context = {"transport_security_type": [b"ssl"], "security_level": [b"TSI_PRIVACY_AND_INTEGRITY"]}
+    return Caller(peer, auth_context | _certificate(transport.get_extra_info("ssl_object")), port)
 
 
 def _certificate(connection: ssl.SSLObject) -> dict[str, list[bytes]]:

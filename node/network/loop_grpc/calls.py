@@ -26,7 +26,7 @@ _BY_RESET: dict[int, grpc.StatusCode] = {
     ErrorCode.ENHANCE_YOUR_CALM: Code.RESOURCE_EXHAUSTED,
     ErrorCode.INADEQUATE_SECURITY: Code.PERMISSION_DENIED,
 }
-_read_known = lru_cache(KNOWN_RESPONSES)(read_response)
+_read_cached = lru_cache(KNOWN_RESPONSES)(read_response)
 
 
 class Codec(NamedTuple):
@@ -292,7 +292,7 @@ class ClientCall(MessageStream):
     def on_headers(self, block: bytes, is_last: bool) -> None:
         """Process the response's initial metadata or its trailers."""
         try:
-            response = (_read_known if len(block) <= KNOWN_RESPONSE_BYTES else read_response)(block)
+            response = (_read_cached if len(block) <= KNOWN_RESPONSE_BYTES else read_response)(block)
         except CallError as error:
             self.fail(error.code, error.details)
             return

@@ -121,6 +121,7 @@ class LoopChannel:
     def _on_call_end(self, call: ClientCall) -> None:
         self._calls.discard(call)
         self._waiting.pop(call, None)
+        # Every connection other than the current one is retired, and is closed after its last call.
         if len(self._connections) > (self._current is not None):
             self._close_retired()
 
@@ -184,20 +185,23 @@ class LoopChannel:
     def _on_failure(self, text: str) -> None:
         self._failure = text
         self._enter(State.TRANSIENT_FAILURE)
-        for call in [call for call, is_patient in self._waiting.items() if not is_patient]:
+        for call in [call for call, wait_for_ready in self._waiting.items() if not wait_for_ready]:
             call.fail(Code.UNAVAILABLE, text)
 
     async def _attempt(self, connect_s: float) -> "_ClientConnection":
         """Try each address in turn. Raises _ConnectError, with the failure of one that answered if there is any."""
-        last = ""
+        last_error = ""
         for target in await self._resolve():
             try:
                 return await self._greet(await connect(target, connect_s))
             except OSError as error:
-                last = last or f"{address_uri(*target.address[:2])}: Failed to connect to remote host: {error.strerror}"
+                last_error = (
+                    last_error
+                    or f"{address_uri(*target.address[:2])}: Failed to connect to remote host: {error.strerror}"
+                )
             except _ConnectError as error:
-                last = f"{address_uri(*target.address[:2])}: {error}"
-        raise _ConnectError(f"failed to connect to all addresses; last error: UNKNOWN: {last}")
+                last_error = f"{address_uri(*target.address[:2])}: {error}"
+        raise _ConnectError(f"failed to connect to all addresses; last error: UNKNOWN: {last_error}")
 
     async def _resolve(self) -> list[ResolvedAddress]:
         """Return where to connect. A name is looked up by a thread. Raises _ConnectError.
@@ -208,9 +212,9 @@ class LoopChannel:
         if "%" not in host and (literal := address_of(host)) is not None:
             return [ResolvedAddress(socket.AF_INET6 if ":" in literal else socket.AF_INET, (literal, port))]
         if not self._targets or loop.time() - self._resolved_s >= self._limits.resolve_again_s:
-            is_known = self._targets and self._state is not State.TRANSIENT_FAILURE
+            has_working_addresses = self._targets and self._state is not State.TRANSIENT_FAILURE
             try:
-                async with asyncio.timeout(RESOLVE_KNOWN_S if is_known else RESOLVE_S):
+                async with asyncio.timeout(RESOLVE_KNOWN_S if has_working_addresses else RESOLVE_S):
                     self._targets = await look_up(self._address)
             except (OSError, UnicodeError) as error:
                 if self._targets:

@@ -46,13 +46,15 @@ async def look_up(address: Address) -> list[ResolvedAddress]:
 def _look_up(address: Address, lookup: Future[list[ResolvedAddress]]) -> None:
     try:
         try:
-            found = socket.getaddrinfo(*address, type=socket.SOCK_STREAM)
+            address_infos = socket.getaddrinfo(*address, type=socket.SOCK_STREAM)
         finally:
             del _lookups[address]
     except (OSError, UnicodeError) as error:
         lookup.set_exception(error)
     else:
-        lookup.set_result(list(dict.fromkeys(ResolvedAddress(family, sockaddr) for family, _, _, _, sockaddr in found)))
+        lookup.set_result(
+            list(dict.fromkeys(ResolvedAddress(family, sockaddr) for family, _, _, _, sockaddr in address_infos))
+        )
 
 
 async def connect(target: ResolvedAddress, timeout_s: float) -> socket.socket:

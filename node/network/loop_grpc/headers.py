@@ -114,24 +114,26 @@ def split_timeout(block: bytes) -> tuple[bytes, float | None]:
 def read_request(block: bytes) -> Request:
     """Read the first block of a client. Raises CallError."""
     fields = _fields(block)
-    named = dict(fields)
-    is_grpc = named.get(b"content-type", b"").startswith(b"application/grpc")
-    status = 415 if not is_grpc else 200 if named.get(b":method") == b"POST" else 405
-    if not _is_well_formed(block, named):
+    by_name = dict(fields)
+    is_grpc = by_name.get(b"content-type", b"").startswith(b"application/grpc")
+    status = 415 if not is_grpc else 200 if by_name.get(b":method") == b"POST" else 405
+    if not _is_well_formed(block, by_name):
         return Request("", (), b"", MALFORMED)
-    length = int(named[b"content-length"]) if b"content-length" in named else None
-    return Request(_text(named[b":path"]), tuple(_metadata(fields)), named.get(b"grpc-encoding", b""), status, length)
+    length = int(by_name[b"content-length"]) if b"content-length" in by_name else None
+    return Request(
+        _text(by_name[b":path"]), tuple(_metadata(fields)), by_name.get(b"grpc-encoding", b""), status, length
+    )
 
 
-def _is_well_formed(block: bytes, named: dict[bytes, bytes]) -> bool:
+def _is_well_formed(block: bytes, by_name: dict[bytes, bytes]) -> bool:
     """Check a request by RFC 9113, 8.2 and 8.3. Its :authority may be empty or missing, as grpcio allows."""
-    length = named.get(b"content-length", b"0")
+    length = by_name.get(b"content-length", b"0")
     return (
         _REQUEST.fullmatch(block) is not None
-        and block.count(b"\n:") == sum(name.startswith(b":") for name in named)
-        and all(named.get(name) for name in (b":method", b":scheme", b":path"))
-        and _OF_HTTP1.isdisjoint(named)
-        and named.get(b"te", b"trailers").lower() == b"trailers"
+        and block.count(b"\n:") == sum(name.startswith(b":") for name in by_name)
+        and all(by_name.get(name) for name in (b":method", b":scheme", b":path"))
+        and _OF_HTTP1.isdisjoint(by_name)
+        and by_name.get(b"te", b"trailers").lower() == b"trailers"
         and length.isdigit()
         and len(length) < 20
     )
@@ -145,16 +147,17 @@ def are_trailers(block: bytes, *, is_last: bool) -> bool:
 def read_response(block: bytes) -> Response:
     """Read a block of a server. Raises CallError."""
     fields = _fields(block)
-    named = dict(fields)
-    code, details = None, unquote(_text(named.get(b"grpc-message", b"")))
-    if b"grpc-status" in named:
-        code = _CODES.get(named[b"grpc-status"], Code.UNKNOWN)
-    elif (status := named.get(b":status", b"200")) != b"200":
+    by_name = dict(fields)
+    code, details = None, unquote(_text(by_name.get(b"grpc-message", b"")))
+    if b"grpc-status" in by_name:
+        code = _CODES.get(by_name[b"grpc-status"], Code.UNKNOWN)
+    elif (status := by_name.get(b":status", b"200")) != b"200":
         code, details = _BY_HTTP_STATUS.get(status, Code.UNKNOWN), f"Received http2 header with status: {_text(status)}"
-    return Response(tuple(_metadata(fields)), named.get(b"grpc-encoding", b""), code, details)
+    return Response(tuple(_metadata(fields)), by_name.get(b"grpc-encoding", b""), code, details)
 
 
 def _fields(block: bytes) -> list[tuple[bytes, bytes]]:
+    # Each field is a line feed, its name, a NUL byte and its value.
     return [field.partition(b"\0")[::2] for field in block.split(b"\n")[1:]]
 
 

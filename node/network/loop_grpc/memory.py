@@ -109,6 +109,7 @@ class ReservationPool:
         self._is_for_requests = is_for_requests
         self.used = 0
         self.reservations: dict[Call, int] = {}
+        # A heap of waiting calls: is slow, the connection's `asked_bytes`, arrival number, size, call, future.
         self._line: list[tuple[bool, int, int, int, Call, asyncio.Future[None]]] = []
         self._served_bytes = 0
         self._arrivals = itertools.count()
@@ -206,13 +207,13 @@ class CallMemory:
 
         A connection loses none while it holds less than half of an equal share.
         """
-        most = self._most_unreserved_bytes
-        if self.held_bytes <= most or self.unreserved_bytes <= most:
+        limit = self._most_unreserved_bytes
+        if self.held_bytes <= limit or self.unreserved_bytes <= limit:
             return
-        least = most // (2 * len(self.holders))
-        large = [holder for holder in self.holders if holder.held_bytes - holder.reserved_bytes > least]
+        half_share = limit // (2 * len(self.holders))
+        large = [holder for holder in self.holders if holder.held_bytes - holder.reserved_bytes > half_share]
         for holder in sorted(large, key=lambda holder: holder.reserved_bytes - holder.held_bytes):
-            if self.unreserved_bytes > most:
+            if self.unreserved_bytes > limit:
                 holder.shed()
 
     def grant_ahead(self, call: Call, most: int) -> int:
@@ -279,15 +280,16 @@ class CallMemory:
         slow: list[tuple[Call, Arrival]] = []
         for call, size in pool.reservations.items():
             arrival = self._arrivals.get(call)
+            # The comparison is true if a connection other than the call's own is waiting.
             if arrival is not None and len(waiting) > (call.holder in waiting):
                 done = arrival.moved_bytes * CONTENDED_CHECKS / size
                 arrival.behind_contended = max(0.0, arrival.behind_contended + 1 - done)
                 if arrival.behind_contended > CONTENDED_SLOW_CHECKS:
                     slow.append((call, arrival))
-        quick = sum(not _is_slow(holder) for holder in waiting)
+        fast_waiters = sum(not _is_slow(holder) for holder in waiting)
         slow.sort(key=lambda one: (one[1].behind >= CONTENDED_SLOW_CHECKS, one[1].missing_bytes), reverse=True)
         for at, (call, arrival) in enumerate(slow):
-            if at < quick or arrival.behind >= CONTENDED_SLOW_CHECKS:
+            if at < fast_waiters or arrival.behind >= CONTENDED_SLOW_CHECKS:
                 call.holder.slow_until_s = loop_s() + SLOW_S
                 call.refuse_overloaded("a request has arrived too slowly while others waited for memory")
 
@@ -328,11 +330,11 @@ class CallMemory:
         for call in calls:
             if size := call.unsent_bytes:
                 unsent.setdefault(call.holder, set()).add((call, size))
-        former, self._unsent = self._unsent, {}
-        for holder, now in unsent.items():
-            before, checks = former.get(holder, (frozenset(), 0))
-            self._unsent[holder] = frozenset(now), checks + 1 if before <= now else 1
+        last_unsent, self._unsent = self._unsent, {}
+        for holder, responses in unsent.items():
+            before, checks = last_unsent.get(holder, (frozenset(), 0))
+            self._unsent[holder] = frozenset(responses), checks + 1 if before <= responses else 1
             if self._unsent[holder][1] >= STALLED_CHECKS:
                 holder.slow_until_s = loop_s() + SLOW_S
-                for call, _ in now & before:
+                for call, _ in responses & before:
                     call.refuse_overloaded("a response has not been taken while the node had no room for more")

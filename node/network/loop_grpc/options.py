@@ -54,29 +54,29 @@ class GrpcLimits(NamedTuple):
 
 def limits_of(options: ChannelOptions) -> GrpcLimits:
     """Return what the options mean. Raises ValueError for one that would have no effect."""
-    given = DEFAULTS | dict(options)
-    fixed = ALWAYS | {"grpc.max_metadata_size": given["grpc.absolute_max_metadata_size"]}
+    values = DEFAULTS | dict(options)
+    fixed = ALWAYS | {"grpc.max_metadata_size": values["grpc.absolute_max_metadata_size"]}
     for name, value in options:
         if name not in DEFAULTS and name not in PENDING_CALLS and fixed.get(name) != value:
             raise ValueError(f"gRPC on the event loop does not have the option {name} = {value}")
     connection = ConnectionLimits(
-        window_bytes=given["grpc.http2.lookahead_bytes"],
-        frame_bytes=given["grpc.http2.max_frame_size"],
-        header_list_bytes=given["grpc.absolute_max_metadata_size"],
-        streams=given["grpc.max_concurrent_streams"],
-        greeting_s=given["grpc.server_handshake_timeout_ms"] / 1000,
-        keepalive_s=given["grpc.keepalive_time_ms"] / 1000,
-        ping_timeout_s=given["grpc.http2.ping_timeout_ms"] / 1000,
-        unacknowledged_ms=given["grpc.keepalive_timeout_ms"],
+        window_bytes=values["grpc.http2.lookahead_bytes"],
+        frame_bytes=values["grpc.http2.max_frame_size"],
+        header_list_bytes=values["grpc.absolute_max_metadata_size"],
+        streams=values["grpc.max_concurrent_streams"],
+        greeting_s=values["grpc.server_handshake_timeout_ms"] / 1000,
+        keepalive_s=values["grpc.keepalive_time_ms"] / 1000,
+        ping_timeout_s=values["grpc.http2.ping_timeout_ms"] / 1000,
+        unacknowledged_ms=values["grpc.keepalive_timeout_ms"],
     )
     return GrpcLimits(
         connection,
-        send_bytes=given["grpc.max_send_message_length"],
-        receive_bytes=given["grpc.max_receive_message_length"],
-        held_bytes=HELD_MESSAGES * max(given["grpc.max_receive_message_length"], connection.window_bytes),
-        connections=given["grpc.max_allowed_incoming_connections"],
-        first_backoff_s=given["grpc.initial_reconnect_backoff_ms"] / 1000,
-        last_backoff_s=given["grpc.max_reconnect_backoff_ms"] / 1000,
-        connect_s=given["grpc.min_reconnect_backoff_ms"] / 1000,
-        resolve_again_s=given["grpc.dns_min_time_between_resolutions_ms"] / 1000,
+        send_bytes=values["grpc.max_send_message_length"],
+        receive_bytes=values["grpc.max_receive_message_length"],
+        held_bytes=HELD_MESSAGES * max(values["grpc.max_receive_message_length"], connection.window_bytes),
+        connections=values["grpc.max_allowed_incoming_connections"],
+        first_backoff_s=values["grpc.initial_reconnect_backoff_ms"] / 1000,
+        last_backoff_s=values["grpc.max_reconnect_backoff_ms"] / 1000,
+        connect_s=values["grpc.min_reconnect_backoff_ms"] / 1000,
+        resolve_again_s=values["grpc.dns_min_time_between_resolutions_ms"] / 1000,
     )

@@ -157,8 +157,8 @@ class LoopServer(grpc.aio.Server):
         loop = asyncio.get_running_loop()
         self.is_serving = True
         while self._sockets:
-            new = partial(_ServerConnection, self)
-            self._ports.append(await loop.create_server(new, sock=self._sockets.pop(), backlog=BACKLOG))
+            new_connection = partial(_ServerConnection, self)
+            self._ports.append(await loop.create_server(new_connection, sock=self._sockets.pop(), backlog=BACKLOG))
         for acceptor in self._acceptors:
             acceptor.start()
 
@@ -321,8 +321,8 @@ class _ServerConnection(Http2Connection):
         is_small = len(data) <= SMALL_READ_BYTES and self.account.is_authenticated
         account = self._small_account if is_small else self.account
         while data and account.may_work():
-            most = FRAMES_AT_ONCE if account.is_authenticated else UNAUTHENTICATED_FRAMES_AT_ONCE
-            taken, cost_us = self.take_frames(data, most)
+            max_frames = FRAMES_AT_ONCE if account.is_authenticated else UNAUTHENTICATED_FRAMES_AT_ONCE
+            taken, cost_us = self.take_frames(data, max_frames)
             if not self.is_open:
                 account.spend(cost_us)
                 return
@@ -422,8 +422,10 @@ class _ServerConnection(Http2Connection):
         self._begun.append(call)
         if block not in self._known:
             call.hold_metadata(len(block) + FIELD_BYTES * len(request.invocation_metadata))
-        most = server.admission.most_calls
-        if len(server.handlers) >= most and self._handler_count >= max(LEAST_CALLS, most // len(server.connections)):
+        max_calls = server.admission.most_calls
+        if len(server.handlers) >= max_calls and self._handler_count >= max(
+            LEAST_CALLS, max_calls // len(server.connections)
+        ):
             call.refuse_overloaded(f"this node serves {len(server.handlers)} calls")
 
     def _start_handlers(self) -> None:
@@ -442,10 +444,10 @@ class _ServerConnection(Http2Connection):
     def shed(self) -> None:
         """See Holder. Calls that have had no effect go first, and of them the newest."""
         calls = [stream for stream in reversed(self.streams.values()) if isinstance(stream, BudgetedCall)]
-        left = sum(call.unreserved_bytes for call in calls) // 2
+        bytes_to_free = sum(call.unreserved_bytes for call in calls) // 2
         for call in sorted(calls, key=lambda call: call.has_read):
-            if left > 0 and (size := call.unreserved_bytes):
-                left -= size
+            if bytes_to_free > 0 and (size := call.unreserved_bytes):
+                bytes_to_free -= size
                 call.refuse_overloaded("this node holds too many bytes of requests")
 
     def _on_handler_end(self, task: "asyncio.Task[None]") -> None:

@@ -146,11 +146,11 @@ class MessageStream(ABC):
 
     def _widen(self, connection: Http2Connection, missing: int) -> None:
         """Widen the window for a message's missing bytes plus read-ahead, if it is too small or half used."""
-        room = connection.session.window(self._number) + self._inbox.unread_bytes
-        if room < missing or room * 2 < self._ahead:
+        allowed_bytes = connection.session.window(self._number) + self._inbox.unread_bytes
+        if allowed_bytes < missing or allowed_bytes * 2 < self._ahead:
             self._renew_ahead()
-            if room < missing + self._ahead:
-                connection.session.widen(self._number, missing + self._ahead - room)
+            if allowed_bytes < missing + self._ahead:
+                connection.session.widen(self._number, missing + self._ahead - allowed_bytes)
                 connection.flush()
 
     def _renew_ahead(self) -> None:  # noqa: B027  only a server's call has a budget
@@ -170,14 +170,16 @@ class MessageStream(ABC):
             self._connection.held_bytes += size
 
     async def _decompress(self, message: bytes) -> bytes:
-        most, plain = self._inbox.max_bytes, None
+        max_bytes, plain = self._inbox.max_bytes, None
         if len(message) <= LOOP_DECOMPRESS_BYTES:
-            plain = decompress(message, self._encoding, min(most, LOOP_DECOMPRESS_BYTES))
+            plain = decompress(message, self._encoding, min(max_bytes, LOOP_DECOMPRESS_BYTES))
         if plain is None:
             loop = asyncio.get_running_loop()
-            plain = await loop.run_in_executor(_decompressor, decompress, message, self._encoding, most)
+            plain = await loop.run_in_executor(_decompressor, decompress, message, self._encoding, max_bytes)
         if plain is None:
-            raise CallError(Code.RESOURCE_EXHAUSTED, f"Received message larger than max ({most}) when decompressed")
+            raise CallError(
+                Code.RESOURCE_EXHAUSTED, f"Received message larger than max ({max_bytes}) when decompressed"
+            )
         return plain
 
     # ---- writing

@@ -18,8 +18,8 @@ _FLIGHTS = 3
 
 def shake_hands(server: ssl.SSLContext, client: ssl.SSLContext) -> dict[str, Any]:
     """Make a handshake without a socket. Return the server's certificate as `getpeercert` does. Raises SSLError."""
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    sides = client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    sides = client.wrap_bio(to_client, to_server), server.wrap_bio(to_server, to_client, server_side=True)
     for side in sides * _FLIGHTS:
         with contextlib.suppress(ssl.SSLWantReadError):
             side.do_handshake()
@@ -31,8 +31,10 @@ def roots_of(chain: Sequence[Certificate], known: Set[Element | None], now: dt.d
 
     An expired certificate of a known root is a cross-certificate, not an intermediate one.
     """
-    between = {one.subject for one in chain[1:] if not one.is_root and (now < one.ends or one.subject not in known)}
-    return {*known, *(one.issuer for one in chain)} - between
+    intermediates = {
+        one.subject for one in chain[1:] if not one.is_root and (now < one.ends or one.subject not in known)
+    }
+    return {*known, *(one.issuer for one in chain)} - intermediates
 
 
 def needed_of(chain: Sequence[Certificate], roots: Set[Element | None], now: dt.datetime) -> list[Certificate]:

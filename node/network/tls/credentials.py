@@ -168,11 +168,11 @@ class CertificateFiles:
         if signature == self._seen:
             return
         self._seen, self._offered = signature, None
-        identity = self._read(self._identity.roots)
+        certificates = self._read(self._identity.roots)
         if self._signature() != signature:
             self._seen = ()  # being written: the next handshake checks again
             return
-        self._consider(identity)
+        self._consider(certificates)
 
     def _consider(self, offered: LoadedCertificates) -> None:
         """Use renewed files unless they are worse."""
@@ -199,8 +199,8 @@ class CertificateFiles:
         path, former = self._paths.certificate, self._identity
         if _problem_of_time(former, path):
             return None  # nothing can be lost
-        if new := [flaw for flaw in offered.flaws if flaw not in former.flaws]:
-            return new[0]
+        if new_flaws := [flaw for flaw in offered.flaws if flaw not in former.flaws]:
+            return new_flaws[0]
         if self._is_peer and not self._refusal_by_peers(former.for_grpc, former.for_channels):
             return self._refusal_by_peers(offered.for_grpc, offered.for_channels)
         if lost := former.hosts - offered.hosts:
@@ -276,10 +276,10 @@ class CertificateFiles:
         ):
             flaws.append(refusal)
         try:
-            shown = shake_hands(*_contexts_ignoring_time(self._paths._replace(ca=path), key, ssl.CERT_NONE))
+            peer_view = shake_hands(*_contexts_ignoring_time(self._paths._replace(ca=path), key, ssl.CERT_NONE))
         except ssl.SSLError as error:
             return frozenset(), [*flaws, f"{path} would be refused by clients: {_words(error)}"]
-        hosts = frozenset(host for host in self._hosts if is_valid_for(shown, host))
+        hosts = frozenset(host for host in self._hosts if is_valid_for(peer_view, host))
         if self._is_peer:
             flaws += [
                 f"{path} is not valid for {host}, at which other nodes call this one" for host in self._hosts - hosts
@@ -297,8 +297,8 @@ def _contexts_ignoring_time(
     return server, client
 
 
-def _problem_of_time(identity: LoadedCertificates, path: Path) -> str | None:
-    validity = identity.validities.get(path)
+def _problem_of_time(certificates: LoadedCertificates, path: Path) -> str | None:
+    validity = certificates.validities.get(path)
     return problem_of_time(*validity, dt.datetime.now(dt.UTC)) if validity else None
 
 
@@ -397,8 +397,8 @@ class ClientListenerTls:
 
     def context(self) -> ssl.SSLContext:
         """Return the TLS context that asyncio's listeners use for the next handshake."""
-        identity = self.files.current
-        return identity.optional if self.admits_all else identity.context
+        certificates = self.files.current
+        return certificates.optional if self.admits_all else certificates.context
 
     def server(self) -> grpc.ServerCredentials:
         """Return the credentials for a port of a gRPC server."""
@@ -429,11 +429,11 @@ class InterNodeTls:
         """
         if not self._connects:
             return None
-        identity = self.files.current
-        if identity is not self._made_of:
-            self._made = grpc.ssl_channel_credentials(identity.ca, identity.key, identity.certificate)
-            self._made_of = identity
-            _channel_contexts[self._made] = identity.for_channels
+        certificates = self.files.current
+        if certificates is not self._made_of:
+            self._made = grpc.ssl_channel_credentials(certificates.ca, certificates.key, certificates.certificate)
+            self._made_of = certificates
+            _channel_contexts[self._made] = certificates.for_channels
         return self._made
 
 
@@ -465,5 +465,5 @@ def _server_credentials(files: CertificateFiles, *, is_required: bool) -> grpc.S
     )
 
 
-def _configuration(identity: LoadedCertificates) -> grpc.ServerCertificateConfiguration:
-    return grpc.ssl_server_certificate_configuration([(identity.key, identity.certificate)], identity.ca)
+def _configuration(certificates: LoadedCertificates) -> grpc.ServerCertificateConfiguration:
+    return grpc.ssl_server_certificate_configuration([(certificates.key, certificates.certificate)], certificates.ca)

@@ -26,16 +26,16 @@ BACKLOG = 1_024
 
 def listening_sockets(address: Address) -> list[socket.socket]:
     """Bind the port at all addresses of a host. The sockets do not block. Raises OSError."""
-    is_any = address.is_wildcard and ":" in address.host
-    has_both = is_any and socket.has_dualstack_ipv6()
-    host = "0.0.0.0" if is_any and not has_both else address.host  # noqa: S104  the setting asks for all addresses
-    found = socket.getaddrinfo(host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+    is_ipv6_wildcard = address.is_wildcard and ":" in address.host
+    is_dual_stack = is_ipv6_wildcard and socket.has_dualstack_ipv6()
+    host = "0.0.0.0" if is_ipv6_wildcard and not is_dual_stack else address.host  # noqa: S104  the setting asks for all addresses
+    address_infos = socket.getaddrinfo(host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     ports: list[socket.socket] = []
     try:
-        for family, sockaddr in dict.fromkeys((family, sockaddr) for family, _, _, _, sockaddr in found):
-            if family == socket.AF_INET6 and len(found) > 1 and not _has_ipv6():
+        for family, sockaddr in dict.fromkeys((family, sockaddr) for family, _, _, _, sockaddr in address_infos):
+            if family == socket.AF_INET6 and len(address_infos) > 1 and not _has_ipv6():
                 continue  # `localhost` has this address even where IPv6 is turned off
-            ports.append(socket.create_server(sockaddr, family=family, backlog=BACKLOG, dualstack_ipv6=has_both))
+            ports.append(socket.create_server(sockaddr, family=family, backlog=BACKLOG, dualstack_ipv6=is_dual_stack))
             ports[-1].settimeout(0)
     except OSError:
         for port in ports:
@@ -195,13 +195,13 @@ class ConnectionAcceptor:
         self._beginning[task] = loop_s()
 
     async def _wait_for_room(self, host: str) -> None:
-        room = None if self._budget is None else self._budget.line_up(host)
-        if room is None:
+        admission = None if self._budget is None else self._budget.line_up(host)
+        if admission is None:
             return
         task = cast("asyncio.Task[None]", asyncio.current_task())
         self._in_line.add(task)
         try:
-            await room
+            await admission
         finally:
             self._in_line.discard(task)
         del self._beginning[task]  # the wait was not the client's fault

@@ -8,6 +8,7 @@ RECORD_HEADER = 5
 CLIENT_HELLO_HEADER = 38
 """Kind, length, version and random bytes, before the first part whose length varies."""
 ALPN = 16
+"""The type of the TLS extension in which a client lists its application protocols."""
 HTTP2 = b"\x02h2"
 
 

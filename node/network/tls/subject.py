@@ -87,5 +87,6 @@ def _dotted(identifier: bytes) -> str:
         if byte < 0x80:
             numbers.append(number)
             number = 0
+    # DER packs the first two numbers into one, as 40 * first + second. The first is at most 2.
     top = min(numbers[0] // 40, 2)
     return ".".join(map(str, (top, numbers[0] - 40 * top, *numbers[1:])))

@@ -2,6 +2,7 @@
 
 Settings are read from the metadata every time, so a change takes effect at once. The cleaner remembers for each log
 at which time or log size its first batch must be deleted, so that most checks cost almost nothing.
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -159,17 +160,17 @@ class RetentionCleaner:
             return
         self._learn(self._image().topics)
         wall_ms = self._wall.trusted_ms()
-        former, self._known = self._known, {}
-        self._pausing = sum(now_ms < known.again_ms for known in former.values())
+        old_checks, self._known = self._known, {}
+        self._pausing = sum(now_ms < next_check.again_ms for next_check in old_checks.values())
         for partition in self._partitions() if self._limited else ():
             retention = self._limited.get(partition.key.topic_id)
             if retention is None or not partition.is_leader:
                 continue
-            known = former.get(partition.key)
-            if known is None or known.retention != retention:
-                known = _NextRetentionCheck(retention)
-            self._known[partition.key] = known
-            self._look(partition, known, now_ms, wall_ms)
+            next_check = old_checks.get(partition.key)
+            if next_check is None or next_check.retention != retention:
+                next_check = _NextRetentionCheck(retention)
+            self._known[partition.key] = next_check
+            self._look(partition, next_check, now_ms, wall_ms)
         if self._due and (self._worker is None or self._worker.done()):
             self._worker = asyncio.get_running_loop().create_task(self._work())
 
@@ -177,25 +178,25 @@ class RetentionCleaner:
         if topics is self._topics:
             return
         self._topics = topics
-        found = {topic_id: self._scope.policy(topic.config) for topic_id, topic in topics.items()}
-        self._limited = {topic_id: retention for topic_id, retention in found.items() if not retention.is_unlimited}
+        policies = {topic_id: self._scope.policy(topic.config) for topic_id, topic in topics.items()}
+        self._limited = {topic_id: retention for topic_id, retention in policies.items() if not retention.is_unlimited}
 
-    def _look(self, partition: Partition, known: _NextRetentionCheck, now_ms: int, wall_ms: int | None) -> None:
+    def _look(self, partition: Partition, next_check: _NextRetentionCheck, now_ms: int, wall_ms: int | None) -> None:
         key, log = partition.key, partition.shell.log
         if log is None or key in self._due:
             return
-        if known.limit != (limit := self._scope.limit(partition)):
-            known.limit, known.again_ms = limit, 0
-        if now_ms < known.again_ms or log.state.first_offset >= _end_of(known, partition.high_watermark):
+        if next_check.limit != (limit := self._scope.limit(partition)):
+            next_check.limit, next_check.again_ms = limit, 0
+        if now_ms < next_check.again_ms or log.state.first_offset >= _end_of(next_check, partition.high_watermark):
             return
-        if known.offsets != (offsets := (log.state.first_offset, log.state.cleaned_offset)):
-            known.offsets, known.due_ms, known.due_bytes = offsets, 0, 0
-        by_time = known.due_ms is not None and wall_ms is not None and wall_ms > known.due_ms
-        by_size = known.due_bytes is not None and log.state.size_bytes >= known.due_bytes
+        if next_check.offsets != (offsets := (log.state.first_offset, log.state.cleaned_offset)):
+            next_check.offsets, next_check.due_ms, next_check.due_bytes = offsets, 0, 0
+        by_time = next_check.due_ms is not None and wall_ms is not None and wall_ms > next_check.due_ms
+        by_size = next_check.due_bytes is not None and log.state.size_bytes >= next_check.due_bytes
         if by_time or by_size:
             self._pausing += 1
-            known.again_ms = now_ms + min(max(AGAIN_MS, self._pausing * PAUSE_FOR_EACH_MS), LONGEST_PAUSE_MS)
-            self._due[key] = _DueRetentionCheck(partition, log, known, now_ms, wall_ms)
+            next_check.again_ms = now_ms + min(max(AGAIN_MS, self._pausing * PAUSE_FOR_EACH_MS), LONGEST_PAUSE_MS)
+            self._due[key] = _DueRetentionCheck(partition, log, next_check, now_ms, wall_ms)
 
     async def _work(self) -> None:
         """Read the due logs in one thread, a few at a time.
@@ -206,8 +207,8 @@ class RetentionCleaner:
         while self._due:
             portion = list(islice(self._due.values(), min(1 + len(self._due) // LOGS_AT_ONCE, LOGS_AT_ONCE)))
             try:
-                marks = [due.partition.high_watermark for due in portion]
-                choices = await asyncio.to_thread(list, map(_choose, portion, marks))
+                high_watermarks = [due.partition.high_watermark for due in portion]
+                choices = await asyncio.to_thread(list, map(_choose, portion, high_watermarks))
             finally:
                 for due in portion:
                     del self._due[due.partition.key]
@@ -221,19 +222,19 @@ class RetentionCleaner:
         return self._is_serving() and topic is not None and self._scope.policy(topic.config) == retention
 
 
-def _end_of(known: _NextRetentionCheck, high_watermark: int) -> int:
-    return high_watermark if known.limit is None else min(known.limit, high_watermark)
+def _end_of(next_check: _NextRetentionCheck, high_watermark: int) -> int:
+    return high_watermark if next_check.limit is None else min(next_check.limit, high_watermark)
 
 
-def _choose(due: _DueRetentionCheck, mark: int) -> RetentionDecision | None:
+def _choose(due: _DueRetentionCheck, high_watermark: int) -> RetentionDecision | None:
     """Determine which batches to delete, or return None if the log is unreadable now. Runs in another thread."""
 
     def look(size_bytes: int, batches: Iterator[BatchSummary]) -> RetentionDecision:
-        end = _end_of(due.known, mark)
+        end = _end_of(due.known, high_watermark)
         return choose_log_start(islice(batches, AT_ONCE), size_bytes, end, due.known.retention, due.wall_ms)
 
     try:
-        return due.log.look_at_oldest(mark, look, merged=True)
+        return due.log.look_at_oldest(high_watermark, look, merged=True)
     except DamagedBlockError:  # the repairer logs that
         return None
     except StorageError as error:
@@ -243,15 +244,15 @@ def _choose(due: _DueRetentionCheck, mark: int) -> RetentionDecision | None:
 
 def _apply(due: _DueRetentionCheck, choice: RetentionDecision, move: Callable[[Partition, int], None]) -> None:
     """Move the log start past the deleted batches, and note when to check again."""
-    known, start = due.known, choice.log_start_offset
+    next_check, start = due.known, choice.log_start_offset
     if start is not None and start > due.partition.local_start:
         move(due.partition, start)
-        known.offsets = (start, max(start, known.offsets[1]))  # as the move leaves them
-        known.again_ms = 0 if choice.whole else known.again_ms
+        next_check.offsets = (start, max(start, next_check.offsets[1]))  # as the move leaves them
+        next_check.again_ms = 0 if choice.whole else next_check.again_ms
     if choice.due_ms is not None or choice.due_bytes is not None:
-        known.due_ms, known.due_bytes = choice.due_ms, choice.due_bytes
+        next_check.due_ms, next_check.due_bytes = choice.due_ms, choice.due_bytes
     elif not choice.whole:
-        known.again_ms = due.now_ms + LOOK_MS
+        next_check.again_ms = due.now_ms + LOOK_MS
 
 
 def retention_of(config: TopicConfig) -> RetentionPolicy:

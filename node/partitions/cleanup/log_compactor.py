@@ -5,7 +5,7 @@ A round looks at all logs once and compacts those that are due. One process serv
 Every replica compacts its own log, whether it leads or follows. Replicas may differ in how far they are compacted, but
 never in the content of a record. Writes are submitted in small groups with pauses between them, so that appends are
 hardly delayed. Runs in the loop thread only. A compaction may be interrupted at any time (the node stops, the log is
-reset); the next one starts from the beginning.
+reset); the next one starts from the beginning. Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -223,6 +223,7 @@ class _LastCompaction:
 
     ended_s: float
     was_vain: bool
+    """Whether it changed nothing."""
     tombstones_due_ms: int | None
     passed_offset: int
     """The offset that every replica had passed at that time (rule 19)."""
@@ -284,15 +285,15 @@ class LogCompactor:
 
     async def compact_due(self) -> bool:
         """Do a round. Return whether it has compacted a log. Raises DamagedStoreError."""
-        found = {}
+        candidates = {}
         for partition, config, internal in self._compacted():
             if (candidate := await self._candidate(partition, config, internal=internal)) is not None:
-                found[candidate] = (partition, config)
+                candidates[candidate] = (partition, config)
         has_compacted = False
-        wanted = [candidate for candidate in found if candidate.key in self.wanted]
+        wanted = [candidate for candidate in candidates if candidate.key in self.wanted]
         self.wanted.clear()
-        for chosen in dict.fromkeys([*wanted, *due_logs(found, self._wall.now_ms())]):
-            partition, config = found[chosen]
+        for chosen in dict.fromkeys([*wanted, *due_logs(candidates, self._wall.now_ms())]):
+            partition, config = candidates[chosen]
             log, now_ms = partition.shell.log, self._wall.trusted_ms()
             if now_ms is None:  # rule 30: the time says which records are young, and is stored with tombstones
                 break
@@ -309,10 +310,10 @@ class LogCompactor:
     async def _compact_and_record(self, partition: Partition, log: Log, config: TopicConfig, now_ms: int) -> None:
         """Compact one log, and note the result."""
         cleaned, replaced = log.state.cleaned_offset, self._replaced
-        ended = _CompactionResult()
+        result = _CompactionResult()
         passed = partition.passed_offset
         try:
-            ended = await self._compact(partition, log, config, now_ms, passed)
+            result = await self._compact(partition, log, config, now_ms, passed)
         except DamagedBlockError as error:
             self.on_damage(error)
         except DamagedStoreError:
@@ -320,25 +321,27 @@ class LogCompactor:
         except StorageError as error:
             LOG.warning("partition %s: compaction stopped early: %s", partition.name, error)
         finally:
-            did = (cleaned, replaced) != (log.state.cleaned_offset, self._replaced)
+            has_progressed = (cleaned, replaced) != (log.state.cleaned_offset, self._replaced)
             passed = min(passed, partition.passed_offset)  # lower now, if it stopped because of a replica
             now_s = asyncio.get_running_loop().time()
-            self._past[partition.key] = _LastCompaction(now_s, not did, ended.due_ms, passed, ended.is_partial)
+            self._past[partition.key] = _LastCompaction(
+                now_s, not has_progressed, result.due_ms, passed, result.is_partial
+            )
 
     def _compacted(self) -> list[tuple[Partition, TopicConfig, bool]]:
         """Return the partitions of this node whose topic is compacted now, and whether it is internal."""
         topics = self._image().topics
-        found = []
+        compacted = []
         for partition in self._partitions():
             topic = topics.get(partition.key.topic_id)
             if topic is not None and topic.config.compacts and not topic.config.restoring:
-                found.append((partition, topic.config, topic.internal))
-        present = {partition.key for partition, *_ in found}
+                compacted.append((partition, topic.config, topic.internal))
+        present = {partition.key for partition, *_ in compacted}
         for key in self._past.keys() - present:
             del self._past[key]
         for key in self._waiting_since.keys() - (present - self._past.keys()):
             del self._waiting_since[key]
-        return found
+        return compacted
 
     async def _candidate(
         self, partition: Partition, config: TopicConfig, *, internal: bool
@@ -346,11 +349,11 @@ class LogCompactor:
         log = partition.shell.log
         if log is None:
             return None
-        past = self._past.get(partition.key)
+        last_compaction = self._past.get(partition.key)
         try:
             is_clean = log.state.high_watermark <= max(log.state.cleaned_offset, log.state.first_offset)
             dirty, oldest_ms = (0, None) if is_clean else await asyncio.to_thread(_look_at, log)
-            if past is None and partition.key not in self._waiting_since:
+            if last_compaction is None and partition.key not in self._waiting_since:
                 self._waiting_since[partition.key] = await asyncio.to_thread(log.tombstones_since_ms)
         except DamagedBlockError:  # it is compacted after its repair
             return None
@@ -358,7 +361,7 @@ class LogCompactor:
             raise
         except StorageError:  # the log was dropped meanwhile
             return None
-        idle_s = None if past is None else asyncio.get_running_loop().time() - past.ended_s
+        idle_s = None if last_compaction is None else asyncio.get_running_loop().time() - last_compaction.ended_s
         return CompactionCandidate(
             partition.key,
             log.state.size_bytes,
@@ -369,20 +372,20 @@ class LogCompactor:
             config.max_compaction_lag_ms,
             self._tombstones_due_ms(partition, config),
             None if idle_s is None else int(idle_s * 1000),
-            past is not None and past.was_vain,
+            last_compaction is not None and last_compaction.was_vain,
             self._limits.internal_bytes if internal else 0,
-            past is not None and past.was_partial,
+            last_compaction is not None and last_compaction.was_partial,
         )
 
     def _tombstones_due_ms(self, partition: Partition, config: TopicConfig) -> int | None:
         """Return when tombstones may be removed. None if that is unknown, or a replica has yet to copy them."""
-        past = self._past.get(partition.key)
-        if past is None:
+        last_compaction = self._past.get(partition.key)
+        if last_compaction is None:
             since_ms = self._waiting_since[partition.key]
             return None if since_ms is None else since_ms + config.delete_retention_ms
-        if past.was_vain and partition.passed_offset <= past.passed_offset:
+        if last_compaction.was_vain and partition.passed_offset <= last_compaction.passed_offset:
             return None
-        return past.tombstones_due_ms
+        return last_compaction.tombstones_due_ms
 
     async def _compact(
         self, partition: Partition, log: Log, config: TopicConfig, now_ms: int, passed: int

@@ -67,17 +67,17 @@ def choose_log_start(
 
     `size_bytes` is the size of all committed batches. `now_ms` is None if nothing may be dropped by time.
     """
-    start, left = None, size_bytes
+    start, remaining_bytes = None, size_bytes
     for batch in batches:
         if batch.last_offset >= high_watermark:
             return RetentionDecision(start, False, None, None)  # noqa: FBT003  a NamedTuple
-        by_size = retention.retention_bytes and left - batch.size_bytes >= retention.retention_bytes
+        by_size = retention.retention_bytes and remaining_bytes - batch.size_bytes >= retention.retention_bytes
         due_ms = None if retention.retention_ms is None else batch.max_time_ms + retention.retention_ms
         by_time = due_ms is not None and now_ms is not None and due_ms < now_ms
         if not (by_size or by_time):
             due_bytes = retention.retention_bytes + batch.size_bytes if retention.retention_bytes else None
             return RetentionDecision(start, False, due_ms, due_bytes)  # noqa: FBT003
-        start, left = batch.last_offset + 1, left - batch.size_bytes
+        start, remaining_bytes = batch.last_offset + 1, remaining_bytes - batch.size_bytes
     return RetentionDecision(start, True, None, None)  # noqa: FBT003
 
 

@@ -1,6 +1,7 @@
 """Puts a damaged range of one log together from whichever replicas have its parts, and writes it. Loop thread only.
 
 Nothing of the log is replaced before the whole range is there (rule 75).
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -114,10 +115,10 @@ class RangeCopier:
     async def is_whole(self, node: int, start: int, end: int) -> bool:
         """Whether a node can read all its batches in [start, end). It repairs damaged ones, possibly from this log."""
         while start < end:
-            found = await self._ask(node, start, end, only_checks=True)
-            if found is None or not found.end:
+            remote = await self._ask(node, start, end, only_checks=True)
+            if remote is None or not remote.end:
                 return False
-            start = found.end
+            start = remote.end
         return True
 
     async def _draft(self, start: int) -> _Draft:
@@ -153,11 +154,11 @@ class RangeCopier:
 
     async def _add(self, draft: _Draft, start: int, end: int, nodes: Sequence[int], *, takes_any: bool = False) -> int:
         """Add the next batches from `start` on, this log's own if they are intact. Return where they end."""
-        own = await asyncio.to_thread(read_range, self._log, start, end)
-        if own.batches and (batches := _within(own.batches, start, end)):
-            stage = CompactionStage(own.state.cleaned_offset, own.state.tombstones_below)
+        local_range = await asyncio.to_thread(read_range, self._log, start, end)
+        if local_range.batches and (batches := _within(local_range.batches, start, end)):
+            stage = CompactionStage(local_range.state.cleaned_offset, local_range.state.tombstones_below)
             return self._take(draft, batches, stage)
-        end = end if own.damage is None else min(end, own.damage.end)
+        end = end if local_range.damage is None else min(end, local_range.damage.end)
         return await self._add_remote(draft, start, end, nodes, takes_any=takes_any)
 
     async def _add_remote(
@@ -168,27 +169,29 @@ class RangeCopier:
             return self._take(draft, list(empty_batches(epochs, start, end)), CompactionStage(EVERYTHING, 0))
         reasons, mismatches, resumes_at = dict[int, str](), dict[Mismatch, tuple[int, RemoteRange]](), end
         for node in nodes:
-            if (found := await self._ask(node, wanted, end, tombstones_below=draft.log.stage.tombstones_below)) is None:
+            if (
+                remote := await self._ask(node, wanted, end, tombstones_below=draft.log.stage.tombstones_below)
+            ) is None:
                 reasons[node] = self.silent[node]
                 continue
-            batches = [each for each in _within(found.batches, start, end) if is_of_epochs(each.batch, epochs)]
+            batches = [each for each in _within(remote.batches, start, end) if is_of_epochs(each.batch, epochs)]
             if not batches or batches[0].batch.base_offset > wanted:
-                reasons[node] = found.why_none or NO_COPY
-                resumes_at = min(resumes_at, found.resumes_at if found.resumes_at > wanted else EVERYTHING)
+                reasons[node] = remote.why_none or NO_COPY
+                resumes_at = min(resumes_at, remote.resumes_at if remote.resumes_at > wanted else EVERYTHING)
                 continue
-            found = found._replace(batches=[*empty_batches(epochs, start, batches[0].batch.base_offset), *batches])
-            if (mismatch := draft.log.mismatch(found.stage, start, batches[-1].batch.last_offset + 1)) is None:
-                return self._take_remote(draft, node, found)
-            reasons[node], mismatches[mismatch] = mismatch.value, (node, found)
+            remote = remote._replace(batches=[*empty_batches(epochs, start, batches[0].batch.base_offset), *batches])
+            if (mismatch := draft.log.mismatch(remote.stage, start, batches[-1].batch.last_offset + 1)) is None:
+                return self._take_remote(draft, node, remote)
+            reasons[node], mismatches[mismatch] = mismatch.value, (node, remote)
         if takes_any and mismatches:
             return self._take_remote(draft, *(mismatches.get(Mismatch.AHEAD) or mismatches[Mismatch.BEHIND]))
         ahead = mismatches[Mismatch.AHEAD][0] if Mismatch.AHEAD in mismatches else None
         raise NoCopyError(wanted, resumes_at, reasons, ahead)
 
-    def _take_remote(self, draft: _Draft, node: int, found: RemoteRange) -> int:
+    def _take_remote(self, draft: _Draft, node: int, remote: RemoteRange) -> int:
         self.sources.add(node)
-        end = self._take(draft, found.batches, found.stage)
-        draft.high_watermark = max(draft.high_watermark, min(found.high_watermark, end))
+        end = self._take(draft, remote.batches, remote.stage)
+        draft.high_watermark = max(draft.high_watermark, min(remote.high_watermark, end))
         return end
 
     def _take(self, draft: _Draft, batches: list[CopiedBatch], stage: CompactionStage) -> int:
@@ -209,7 +212,7 @@ class RangeCopier:
         request = pb.ReadRangeRequest(topic_id=topic_id, partition=index, start_offset=start, end_offset=end)
         request.tombstones_below, request.only_checks = tombstones_below, only_checks
         try:
-            found = await read_remote(channel, request, self._timeout_s)
+            remote = await read_remote(channel, request, self._timeout_s)
         except grpc.aio.AioRpcError as error:
             is_old = error.code() is grpc.StatusCode.UNIMPLEMENTED
             self.silent[node] = (
@@ -218,8 +221,8 @@ class RangeCopier:
         except InvalidBatchError as error:
             self.silent[node] = f"has sent a damaged batch: {error}"
         else:
-            self.copied_bytes += sum(len(each.batch.payload) for each in found.batches)
-            return found
+            self.copied_bytes += sum(len(each.batch.payload) for each in remote.batches)
+            return remote
         return None
 
     async def _write(self, draft: _Draft) -> None:

@@ -1,7 +1,7 @@
 """Makes placeholders for damaged records that an operator has given up: empty batches, and lost markers (rule 77).
 
 This replica knows how its transactions have ended. But a replica that copies from it learns that only from commit and
-abort markers, so those must be recreated.
+abort markers, so those must be recreated. Rule numbers refer to docs/replication-rules.md.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -69,23 +69,27 @@ class GapFiller:
         log, markers = self._log, dict[int, CopiedBatch]()
         _follow(self._open, self._headers(self._read_end, start))
         self._read_end, opened = start, dict(self._open)
-        found = [(each.batch.base_offset, each.batch.header) for each in batches]
+        intact_headers = [(each.batch.base_offset, each.batch.header) for each in batches]
         ends = [start, *(each.batch.last_offset + 1 for each in batches)]
         aborts = log.look(lambda snapshot: list(aborts_in(snapshot.rows, snapshot.data, start, end)))
-        for index, gap in enumerate(map(range, ends, [*(base for base, _ in found), end])):
-            _follow(opened, found[max(0, index - 1) : index])
-            later = chain(found[index:], self._headers(end, log.state.log_end_offset))
+        for index, gap in enumerate(map(range, ends, [*(base for base, _ in intact_headers), end])):
+            _follow(opened, intact_headers[max(0, index - 1) : index])
+            later = chain(intact_headers[index:], self._headers(end, log.state.log_end_offset))
             aborted_at = {(producer_id, first): at for producer_id, at, first in aborts if at in gap}
-            free = (at for at in reversed(gap) if at not in aborted_at.values())
+            free_offsets = (at for at in reversed(gap) if at not in aborted_at.values())
             for transaction in self._ended(opened, later) if gap else ():
                 producer_id, first = transaction[0], opened.pop(transaction)
                 is_aborted = bool(log.aborted([(producer_id, first)]))
-                own = (at for (other, begun), at in aborted_at.items() if other == producer_id and begun <= first)
-                if (at := next(own if is_aborted else free, None)) is None:
+                abort_offsets = (
+                    at for (other, begun), at in aborted_at.items() if other == producer_id and begun <= first
+                )
+                if (at := next(abort_offsets if is_aborted else free_offsets, None)) is None:
                     opened[transaction] = first  # its marker was in a later gap
                     continue
-                made = marker(*transaction, committed=not is_aborted, now_ms=0)
-                batch = LogBatch(at, at, _epoch_at(epochs, at), 0, header_of(made), made.SerializeToString())
+                marker_batch = marker(*transaction, committed=not is_aborted, now_ms=0)
+                batch = LogBatch(
+                    at, at, _epoch_at(epochs, at), 0, header_of(marker_batch), marker_batch.SerializeToString()
+                )
                 markers[at] = CopiedBatch(batch, pack_marker_undo(None, first))
         return markers
 

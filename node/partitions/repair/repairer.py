@@ -2,7 +2,7 @@
 
 A log with damage has one task, which works in rounds. A *suspect* is an offset range that may be damaged. Each round
 reads the suspects again, so a readable batch never counts as damaged. The list is not persisted: the scrubber reports
-the damage again after a restart.
+the damage again after a restart. Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -123,6 +123,7 @@ class _DamagedLog:
         self.forget(damage.start, damage.end)
         known, self.known = sorted([*self.known, damage]), []
         for each in known:
+            # Adjacent ranges merge if all fields after key, start and end are equal.
             is_joined = self.known and self.known[-1].end == each.start and self.known[-1][3:] == each[3:]
             self.known.append(each._replace(start=self.known.pop().start) if is_joined else each)
 
@@ -150,8 +151,8 @@ class Repairer:
 
     def under_way(self) -> list[Damage]:
         """Return the latest repair of each log that has been making repairs for a while. More may be damaged."""
-        found = (log.repaired for log in self._logs.values() if log.repaired is not None)
-        return [damage for since_ms, damage in found if monotonic_ms() - since_ms >= LASTING_MS]
+        repairs = (log.repaired for log in self._logs.values() if log.repaired is not None)
+        return [damage for since_ms, damage in repairs if monotonic_ms() - since_ms >= LASTING_MS]
 
     def try_again(self) -> None:
         """End the pauses before the next rounds."""
@@ -196,13 +197,13 @@ class Repairer:
         """Wait a moment until damaged batches may be read again. Raises RECORDS_LOST, LEADER_NOT_AVAILABLE."""
         self.on_damage(error)
         damaged, until_ms = self._logs.get(error.key) or _DamagedLog(), monotonic_ms() + READER_WAIT_MS
-        while (known := damaged.damage_at(error.start)) is not None or damaged.is_suspected(error.start):
-            if (known is not None and known.why_unrepaired) or monotonic_ms() >= until_ms:
-                partition, known = self._replicas.find(error.key), known or _damage(error)
-                text = f"partition {partition.name if partition else error.key}: {known}"
-                offsets = {"start_offset": str(known.start), "end_offset": str(known.end)}
+        while (damage := damaged.damage_at(error.start)) is not None or damaged.is_suspected(error.start):
+            if (damage is not None and damage.why_unrepaired) or monotonic_ms() >= until_ms:
+                partition, damage = self._replicas.find(error.key), damage or _damage(error)
+                text = f"partition {partition.name if partition else error.key}: {damage}"
+                offsets = {"start_offset": str(damage.start), "end_offset": str(damage.end)}
                 raise PenstockError(
-                    Reason.RECORDS_LOST if known.is_lost else Reason.LEADER_NOT_AVAILABLE, text, offsets
+                    Reason.RECORDS_LOST if damage.is_lost else Reason.LEADER_NOT_AVAILABLE, text, offsets
                 )
             await wait_with_timeout(damaged.progress, (until_ms - monotonic_ms()) / 1000)
 
@@ -232,9 +233,9 @@ class Repairer:
     def _copier(self, partition: Partition, log: Log, timeout_ms: int) -> RangeCopier:
         image = self._image()
         info = image.partition(*log.key)
-        others = [node for node in (info.replicas if info else ()) if node != self._replicas.node_id]
-        others.sort(key=lambda node: (node in self._replicas.unfit, info is not None and node not in info.isr))
-        channels = {node: partial(self._channel_if_up, node) for node in others}
+        other_replicas = [node for node in (info.replicas if info else ()) if node != self._replicas.node_id]
+        other_replicas.sort(key=lambda node: (node in self._replicas.unfit, info is not None and node not in info.isr))
+        channels = {node: partial(self._channel_if_up, node) for node in other_replicas}
         return RangeCopier(partition, log, dict(channels), self.writes, timeout_ms / 1000)
 
     def _channel_if_up(self, node_id: int) -> grpc.aio.Channel | None:
@@ -276,9 +277,9 @@ class Repairer:
         end = damaged.suspects.pop(start)
         damaged.reading = (start, end)
         try:
-            found = await asyncio.to_thread(read_range, log, start, end)
-            if found.batches or (error := found.damage) is None:
-                reached = found.end or end
+            read_result = await asyncio.to_thread(read_range, log, start, end)
+            if read_result.batches or (error := read_result.damage) is None:
+                reached = read_result.end or end
                 damaged.forget(start, reached)
                 damaged.suspect(reached, end)
                 return []
@@ -347,14 +348,14 @@ class Repairer:
             copier = self._copier(partition, log, TIMEOUT_MS + LAST_PAUSE_MS)
             try:
                 await self._round(partition, log, damaged, copier)
-                for known in list(damaged.known):
-                    start = known.start
-                    while start < known.end:
-                        found = await asyncio.to_thread(read_range, log, start, known.end)
-                        if found.damage is not None:
-                            lost += await copier.give_up(found.damage, filler, force=force)
-                        start = found.damage.end if found.damage else found.end or known.end
-                        damaged.forget(known.start, start)
+                for damage in list(damaged.known):
+                    start = damage.start
+                    while start < damage.end:
+                        read_result = await asyncio.to_thread(read_range, log, start, damage.end)
+                        if read_result.damage is not None:
+                            lost += await copier.give_up(read_result.damage, filler, force=force)
+                        start = read_result.damage.end if read_result.damage else read_result.end or damage.end
+                        damaged.forget(damage.start, start)
             except NoCopyError as error:
                 text = f"partition {partition.name}: a replica may still have offsets {error.start} to {error.end - 1}"
                 raise PenstockError(Reason.NOT_ENOUGH_REPLICAS, f"{text}: {error}") from error

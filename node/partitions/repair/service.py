@@ -56,6 +56,7 @@ class RepairService(services.RepairServiceServicer):
             tombstones_below=state.tombstones_below,
         )
         for batch, undo, since_ms in found.batches:
+            # All fields of the batch are sent except the fifth, its header, which the receiver reads from the payload.
             fields: dict[str, Any] = dict(zip(_FIELDS, (*batch[:4], *batch[5:]), strict=True))
             response.batches.add(batch=data_pb2.StoredBatch(**fields), undo=undo, tombstones_since_ms=since_ms)
         return response

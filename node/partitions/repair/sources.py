@@ -3,6 +3,7 @@
 Logs that were never compacted have the same batches wherever their leader epochs agree. Compacted logs differ: one may
 have removed a tombstone, while the other still has the value that it deleted. A log that mixed parts of both would
 bring that key back. Markers of transactions are removed like tombstones, and the same holds for them.
+Rule numbers refer to docs/replication-rules.md.
 """
 
 from enum import Enum
@@ -55,8 +56,8 @@ class RepairedLog(NamedTuple):
 
     def after(self, source: CompactionStage, start: int, end: int) -> "RepairedLog":
         """Return the log with the source's batches of [start, end)."""
-        cleaned, removed = self.stage
+        cleaned, tombstones_below = self.stage
         if source.tombstones_below > start and self.mismatch(source, start, end) is None:
-            removed = max(removed, min(source.tombstones_below, end))
-        stage = CompactionStage(min(cleaned, max(start, source.cleaned_offset)), removed)
+            tombstones_below = max(tombstones_below, min(source.tombstones_below, end))
+        stage = CompactionStage(min(cleaned, max(start, source.cleaned_offset)), tombstones_below)
         return RepairedLog(stage, min(self.applied_below, source.applied_below))

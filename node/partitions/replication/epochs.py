@@ -1,7 +1,7 @@
 """The leader epochs of one log, in memory: which epoch wrote which offsets, including records that are not durable yet.
 
 Invariant: epochs and their start offsets rise. The table may hold epochs that ended below the log start; they describe
-the records that were there before. Sources: KIP-101, KIP-279.
+the records that were there before. Sources: KIP-101, KIP-279. Rule numbers refer to docs/replication-rules.md.
 """
 
 from bisect import bisect_left, bisect_right
@@ -143,10 +143,10 @@ def divergence(log: LogBounds, position: FollowerPosition) -> LeaderEpochEnd | N
         return start_again
     if position.last_epoch == NO_EPOCH:
         return None if position.fetch_offset == log.first_offset else start_again
-    found = log.epochs.end_of(position.last_epoch)
-    if found is None:
+    epoch_end = log.epochs.end_of(position.last_epoch)
+    if epoch_end is None:
         return start_again
-    return None if _is_within(found, position) else found
+    return None if _is_within(epoch_end, position) else epoch_end
 
 
 def agrees(log: LogBounds, position: FollowerPosition) -> bool:
@@ -159,12 +159,12 @@ def agrees(log: LogBounds, position: FollowerPosition) -> bool:
         return True
     if position.last_epoch == log.epochs.last_epoch:  # nearly always
         return position.fetch_offset <= log.epochs.log_end_offset
-    found = log.epochs.end_of(position.last_epoch)
-    return found is not None and _is_within(found, position)
+    epoch_end = log.epochs.end_of(position.last_epoch)
+    return epoch_end is not None and _is_within(epoch_end, position)
 
 
-def _is_within(found: LeaderEpochEnd, position: FollowerPosition) -> bool:
-    return found.leader_epoch == position.last_epoch and position.fetch_offset <= found.end_offset
+def _is_within(epoch_end: LeaderEpochEnd, position: FollowerPosition) -> bool:
+    return epoch_end.leader_epoch == position.last_epoch and position.fetch_offset <= epoch_end.end_offset
 
 
 def _lacks_tombstones(log: LogBounds, position: FollowerPosition) -> bool:

@@ -3,7 +3,7 @@
 A ReplicaFetcher, also called a *link*, runs one stream. In it, each partition has a *session* with a number, its
 *slot*. After a break the link reconnects, with growing pauses and jitter, and gives each partition a new slot (rules 7,
 11). It reports when the connection is refused. Changes that arrive while a message is being written are sent together
-in the next one.
+in the next one. Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -90,6 +90,7 @@ class ReplicaFetcher:
         self._timers: dict[PartitionKey, asyncio.TimerHandle] = {}
         self._closes: list[int] = []
         self._opens: dict[int, tuple[PartitionKey, FollowerPosition]] = {}
+        # Like `_closes` and `_opens`, this waits for the next message. So does `_credit`, whose key means "is cold".
         self._fetches: dict[int, FollowerPosition] = {}
         self._credit = {False: 0, True: 0}
         self._seed_credit = 0
@@ -126,8 +127,8 @@ class ReplicaFetcher:
         The pause doubles from session to session. It is reset after a session that lasted longer than the pause. That
         batches arrive says nothing about success: with a full store they cannot be written, and the session ends again.
         """
-        if (known := self._slots.pop(session.slot, None)) is not None:
-            self._numbers.get(known[0], set()).discard(session.slot)
+        if (slot_entry := self._slots.pop(session.slot, None)) is not None:
+            self._numbers.get(slot_entry[0], set()).discard(session.slot)
             self._close_slot(session.slot)
         if not retry:
             self.drop(replica)
@@ -250,13 +251,13 @@ class ReplicaFetcher:
         self._call = call
         try:
             await self._hello(call, node_epoch)
-            first: Any = await call.read()
-            if first is grpc.aio.EOF or first[1] is None or not first[1].HasField("welcome"):
+            first_response: Any = await call.read()
+            if first_response is grpc.aio.EOF or first_response[1] is None or not first_response[1].HasField("welcome"):
                 return False
             welcomed = True
             if (lasted_s := self._outage.end(asyncio.get_running_loop().time())) is not None:
                 LOG.info("the replication stream from node %d is open, after %.1f s without one", self.leader, lasted_s)
-            await self._exchange(call, first)
+            await self._exchange(call, first_response)
         except (grpc.aio.AioRpcError, asyncio.InvalidStateError):  # the latter: a write after the end of the call
             await self._note_break(call)
         except asyncio.CancelledError:  # also raised when the leader cancels the call
@@ -293,14 +294,14 @@ class ReplicaFetcher:
         )
         await call.write(request.SerializeToString())
 
-    async def _exchange(self, call: Call, first: tuple[ReplicateResponseFields, pb.ReplicateResponse]) -> None:
+    async def _exchange(self, call: Call, first_response: tuple[ReplicateResponseFields, pb.ReplicateResponse]) -> None:
         self._connected = True
         for replica in list(self._members.values()):
             self._connect(replica)
         writer = asyncio.create_task(self._write(call))
         writer.add_done_callback(self._writer_ended)
         try:
-            response: Any = first
+            response: Any = first_response
             while response is not grpc.aio.EOF:
                 self._take(*response)
                 response = await call.read()
@@ -353,14 +354,14 @@ class ReplicaFetcher:
     def _take(self, pushed: ReplicateResponseFields, whole: pb.ReplicateResponse | None) -> None:
         slots = self._slots
         for number, cold, batches in pushed.appends:
-            if (known := slots.get(number)) is not None:
-                known[0].on_batches(self, known[1], batches, cold=cold)
+            if (slot_entry := slots.get(number)) is not None:
+                slot_entry[0].on_batches(self, slot_entry[1], batches, cold=cold)
             else:  # the replica has left the session
                 self.return_credit(size_of(batches), cold=cold)
         for number, mark, start, passed, announced, stable in pushed.progress:
-            if (known := slots.get(number)) is None:
+            if (slot_entry := slots.get(number)) is None:
                 continue
-            replica, session = known
+            replica, session = slot_entry
             if replica.core is None or (follower := replica.core.follower) is None:
                 continue
             try:
@@ -375,20 +376,20 @@ class ReplicaFetcher:
 
     def _take_orders(self, response: pb.ReplicateResponse) -> None:
         slots = self._slots
-        for cut in response.divergences:
-            if (known := slots.get(cut.slot)) is not None:
-                known[0].on_divergence(known[1], cut.leader_epoch, cut.end_offset)
+        for divergence in response.divergences:
+            if (slot_entry := slots.get(divergence.slot)) is not None:
+                slot_entry[0].on_divergence(slot_entry[1], divergence.leader_epoch, divergence.end_offset)
         for portion in response.seed_portions:
-            if (known := slots.get(portion.slot)) is not None:
-                known[0].on_seed_portion(self, known[1], producers_of(portion))
+            if (slot_entry := slots.get(portion.slot)) is not None:
+                slot_entry[0].on_seed_portion(self, slot_entry[1], producers_of(portion))
             else:
                 self.return_seed_credit()
         for seed in response.seeds:
-            if (known := slots.get(seed.slot)) is not None:
-                known[0].on_seed(known[1], seed_of(seed), seed.portions)
+            if (slot_entry := slots.get(seed.slot)) is not None:
+                slot_entry[0].on_seed(slot_entry[1], seed_of(seed), seed.portions)
         for refusal in response.refusals:
-            if (known := slots.get(refusal.slot)) is not None:
-                known[0].on_refused(known[1])
+            if (slot_entry := slots.get(refusal.slot)) is not None:
+                slot_entry[0].on_refused(slot_entry[1])
 
 
 class ReplicaFetcherManager:

@@ -13,7 +13,7 @@ says to truncate the log, or to start it anew from a *seed*, the leader's state 
 Every state changes to IDLE when the session breaks.
 
 Every batch passes through `on_batches`, `on_appended` and `on_progress`. For speed, these make few calls, and use
-comparisons instead of `min` and `max` (ADR 57).
+comparisons instead of `min` and `max` (ADR 57). Rule numbers refer to docs/replication-rules.md.
 """
 
 from collections.abc import Sequence
@@ -263,8 +263,8 @@ class FollowerCore:
 
     def _cut_point(self, leader_epoch: int, end_offset: int) -> int:
         """Return where to truncate: the lower of both logs' ends of that epoch (rule 2)."""
-        own = self._log.epochs.end_of(leader_epoch)
-        own_end = self._log.first_offset if own is None else own.end_offset
+        own_epoch_end = self._log.epochs.end_of(leader_epoch)
+        own_end = self._log.first_offset if own_epoch_end is None else own_epoch_end.end_offset
         return max(self._log.first_offset, min(end_offset, own_end, self._log.log_end_offset))
 
     def on_seed(
