@@ -85,14 +85,14 @@ class SchemaCheckWorker:
             return
         try:
             text = _text(task.texts[comparison.schema_id])
-            other = self._parse(task.type, text, _references(comparison.used, task.texts))
+            old_schema = self._parse(task.type, text, _references(comparison.used, task.texts))
         except SchemaParseError as error:
             text = f"the version cannot be read: {error}"
             yield pb.SchemaProblem(comparison=index, rule="unreadable_version", message=text[:MAX_MESSAGE])
             return
-        for forward, wanted in ((False, comparison.backward), (True, comparison.forward)):
-            reader, writer = (other, parsed) if forward else (parsed, other)
-            for problem in format_.problems(reader, writer)[:MAX_PROBLEMS] if wanted else ():
+        for forward, is_requested in ((False, comparison.backward), (True, comparison.forward)):
+            reader, writer = (old_schema, parsed) if forward else (parsed, old_schema)
+            for problem in format_.problems(reader, writer)[:MAX_PROBLEMS] if is_requested else ():
                 yield _problem(index, problem, forward=forward)
 
     def _parse(self, schema_type: int, text: str, references: Sequence[ReferencedSchema]) -> ParsedSchema:

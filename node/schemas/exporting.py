@@ -23,9 +23,9 @@ def export_page(
         metadata_version=image.version,
         cluster_uuid=image.cluster_uuid,
     )
-    since, after = request.changed_after, (request.after_subject, request.after_version)
+    since_epoch, after = request.changed_after, (request.after_subject, request.after_version)
     for name in sorted(
-        name for name, one in registry.subjects.items() if one.subject_epoch > since and name >= after[0]
+        name for name, info in registry.subjects.items() if info.subject_epoch > since_epoch and name >= after[0]
     ):
         if not may_read(name):
             page.hidden_subjects += 1

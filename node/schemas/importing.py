@@ -5,7 +5,7 @@ A mirror can lock this registry, which then assigns no ids of its own until Rele
 An existing id never gets other content. A version gets other content only if it was copied, the registry is locked, and
 the source has used its number again. Modes and compatibility do not restrict an import: the source has checked its
 schemas, and records name them. For the same reason a text that this registry cannot parse is stored as it is. Every
-step may be repeated, also by two mirrors at once.
+step may be repeated, also by two mirrors at once. Rule 67 is in docs/replication-rules.md.
 """
 
 import asyncio
@@ -155,9 +155,9 @@ class SchemaImporter:
     async def _set_levels(self, levels: Mapping[str, int], timeout_s: float) -> None:
         for name, level in sorted(levels.items()):
             registry = self._registrar.registry
-            known = registry.subjects.get(name) if name else registry
-            differs = level != (known.compatibility if known is not None else 0)
-            if differs and (registry.locked or known is None):
+            level_owner = registry.subjects.get(name) if name else registry
+            differs = level != (level_owner.compatibility if level_owner is not None else 0)
+            if differs and (registry.locked or level_owner is None):
                 try:
                     await self._registrar.configure(
                         metadata.ConfigureSchemas(subject=name, compatibility=level), timeout_s
@@ -196,8 +196,8 @@ class SchemaImporter:
                     return pb.ImportedVersion(outcome=_PRESENT)
                 if await into.register(command):
                     added = None if version.id in registry.schemas else into.registry.schemas.get(version.id)
-                    size, keeper = len(added.record) if added else 0, _subject_for_replaced(registry, command)
-                    return pb.ImportedVersion(outcome=_ADDED, detail=flaw, replaced_in=keeper, stored_bytes=size)
+                    size, moved_to = len(added.record) if added else 0, _subject_for_replaced(registry, command)
+                    return pb.ImportedVersion(outcome=_ADDED, detail=flaw, replaced_in=moved_to, stored_bytes=size)
             except ContentConflictError as error:
                 return pb.ImportedVersion(outcome=_CONFLICT, detail=error.message)
             except SchemaRegistryError as error:
@@ -212,7 +212,7 @@ class SchemaImporter:
     ) -> tuple[metadata.RegisterSchema | None, str]:
         """Return the command that adds a version, or None if it exists, and the parse error of its text, or ""."""
         subject = registry.subjects.get(version.subject)
-        present = subject.version(version.version) if subject is not None else None
+        existing = subject.version(version.version) if subject is not None else None
         replaced = _replaced_by(registry, version, last_version)
         if version.id in registry.schemas:
             await self._check_same(registry, version)
@@ -221,7 +221,7 @@ class SchemaImporter:
             stored, flaw = await self._stored(registry, draft_of(version.schema))
             if stored.fingerprint in registry.schema_ids:
                 stored.fingerprint = fingerprint_for_id(stored.fingerprint, version.id)
-        if present is not None and not replaced:
+        if existing is not None and not replaced:
             return None, ""
         check_subject(version.subject)
         command = metadata.RegisterSchema(
@@ -240,19 +240,21 @@ class SchemaImporter:
 
     async def _check_same(self, registry: SchemaRegistryImage, version: pb.SchemaVersion) -> None:
         """Check that the schema which has the version's id here is the version's. It is parsed only if need be."""
-        known, draft = registry.schemas[version.id], draft_of(version.schema)
+        existing, draft = registry.schemas[version.id], draft_of(version.schema)
         try:
             references = _references(registry, draft)
-            if is_same_content(known.fingerprint, fingerprint(draft.type, draft.text, references)):
+            if is_same_content(existing.fingerprint, fingerprint(draft.type, draft.text, references)):
                 return
-            uses_same = [(r.name, r.schema_id) for r in references] == [(r.name, r.schema_id) for r in known.references]
-            if references and uses_same and (known.type, known.text) == (draft.type, draft.text):
+            uses_same = [(r.name, r.schema_id) for r in references] == [
+                (r.name, r.schema_id) for r in existing.references
+            ]
+            if references and uses_same and (existing.type, existing.text) == (draft.type, draft.text):
                 return  # what it refers to was replaced, and has moved
-            if known.normalized == (await self._stored(registry, draft))[0].normalized:
+            if existing.normalized == (await self._stored(registry, draft))[0].normalized:
                 return
         except SchemaRegistryError:
             pass  # a schema that cannot be stored must differ from the stored one
-        subject, number = known.places[0]
+        subject, number = existing.places[0]
         raise ContentConflictError(f"this id has another schema here, version {number} of subject {subject!r}")
 
     async def _stored(self, registry: SchemaRegistryImage, draft: SubmittedSchema) -> tuple[metadata.StoredSchema, str]:
@@ -275,8 +277,8 @@ class SchemaImporter:
     async def _follow_deletion(self, version: pb.SchemaVersion, timeout_s: float) -> None:
         """Delete a version that is deleted at the source. It stays if a version that is not deleted refers to it."""
         subject = self._registrar.registry.subjects.get(version.subject)
-        present = subject.version(version.version) if subject is not None else None
-        if not version.deleted or present is None or present.deleted:
+        existing = subject.version(version.version) if subject is not None else None
+        if not version.deleted or existing is None or existing.deleted:
             return
         command = metadata.DeleteSchemas(subject=version.subject, versions=[version.version], schema_ids=[version.id])
         try:
@@ -296,18 +298,18 @@ class ContentConflictError(SchemaRegistryError):
 def _replaced_by(registry: SchemaRegistryImage, version: pb.SchemaVersion, last_version: int) -> list[int]:
     """Return the versions to remove for this one. Raises ContentConflictError if the one with its number must stay."""
     subject = registry.subjects.get(version.subject)
-    present = subject.version(version.version) if subject is not None else None
-    if subject is None or present is None:
+    existing = subject.version(version.version) if subject is not None else None
+    if subject is None or existing is None:
         return []
-    may_leave = registry.locked and present.version in subject.copied
-    if present.schema_id == version.id:
-        if version.deleted or not present.deleted or not may_leave:
+    is_replaceable = registry.locked and existing.version in subject.copied
+    if existing.schema_id == version.id:
+        if version.deleted or not existing.deleted or not is_replaceable:
             return []
-    elif not may_leave:
-        why = "" if present.version in subject.copied else ", which was not copied"
-        raise ContentConflictError(f"this version has schema {present.schema_id} here{why}")
-    later = [number for number in subject.copied if last_version and number > max(last_version, present.version)]
-    return [present.version, *sorted(later)]
+    elif not is_replaceable:
+        why = "" if existing.version in subject.copied else ", which was not copied"
+        raise ContentConflictError(f"this version has schema {existing.schema_id} here{why}")
+    later = [number for number in subject.copied if last_version and number > max(last_version, existing.version)]
+    return [existing.version, *sorted(later)]
 
 
 def _subject_for_replaced(registry: SchemaRegistryImage, command: metadata.RegisterSchema) -> str:
@@ -326,11 +328,13 @@ def _references(registry: SchemaRegistryImage, draft: SubmittedSchema) -> list[m
 
 
 def _check_form(request: pb.ImportSchemasRequest) -> None:
-    most = apply_schemas.MAX_SCHEMA_ID
+    max_id = apply_schemas.MAX_SCHEMA_ID
     if max(len(request.versions), len(request.compatibility), len(request.last_versions)) > MAX_SCHEMA_IMPORTS:
         text = f"the request has more than {MAX_SCHEMA_IMPORTS} versions or levels: send several requests"
-    elif request.last_id > most or not all(0 < one.id <= most and 0 < one.version <= most for one in request.versions):
-        text = f"an id or a version is not from 1 to {most}"
+    elif request.last_id > max_id or not all(
+        0 < one.id <= max_id and 0 < one.version <= max_id for one in request.versions
+    ):
+        text = f"an id or a version is not from 1 to {max_id}"
     elif not set(request.compatibility.values()) <= set(pb.Compatibility.values()):
         text = "a level of compatibility is unknown"
     else:

@@ -56,6 +56,7 @@ def outline_of(data: bytes, most_texts: int) -> bytes | None:
     plain = data.replace(rb"\\", b"").replace(rb"\"", b"")
     if plain.count(b'"') > 2 * most_texts or not json.detect_encoding(data).startswith("utf-8"):
         return None
+    # Escaped quotes are gone, so every second part between quotes is outside the strings.
     return b"".join(plain.split(b'"')[::2])
 
 

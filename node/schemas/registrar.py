@@ -143,6 +143,7 @@ class SchemaRegistrar:
         self._checker = checker
         self._barrier = barrier
         self._catching_up: asyncio.Task[None] | None = None
+        """The barrier that was started last. It may have begun before a new call, which therefore waits for `_next`."""
         self._next: asyncio.Task[None] | None = None
 
     # ---- reads
@@ -198,15 +199,15 @@ class SchemaRegistrar:
     @staticmethod
     def _identical(
         registry: SchemaRegistryImage,
-        asked: SchemaRegistration,
+        registration: SchemaRegistration,
         references: Sequence[metadata.StoredReference],
         *,
         include_deleted: bool,
     ) -> VersionedSchema | None:
         """Find the text as it is, without parsing it: a registered schema is valid."""
-        _check_size(asked.draft)
-        wanted = fingerprint(asked.draft.type, asked.draft.text, references)
-        return _same(registry, asked, metadata.StoredSchema(fingerprint=wanted), include_deleted=include_deleted)
+        _check_size(registration.draft)
+        digest = fingerprint(registration.draft.type, registration.draft.text, references)
+        return _same(registry, registration, metadata.StoredSchema(fingerprint=digest), include_deleted=include_deleted)
 
     async def _run(self, task: schemas_pb2.SchemaTask, normalize: bool = False) -> schemas_pb2.SchemaAnswer:
         task.normalize = normalize
@@ -242,14 +243,14 @@ class SchemaRegistrar:
         references = await self.read(lambda registry: resolve(registry, asked.draft))
         level = compatibility_of(self.registry, asked.subject)
         try:
-            others = await self.read(lambda registry: comparisons(registry, asked.subject, level, only))
+            targets = await self.read(lambda registry: comparisons(registry, asked.subject, level, only))
         except SchemaRegistryError as error:
             if only != LATEST or error.refusal is not RegistryErrorKind.UNKNOWN_SUBJECT:
                 raise
-            others = []
-        answer = await self._run(task_for(self.registry, asked.draft, references, others), asked.normalize)
+            targets = []
+        answer = await self._run(task_for(self.registry, asked.draft, references, targets), asked.normalize)
         _check_flaw(answer)
-        return _incompatibilities(answer, others), level
+        return _incompatibilities(answer, targets), level
 
     # ---- changes
 
@@ -268,28 +269,28 @@ class SchemaRegistrar:
             Reason.OVERLOADED, f"subject {asked.subject!r} changed {ATTEMPTS} times meanwhile; try again"
         )
 
-    async def _propose(self, asked: SchemaRegistration, timeout_s: float) -> VersionedSchema | None:
+    async def _propose(self, registration: SchemaRegistration, timeout_s: float) -> VersionedSchema | None:
         """Check the schema and submit it. None: the subject has changed meanwhile."""
-        references = await self.read(lambda registry: resolve(registry, asked.draft))
+        references = await self.read(lambda registry: resolve(registry, registration.draft))
         registry = self.registry
-        found = self._identical(registry, asked, references, include_deleted=False)
-        if found is not None:
-            return found
-        answer = await self._run(task_for(registry, asked.draft, references), asked.normalize)
-        found = _same(registry, asked, answer.schema, answer.former)
-        if found is not None:
-            return found
-        if not asked.schema_id:
+        existing = self._identical(registry, registration, references, include_deleted=False)
+        if existing is not None:
+            return existing
+        answer = await self._run(task_for(registry, registration.draft, references), registration.normalize)
+        existing = _same(registry, registration, answer.schema, answer.former)
+        if existing is not None:
+            return existing
+        if not registration.schema_id:
             _check_flaw(answer)
-        await self._check_allowed(registry, asked, references)
-        known = registry.subjects.get(asked.subject)
+        await self._check_allowed(registry, registration, references)
+        subject_info = registry.subjects.get(registration.subject)
         command = metadata.RegisterSchema(
-            subject=asked.subject,
+            subject=registration.subject,
             schema=answer.schema,
-            subject_epoch=known.subject_epoch if known is not None else 0,
+            subject_epoch=subject_info.subject_epoch if subject_info is not None else 0,
             config_epoch=registry.config_epoch,
-            schema_id=asked.schema_id,
-            version=asked.version,
+            schema_id=registration.schema_id,
+            version=registration.version,
         )
         if command.ByteSize() > MAX_COMMAND_BYTES - 1024:
             raise SchemaRegistryError(
@@ -303,23 +304,26 @@ class SchemaRegistrar:
         return VersionedSchema(version, schema) if schema is not None else None
 
     async def _check_allowed(
-        self, registry: SchemaRegistryImage, asked: SchemaRegistration, references: Sequence[metadata.StoredReference]
+        self,
+        registry: SchemaRegistryImage,
+        registration: SchemaRegistration,
+        references: Sequence[metadata.StoredReference],
     ) -> None:
         """Check mode and compatibility. An import copies what another registry has checked."""
-        check_unlocked(registry, asked.subject)
-        check_writable(registry, asked.subject)
-        is_import = mode_of(registry, asked.subject) == metadata.SCHEMA_MODE_IMPORT
-        if is_import != bool(asked.schema_id):
+        check_unlocked(registry, registration.subject)
+        check_writable(registry, registration.subject)
+        is_import = mode_of(registry, registration.subject) == metadata.SCHEMA_MODE_IMPORT
+        if is_import != bool(registration.schema_id):
             text = "an id can be chosen in mode IMPORT, and must be chosen there"
-            raise SchemaRegistryError(RegistryErrorKind.READ_ONLY, f"subject {asked.subject!r}: {text}")
-        level = compatibility_of(registry, asked.subject)
-        others = comparisons(registry, asked.subject, level)
-        if is_import or not others:
+            raise SchemaRegistryError(RegistryErrorKind.READ_ONLY, f"subject {registration.subject!r}: {text}")
+        level = compatibility_of(registry, registration.subject)
+        targets = comparisons(registry, registration.subject, level)
+        if is_import or not targets:
             return
-        answer = await self._run(task_for(registry, asked.draft, references, others), asked.normalize)
-        problems = _incompatibilities(answer, others)
+        answer = await self._run(task_for(registry, registration.draft, references, targets), registration.normalize)
+        problems = _incompatibilities(answer, targets)
         if problems:
-            raise IncompatibleVersionError(asked.subject, level, problems)
+            raise IncompatibleVersionError(registration.subject, level, problems)
 
     async def delete(
         self, subject: str, versions: Sequence[SubjectVersionInfo], timeout_s: float, *, permanent: bool = False
@@ -377,7 +381,7 @@ def _check_flaw(answer: schemas_pb2.SchemaAnswer) -> None:
 
 def _same(
     registry: SchemaRegistryImage,
-    asked: SchemaRegistration,
+    registration: SchemaRegistration,
     *forms: metadata.StoredSchema,
     include_deleted: bool = False,
 ) -> VersionedSchema | None:
@@ -385,16 +389,16 @@ def _same(
 
     def same(schema: SchemaInfo) -> bool:
         is_equal = any(is_same_content(schema.fingerprint, one.fingerprint) for one in forms)
-        return is_equal or (asked.normalize and any(schema.normalized == one.normalized for one in forms))
+        return is_equal or (registration.normalize and any(schema.normalized == one.normalized for one in forms))
 
-    version = find_version(registry, asked.subject, same, include_deleted=include_deleted)
+    version = find_version(registry, registration.subject, same, include_deleted=include_deleted)
     return VersionedSchema(version, registry.schemas[version.schema_id]) if version is not None else None
 
 
 def _incompatibilities(
-    answer: schemas_pb2.SchemaAnswer, others: Sequence[CompatibilityTarget]
+    answer: schemas_pb2.SchemaAnswer, targets: Sequence[CompatibilityTarget]
 ) -> list[VersionIncompatibility]:
     return [
-        VersionIncompatibility(others[p.comparison].version.version, p.forward, p.path, p.rule, p.message)
+        VersionIncompatibility(targets[p.comparison].version.version, p.forward, p.path, p.rule, p.message)
         for p in answer.problems
     ]

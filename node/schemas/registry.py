@@ -65,15 +65,15 @@ def check_subject(subject: str) -> None:
 
 def compatibility_of(registry: SchemaRegistryImage, subject: str) -> int:
     """Return the compatibility level that applies to a subject."""
-    known = registry.subjects.get(subject)
-    own = known.compatibility if known is not None else 0
-    return own or registry.compatibility or v1.COMPATIBILITY_BACKWARD
+    subject_info = registry.subjects.get(subject)
+    subject_level = subject_info.compatibility if subject_info is not None else 0
+    return subject_level or registry.compatibility or v1.COMPATIBILITY_BACKWARD
 
 
 def mode_of(registry: SchemaRegistryImage, subject: str) -> int:
     """Return the mode that applies to a subject."""
-    known = registry.subjects.get(subject)
-    return (known.mode if known is not None else 0) or registry.mode or metadata.SCHEMA_MODE_READ_WRITE
+    subject_info = registry.subjects.get(subject)
+    return (subject_info.mode if subject_info is not None else 0) or registry.mode or metadata.SCHEMA_MODE_READ_WRITE
 
 
 def check_writable(registry: SchemaRegistryImage, subject: str) -> None:
@@ -119,8 +119,8 @@ def find_version(
     registry: SchemaRegistryImage, subject: str, same: Callable[[SchemaInfo], bool], *, include_deleted: bool = False
 ) -> SubjectVersionInfo | None:
     """Return the latest version whose schema satisfies `same`, preferring versions that are not deleted."""
-    known = registry.subjects.get(subject)
-    versions = known.versions if known is not None else ()
+    subject_info = registry.subjects.get(subject)
+    versions = subject_info.versions if subject_info is not None else ()
     for deleted in (False, True) if include_deleted else (False,):
         for version in reversed(versions):
             if version.deleted is deleted and same(registry.schemas[version.schema_id]):
@@ -178,10 +178,10 @@ def resolve(registry: SchemaRegistryImage, draft: SubmittedSchema) -> list[metad
             raise SchemaRegistryError(
                 RegistryErrorKind.INVALID_SCHEMA, f"the schema refers to {name!r}, which has another schema type"
             )
-        found = metadata.StoredReference(
+        reference = metadata.StoredReference(
             name=name, subject=subject, version=version.version, schema_id=version.schema_id
         )
-        resolved.append(found)
+        resolved.append(reference)
     return resolved
 
 
@@ -229,8 +229,8 @@ def comparisons(
     registry: SchemaRegistryImage, subject: str, level: int, only: int | None = None
 ) -> list[CompatibilityTarget]:
     """Return the versions that a new one must be compatible with at this level, the latest first. `only`: this one."""
-    known = registry.subjects.get(subject)
-    live = known.live if known is not None else ()
+    subject_info = registry.subjects.get(subject)
+    live = subject_info.live if subject_info is not None else ()
     if only is not None:
         live = (version_of(registry, subject, only),)
     elif level not in _TRANSITIVE:

@@ -80,12 +80,12 @@ class UnionBranchIndex:
         """Return the first branch that matches; a type of the very same name goes first, as in Avro's Java library."""
         matching = [branch for branch in self._candidates(writer) if mismatch(branch, writer) is None]
         if isinstance(writer, AvroRecord | AvroEnum | AvroFixed):
-            same = (
+            same_named = (
                 branch
                 for branch in matching
                 if isinstance(branch, AvroRecord | AvroEnum | AvroFixed) and branch.name == writer.name
             )
-            if (found := next(same, None)) is not None:
+            if (found := next(same_named, None)) is not None:
                 return found
         return min(matching, key=lambda branch: self._indexes[id(branch)], default=None)
 
@@ -171,17 +171,17 @@ class _AvroCompatibilityCheck:
         if isinstance(reader, AvroUnion):
             if id(reader) not in self._branches:
                 self._branches[id(reader)] = UnionBranchIndex(reader)
-            found = self._branches[id(reader)].first_match(written)
+            reader_branch = self._branches[id(reader)].first_match(written)
         else:
-            found = reader if mismatch(reader, written) is None else None
-        if found is None:
+            reader_branch = reader if mismatch(reader, written) is None else None
+        if reader_branch is None:
             self._add(
                 path,
                 "missing_union_branch",
                 f"The writer may write {shown(written)}, which the reader's {shown(reader)} does not have",
             )
         else:
-            self._later(path, found, written)
+            self._later(path, reader_branch, written)
 
     def _resolve_enum(self, path: str, reader: AvroEnum, writer: AvroEnum) -> None:
         self._steps += len(reader.symbols) + len(writer.symbols)
@@ -193,18 +193,19 @@ class _AvroCompatibilityCheck:
 
     def _resolve_record(self, path: str, reader: AvroRecord, writer: AvroRecord) -> None:
         self._steps += len(reader.fields) + len(writer.fields)
-        written = {field.name: field for field in writer.fields}
-        own_names = {field.name for field in reader.fields}
+        writer_fields = {field.name: field for field in writer.fields}
+        reader_names = {field.name for field in reader.fields}
         for field in reader.fields:
-            inner = f"{path}.{field.name}" if path else field.name
-            names = [name for name in dict.fromkeys((field.name, *field.aliases)) if name in written]
-            if len(names) > 1 or (names and names[0] != field.name and names[0] in own_names):
-                self._add(inner, "ambiguous_alias", _ambiguous(field, names))
+            field_path = f"{path}.{field.name}" if path else field.name
+            names = [name for name in dict.fromkeys((field.name, *field.aliases)) if name in writer_fields]
+            # Ambiguous: several writer's fields match, or an alias matches one that another reader's field has by name.
+            if len(names) > 1 or (names and names[0] != field.name and names[0] in reader_names):
+                self._add(field_path, "ambiguous_alias", _ambiguous(field, names))
             elif names:
-                self._later(inner, field.type, written[names[0]].type)
+                self._later(field_path, field.type, writer_fields[names[0]].type)
             elif field.default is NO_DEFAULT:
                 message = "The writer's schema lacks the field, and the reader's has no default for it"
-                self._add(inner, "field_without_default", message)
+                self._add(field_path, "field_without_default", message)
 
 
 def _ambiguous(field: AvroField, names: Sequence[str]) -> str:

@@ -41,8 +41,8 @@ class AvroSchemaWriter:
         if isinstance(type_, AvroUnion):
             return [self.write(branch, namespace) for branch in type_.branches]
         if isinstance(type_, AvroArrayOrMap):
-            inner = "items" if type_.kind == "array" else "values"
-            return {"type": type_.kind, inner: self.write(type_.items, namespace), **self._others(type_.attributes)}
+            attribute = "items" if type_.kind == "array" else "values"
+            return {"type": type_.kind, attribute: self.write(type_.items, namespace), **self._others(type_.attributes)}
         if type_.name in self._known:
             return self._name(type_.name, namespace)
         self._known.add(type_.name)
@@ -84,8 +84,8 @@ class AvroSchemaWriter:
 
     def _name(self, name: str, namespace: str) -> str:
         """Return the name by which a type is known in a namespace."""
-        own, _, simple = name.rpartition(".")
-        return simple if own == namespace and not self._normalize else name
+        type_namespace, _, simple = name.rpartition(".")
+        return simple if type_namespace == namespace and not self._normalize else name
 
     def _aliases(self, aliases: Sequence[str]) -> Sequence[str]:
         unique = dict.fromkeys(aliases)
@@ -130,10 +130,10 @@ def _flaw(types: Sequence[AvroRecord | AvroEnum | AvroFixed], referred: int) -> 
     The first `referred` types come from references, which are registered already: their flaws are not those of the
     schema.
     """
-    own = types[referred:]
-    records = [type_ for type_ in own if isinstance(type_, AvroRecord)]
+    own_types = types[referred:]
+    records = [type_ for type_ in own_types if isinstance(type_, AvroRecord)]
     try:
-        check_names(own)
+        check_names(own_types)
         check_finite([type_ for type_ in types if isinstance(type_, AvroRecord)], records)
         FieldDefaultChecker().check(records)
     except SchemaParseError as error:

@@ -69,26 +69,26 @@ class SchemaCompatibilityProver:
 
     def holds(self, goal: Goal) -> bool:
         """Return whether a goal is proven. Raises SchemaTooComplexError."""
-        attempts: list[_ProofStackFrame] = []
+        stack: list[_ProofStackFrame] = []
         answer = self._answer(goal, 0)
         if answer is None:
-            attempts.append(self._begin(goal, 0))
-        while attempts:
-            attempt = attempts[-1]
+            stack.append(self._begin(goal, 0))
+        while stack:
+            frame = stack[-1]
             try:
-                inner = next(attempt.steps) if answer is None else attempt.steps.send(answer)
+                subgoal = next(frame.steps) if answer is None else frame.steps.send(answer)
             except StopIteration as end:
                 answer = end.value
-                attempts.pop()
-                self._finish(attempt, end.value, attempts[-1] if attempts else None)
+                stack.pop()
+                self._finish(frame, end.value, stack[-1] if stack else None)
                 continue
-            level = attempt.level + inner.deeper
-            answer = self._answer(inner, level, None if inner.deeper else attempt)
+            level = frame.level + subgoal.deeper
+            answer = self._answer(subgoal, level, None if subgoal.deeper else frame)
             if answer is None:
-                attempts.append(self._begin(inner, level))
+                stack.append(self._begin(subgoal, level))
         return bool(answer)
 
-    def _answer(self, goal: Goal, level: int, user: _ProofStackFrame | None = None) -> bool | None:
+    def _answer(self, goal: Goal, level: int, parent: _ProofStackFrame | None = None) -> bool | None:
         """Return True if a goal is proven or may be assumed, False if it fails, and None if it must be tried."""
         key = goal.key
         if key in self._refuted:
@@ -98,8 +98,8 @@ class SchemaCompatibilityProver:
             return None
         if level <= rests_on:
             return False if key in self._open else None
-        if user is not None:
-            user.rests_on = max(user.rests_on, rests_on)
+        if parent is not None:
+            parent.rests_on = max(parent.rests_on, rests_on)
         return True
 
     def _begin(self, goal: Goal, level: int) -> _ProofStackFrame:
@@ -107,24 +107,24 @@ class SchemaCompatibilityProver:
         self._open[goal.key] = level
         return _ProofStackFrame(goal, level, len(self._log), self._try(goal))
 
-    def _finish(self, attempt: _ProofStackFrame, proven: bool, user: _ProofStackFrame | None) -> None:
-        key = attempt.goal.key
+    def _finish(self, frame: _ProofStackFrame, proven: bool, parent: _ProofStackFrame | None) -> None:
+        key = frame.goal.key
         del self._open[key]
         if not proven:
-            while len(self._log) > attempt.proven_before:
+            while len(self._log) > frame.proven_before:
                 self._proven.pop(self._log.pop(), None)
             self._refuted.add(key)
             return
         self._log.append(key)
-        self._proven[key] = attempt.rests_on
-        if user is not None and user.level == attempt.level:
-            user.rests_on = max(user.rests_on, attempt.rests_on)
+        self._proven[key] = frame.rests_on
+        if parent is not None and parent.level == frame.level:
+            parent.rests_on = max(parent.rests_on, frame.rests_on)
 
     def _try(self, goal: Goal) -> Generator[Goal, bool, bool]:
         for need in needs(goal, self._table):
             for way in need.ways:
-                for inner in way:
-                    if not (yield inner):
+                for subgoal in way:
+                    if not (yield subgoal):
                         break
                 else:
                     break
@@ -195,7 +195,9 @@ class _JsonCompatibilityCheck:
             return ()
         possible = []
         for goal in alternatives:
-            both = self._table.extend(goal.facts, [goal.target] if isinstance(goal.target, JsonSchemaNode) else ())
-            if len(alternatives) == 1 or not self._prover.holds(NoSuchValueGoal(both)):
+            combined_facts = self._table.extend(
+                goal.facts, [goal.target] if isinstance(goal.target, JsonSchemaNode) else ()
+            )
+            if len(alternatives) == 1 or not self._prover.holds(NoSuchValueGoal(combined_facts)):
                 possible.append(goal)
         return possible if len(possible) == 1 else ()

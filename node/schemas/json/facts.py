@@ -32,13 +32,13 @@ _BEGINNING = re.compile(r"\^([A-Za-z0-9_\- ]*)([?*{]?)")
 
 def matches(pattern: str, name: str) -> bool | None:
     """Return whether a pattern matches a name. None: that is not known."""
-    found = _BEGINNING.match(pattern)
-    if found is None or "|" in pattern:
+    prefix_match = _BEGINNING.match(pattern)
+    if prefix_match is None or "|" in pattern:
         return None
-    letters, repeated = found.groups()
+    letters, repeated = prefix_match.groups()
     if not name.startswith(letters[:-1] if repeated else letters):
         return False
-    return True if found.end() == len(pattern) and not repeated else None
+    return True if prefix_match.end() == len(pattern) and not repeated else None
 
 
 # ---- constraints
@@ -68,12 +68,12 @@ class JsonValueConstraints:
     @cached_property
     def values(self) -> Mapping[Hashable, object] | None:
         """All values that it can be, if they are known."""
-        known = [part.values for part in self.parts if part.values is not None]
-        if not known:
+        value_sets = [part.values for part in self.parts if part.values is not None]
+        if not value_sets:
             return None
         kinds = KINDS.intersection(*(part.kinds for part in self.parts))
-        common = set(known[0]).intersection(*known[1:])
-        return {key: value for key, value in known[0].items() if key in common and kind_of(value) in kinds}
+        common = set(value_sets[0]).intersection(*value_sets[1:])
+        return {key: value for key, value in value_sets[0].items() if key in common and kind_of(value) in kinds}
 
     @cached_property
     def is_exact(self) -> bool:
@@ -121,10 +121,10 @@ class JsonValueConstraints:
 
     def items(self, index: int | None) -> Sequence[JsonSchemaNode]:
         """Return the schemas that the item at an index fits. The index None stands for all items after the prefixes."""
-        found = (
+        schemas = (
             part.prefix[index] if index is not None and index < len(part.prefix) else part.rest for part in self.parts
         )
-        return [node for node in found if node is not None]
+        return [node for node in schemas if node is not None]
 
 
 def _given(limit: int | None) -> Sequence[int]:
@@ -142,10 +142,10 @@ class JsonConstraintCache:
     def of(self, nodes: Sequence[JsonSchemaNode]) -> JsonValueConstraints:
         """Return what is known of a value that fits all nodes."""
         key = tuple(map(id, nodes))
-        found = self._of.get(key)
-        if found is None:
-            found = self._of[key] = self.extend(JsonValueConstraints((), (), ()), nodes)
-        return found
+        facts = self._of.get(key)
+        if facts is None:
+            facts = self._of[key] = self.extend(JsonValueConstraints((), (), ()), nodes)
+        return facts
 
     def extend(
         self,
@@ -196,8 +196,8 @@ class JsonConstraintCache:
 
     def one_of(self, texts: Iterable[str]) -> JsonSchemaNode:
         """Return a node that only some strings fit."""
-        known = frozenset(texts)
-        return self.made(("texts", known), lambda: JsonSchemaNode(values={text: text for text in known}))
+        text_set = frozenset(texts)
+        return self.made(("texts", text_set), lambda: JsonSchemaNode(values={text: text for text in text_set}))
 
     def each_value(self, facts: JsonValueConstraints) -> Sequence[JsonValueConstraints]:
         """Return the facts for each value that the value can be."""
@@ -220,16 +220,16 @@ class JsonConstraintCache:
 
     def property(self, facts: JsonValueConstraints, name: str, pattern: str | None = None) -> JsonValueConstraints:
         """Return what is known of a property. `pattern`: its name matches this one."""
-        found = []
+        schemas = []
         for part in facts.parts:
             matching = {text: text == pattern or matches(text, name) for text in part.patterns}
-            found += [part.patterns[text] for text, matched in matching.items() if matched]
+            schemas += [part.patterns[text] for text, matched in matching.items() if matched]
             if name in part.properties:
-                found.append(part.properties[name])
+                schemas.append(part.properties[name])
             elif part.additional is not None and True not in matching.values():
                 maybe = [part.patterns[text] for text, matched in matching.items() if matched is None]
-                found.append(self.any_of([*maybe, part.additional]))
-        return self.of(found)
+                schemas.append(self.any_of([*maybe, part.additional]))
+        return self.of(schemas)
 
     def other_properties(
         self, facts: JsonValueConstraints, names: Iterable[str], pattern: str | None = None
@@ -238,15 +238,19 @@ class JsonConstraintCache:
 
         With `pattern`, the properties are those whose names match it.
         """
-        known = frozenset(names)
-        found = []
+        excluded_patterns = frozenset(names)
+        schemas = []
         for part in facts.parts:
             if pattern in part.patterns:
-                found.append(part.patterns[pattern or ""])
+                schemas.append(part.patterns[pattern or ""])
             elif part.additional is not None:
-                maybe = [inner for text, inner in part.patterns.items() if pattern is not None or text not in known]
-                found.append(self.any_of([*maybe, part.additional]))
-        return self.of(found)
+                maybe = [
+                    inner
+                    for text, inner in part.patterns.items()
+                    if pattern is not None or text not in excluded_patterns
+                ]
+                schemas.append(self.any_of([*maybe, part.additional]))
+        return self.of(schemas)
 
     def _implied(self, parts: Iterable[JsonSchemaNode]) -> Iterator[JsonSchemaNode]:
         """Yield what `dependentRequired` and `dependentSchemas` demand, because of properties that are required."""

@@ -123,13 +123,13 @@ def _fill_object(node: JsonSchemaNode, schema: Mapping[str, Any], child: Child) 
         node.additional = child(schema["additionalProperties"], "additionalProperties")
     if "propertyNames" in schema:
         node.names = child(schema["propertyNames"], "propertyNames")
-    both = schema.get("dependencies", {})
-    lists = {name: names for name, names in both.items() if isinstance(names, list)}
+    dependencies = schema.get("dependencies", {})
+    lists = {name: names for name, names in dependencies.items() if isinstance(names, list)}
     node.dependent_required = {
         name: frozenset(names) for name, names in {**schema.get("dependentRequired", {}), **lists}.items()
     }
     node.dependent_schemas = children("dependentSchemas") | {
-        name: child(inner, f"dependencies/{name}") for name, inner in both.items() if name not in lists
+        name: child(inner, f"dependencies/{name}") for name, inner in dependencies.items() if name not in lists
     }
 
 
@@ -211,11 +211,11 @@ def check(schema: object, draft: JsonSchemaDraft, path: str) -> None:
 def _deepest(error: jsonschema_rs.ValidationError) -> jsonschema_rs.ValidationError:
     """Return the error of the alternative that matched furthest, which is probably the intended one."""
     while True:
-        inner = [found for errors in getattr(error.kind, "context", ()) for found in errors]
-        latest = max(inner, key=lambda found: len(found.instance_path), default=error)
-        if len(latest.instance_path) <= len(error.instance_path):
+        inner = [cause for errors in getattr(error.kind, "context", ()) for cause in errors]
+        deepest = max(inner, key=lambda cause: len(cause.instance_path), default=error)
+        if len(deepest.instance_path) <= len(error.instance_path):
             return error
-        error = latest
+        error = deepest
 
 
 class JsonSchemaParser:
@@ -292,7 +292,7 @@ class JsonSchemaParser:
                     child(inner, f"{keyword}/{name}")
         if "$ref" in schema:
             node.all_of = [self._target(schema["$ref"], draft, resolver, path)]
-            if draft.ref_stands_alone:
+            if draft.ref_stands_alone:  # in old drafts, the keywords beside a `$ref` are ignored
                 node.only_combines = True
                 return
         self._fill_dynamic(node, schema, resolver, path)
@@ -300,17 +300,17 @@ class JsonSchemaParser:
 
     def _target(self, ref: str, draft: JsonSchemaDraft, resolver: _Resolver, path: str) -> JsonSchemaNode:
         try:
-            found = resolver.lookup(ref)
+            resolved = resolver.lookup(ref)
         except Unresolvable:
             raise SchemaParseError(
                 f"{path}: the `$ref` {ref[:200]!r} leads to no schema here or in a reference"
             ) from None
         steps = ref.partition("#")[2].split("/")
         is_definition = len(steps) == 3 and steps[1] in ("definitions", "$defs") and steps[1] in draft.keywords
-        if len(steps) > 1 and not is_definition and id(found.contents) not in self._checked:
-            self._checked.add(id(found.contents))
-            check(found.contents, self._drafts.get(id(found.contents), self._draft), f"{path} ({ref[:200]})")
-        return self._node(found.contents, found.resolver, ref[:200])
+        if len(steps) > 1 and not is_definition and id(resolved.contents) not in self._checked:
+            self._checked.add(id(resolved.contents))
+            check(resolved.contents, self._drafts.get(id(resolved.contents), self._draft), f"{path} ({ref[:200]})")
+        return self._node(resolved.contents, resolved.resolver, ref[:200])
 
     def _fill_dynamic(self, node: JsonSchemaNode, schema: Mapping[str, Any], resolver: _Resolver, path: str) -> None:
         """Add what a dynamic reference leads to. If several schemas have its anchor, it depends on who refers to it."""
@@ -345,8 +345,8 @@ def _anchors(documents: Sequence[object]) -> Iterator[str]:
 
 def _id_of(schema: object, draft: JsonSchemaDraft) -> str:
     """Return the URI that a schema gives itself, or an empty one."""
-    found = specification_with(draft.uri).id_of(schema) if isinstance(schema, dict) else None
-    return found.rstrip("#") if isinstance(found, str) else ""
+    uri = specification_with(draft.uri).id_of(schema) if isinstance(schema, dict) else None
+    return uri.rstrip("#") if isinstance(uri, str) else ""
 
 
 # ---- the whole schema
@@ -398,14 +398,14 @@ def _applied(node: JsonSchemaNode) -> Iterator[JsonSchemaNode]:
 
 def _members(node: JsonSchemaNode) -> Sequence[JsonSchemaNode]:
     """Return a node and all nodes that it includes through `all_of`, transitively."""
-    found = {id(node): node}
+    members = {id(node): node}
     waiting = [node]
     while waiting:
         for inner in waiting.pop().all_of:
-            if id(inner) not in found:
-                found[id(inner)] = inner
+            if id(inner) not in members:
+                members[id(inner)] = inner
                 waiting.append(inner)
-    return list(found.values())
+    return list(members.values())
 
 
 def _close_object(node: JsonSchemaNode, unevaluated: JsonSchemaNode) -> None:

@@ -119,9 +119,11 @@ def _value_needs(node: JsonSchemaNode, facts: JsonValueConstraints) -> Iterator[
     if facts.values is not None:
         missing = [value for key, value in facts.values.items() if key not in allowed]
         if missing:
-            shown = ", ".join(repr(value)[:40] for value in missing[:5]) + (" and others" if len(missing) > 5 else "")
+            values_text = ", ".join(repr(value)[:40] for value in missing[:5]) + (
+                " and others" if len(missing) > 5 else ""
+            )
             yield ProofObligation(
-                rule="enum_narrowed", message=f"The writer may write {shown}, which the reader's `enum` lacks"
+                rule="enum_narrowed", message=f"The writer may write {values_text}, which the reader's `enum` lacks"
             )
     elif not facts.kinds <= {"null", "boolean"} or not _all_values(facts.kinds) <= allowed.keys():
         yield ProofObligation(
@@ -136,14 +138,14 @@ def _all_values(kinds: frozenset[str]) -> set[object]:
 
 def _number_needs(node: JsonSchemaNode, facts: JsonValueConstraints) -> Iterator[ProofObligation]:
     for side, (name, sign) in _SIDES.items():
-        demanded, known = getattr(node, side), facts.bound(side)
-        if demanded is None:
+        reader_bound, writer_bound = getattr(node, side), facts.bound(side)
+        if reader_bound is None:
             continue
         if "fraction" not in facts.kinds:
-            demanded, known = _of_integer(demanded), known and _of_integer(known)
-        if known is None or known < demanded:
-            now = number_shown(sign * demanded[0]) + (" (excluded)" if demanded[1] else "")
-            message = f"The reader's {name} is {now}, the writer's {_bound_shown(known, sign)}"
+            reader_bound, writer_bound = _of_integer(reader_bound), writer_bound and _of_integer(writer_bound)
+        if writer_bound is None or writer_bound < reader_bound:
+            reader_text = number_shown(sign * reader_bound[0]) + (" (excluded)" if reader_bound[1] else "")
+            message = f"The reader's {name} is {reader_text}, the writer's {_bound_shown(writer_bound, sign)}"
             yield ProofObligation(rule=f"{name}_narrowed", message=message)
     if node.multiple_of is not None and not is_multiple(facts, node.multiple_of):
         message = f"The reader takes only multiples of {number_shown(node.multiple_of)}"
@@ -158,10 +160,10 @@ def _of_integer(bound: Bound) -> Bound:
 
 def is_multiple(facts: JsonValueConstraints, divisor: Fraction) -> bool:
     """Return whether a number is certainly a multiple of another one."""
-    known = [part.multiple_of for part in facts.parts if part.multiple_of is not None]
+    divisors = [part.multiple_of for part in facts.parts if part.multiple_of is not None]
     if "fraction" not in facts.kinds:
-        known.append(Fraction(1))
-    return any((multiple / divisor).denominator == 1 for multiple in known)
+        divisors.append(Fraction(1))
+    return any((multiple / divisor).denominator == 1 for multiple in divisors)
 
 
 def _string_needs(node: JsonSchemaNode, facts: JsonValueConstraints) -> Iterator[ProofObligation]:
@@ -216,11 +218,11 @@ def array_needs(
             rule="unique_items_added", message="The reader takes no item twice, the writer may write it twice"
         )
     if node.prefix or node.rest is not None:
-        named = max(len(part.prefix) for part in (node, *facts.parts))
-        for index in range(named if most is None else min(named, most)):
+        prefix_length = max(len(part.prefix) for part in (node, *facts.parts))
+        for index in range(prefix_length if most is None else min(prefix_length, most)):
             target = node.prefix[index] if index < len(node.prefix) else node.rest or ANYTHING
             yield from _inner(target, table.of(facts.items(index)), f"[{index}]", "item")
-        if node.rest is not None and (most is None or most > named):
+        if node.rest is not None and (most is None or most > prefix_length):
             yield from _inner(node.rest, table.of(facts.items(None)), "[]", "item")
     if node.contains is not None:
         yield _contains_need(node, facts, table)
@@ -232,10 +234,10 @@ def _contains_need(node: JsonSchemaNode, facts: JsonValueConstraints, table: Jso
     for part in facts.parts:
         if part.contains is None:
             continue
-        known, at_least, at_most = part.contains
-        way = [FitsSchemaGoal(target, table.of([known]), deeper=True)] if at_least >= least else []
+        writer_schema, at_least, at_most = part.contains
+        way = [FitsSchemaGoal(target, table.of([writer_schema]), deeper=True)] if at_least >= least else []
         if most is not None:
-            way.append(FitsSchemaGoal(known, table.of([target]), deeper=True))
+            way.append(FitsSchemaGoal(writer_schema, table.of([target]), deeper=True))
         if at_least >= least and (most is None or (at_most is not None and at_most <= most)):
             ways.append(way)
     if least == 0 and most is None:
@@ -271,13 +273,13 @@ def object_needs(
 
 def _names(facts: JsonValueConstraints, table: JsonConstraintCache) -> JsonValueConstraints:
     """Return what is known of the names of properties."""
-    known = [table.of_kind("string")]
+    schemas = [table.of_kind("string")]
     for part in facts.parts:
         if part.names is not None:
-            known.append(part.names)
+            schemas.append(part.names)
         if part.additional is NOTHING and not part.patterns:
-            known.append(table.one_of(part.properties))
-    return table.of(known)
+            schemas.append(table.one_of(part.properties))
+    return table.of(schemas)
 
 
 def _property_needs(
@@ -396,11 +398,11 @@ def needs(goal: Goal, table: JsonConstraintCache) -> Iterator[ProofObligation]:
 
 
 def _node(target: JsonSchemaNode, facts: JsonValueConstraints, table: JsonConstraintCache) -> Iterator[ProofObligation]:
-    known = {id(part) for part in facts.parts}
+    writer_ids = {id(part) for part in facts.parts}
     seen = {id(target)}
     members = [target]
     for member in members:
-        if id(member) in known or member is ANYTHING:
+        if id(member) in writer_ids or member is ANYTHING:
             continue
         if not member.only_combines:
             yield descend(FitsSchemaGoal(member, facts, alone=True))
@@ -443,8 +445,8 @@ def _alone(
 
 
 def _worth_listing(direct: Sequence[ProofObligation], facts: JsonValueConstraints) -> bool:
-    others = any(need.rule not in ("enum_narrowed", "type_narrowed") for need in direct)
-    return others and len(facts.values or ()) <= MAX_VALUES
+    has_other_problems = any(need.rule not in ("enum_narrowed", "type_narrowed") for need in direct)
+    return has_other_problems and len(facts.values or ()) <= MAX_VALUES
 
 
 def _group(
@@ -489,13 +491,13 @@ def _aligned(target: JsonSchemaChoice, group: JsonSchemaChoice, table: JsonConst
     if len(group.cases) > len(target.cases):
         return
     way: list[Goal] = []
-    for ours, theirs in zip(target.cases, group.cases, strict=False):
-        way.append(FitsSchemaGoal(ours.fits[0], table.of(theirs.fits)))
+    for reader_case, writer_case in zip(target.cases, group.cases, strict=False):
+        way.append(FitsSchemaGoal(reader_case.fits[0], table.of(writer_case.fits)))
         if target.keyword == "oneOf":
-            way.append(FitsSchemaGoal(theirs.fits[0], table.of(ours.fits)))
+            way.append(FitsSchemaGoal(writer_case.fits[0], table.of(reader_case.fits)))
     if target.keyword == "oneOf":
         for added in target.cases[len(group.cases) :]:
-            way += [NoSuchValueGoal(table.of([*added.fits, *theirs.fits])) for theirs in group.cases]
+            way += [NoSuchValueGoal(table.of([*added.fits, *writer_case.fits])) for writer_case in group.cases]
     yield way
 
 
@@ -555,6 +557,7 @@ def _no_array(facts: JsonValueConstraints, table: JsonConstraintCache) -> Iterat
 
 def _no_number(facts: JsonValueConstraints) -> bool:
     least, most = facts.bound("least"), facts.bound("most")
+    # `most` is stored negated. No number is left if the bounds cross, or are equal and one is excluded.
     if least is not None and most is not None and (least[0], least[1] or most[1]) > (-most[0], False):
         return True
     divisors = [part.multiple_of for part in facts.parts if part.multiple_of]

@@ -38,10 +38,10 @@ _NAMES = {value: name.removeprefix("TYPE_").lower() for name, value in vars(Fiel
 
 def type_problem(reader: Field, writer: Field) -> str | None:
     """Return the rule that two fields of one number break. None: the reader can read the writer's values."""
-    wanted, written = _GROUPS[reader.type], _GROUPS[writer.type]
-    if wanted != written and not (wanted == "bytes" and written in ("string", "message")):
+    reader_group, writer_group = _GROUPS[reader.type], _GROUPS[writer.type]
+    if reader_group != writer_group and not (reader_group == "bytes" and writer_group in ("string", "message")):
         return "field_type_changed"
-    if writer.is_repeated and not reader.is_repeated and written not in ("string", "bytes", "message", "group"):
+    if writer.is_repeated and not reader.is_repeated and writer_group not in ("string", "bytes", "message", "group"):
         return "repeated_field_as_single"
     if reader.is_required and _loses_values(reader, writer):
         return "required_enum_value_removed"
@@ -77,9 +77,9 @@ def compare(reader: FileDescriptor, writer: FileDescriptor) -> list[Compatibilit
         else:
             problems.append(CompatibilityProblem(name, "message_removed", "the reader does not have this message"))
     waiting = list(pairs.values())
-    for path, one, other in waiting:
-        problems.extend(_compare(path, one, other))
-        for pair in _inner(path, one, other):
+    for path, reader_message, writer_message in waiting:
+        problems.extend(_compare(path, reader_message, writer_message))
+        for pair in _inner(path, reader_message, writer_message):
             key = (pair[1].full_name, pair[2].full_name)
             if key not in pairs:
                 pairs[key] = pair
@@ -100,16 +100,16 @@ def _messages(file: FileDescriptor) -> Iterator[tuple[str, Descriptor]]:
 def _inner(path: str, reader: Descriptor, writer: Descriptor) -> Iterator[tuple[str, Descriptor, Descriptor]]:
     """Yield the pairs of message types that corresponding fields of reader and writer have."""
     for field in writer.fields:
-        other = reader.fields_by_number.get(field.number)
-        if other is not None and other.message_type is not None and field.message_type is not None:
-            yield f"{path}.{other.name}", other.message_type, field.message_type
+        reader_field = reader.fields_by_number.get(field.number)
+        if reader_field is not None and reader_field.message_type is not None and field.message_type is not None:
+            yield f"{path}.{reader_field.name}", reader_field.message_type, field.message_type
 
 
 def _compare(path: str, reader: Descriptor, writer: Descriptor) -> Iterator[CompatibilityProblem]:
     for field in writer.fields:
-        other = reader.fields_by_number.get(field.number)
-        if other is not None:
-            yield from _compare_field(f"{path}.{other.name}", other, field)
+        reader_field = reader.fields_by_number.get(field.number)
+        if reader_field is not None:
+            yield from _compare_field(f"{path}.{reader_field.name}", reader_field, field)
         elif _leaves_oneof(field, reader):
             message = f"`{field.name}` is in the writer's oneof, and the reader takes the oneof for empty"
             yield CompatibilityProblem(f"{path}.{field.name}", "oneof_field_removed", message)
@@ -126,15 +126,15 @@ def _compare_field(path: str, reader: FieldDescriptor, writer: FieldDescriptor) 
 
 def _leaves_oneof(field: FieldDescriptor, reader: Descriptor) -> bool:
     """Whether the writer's field is in a oneof, another field of which is in a oneof of the reader."""
-    others = field.containing_oneof.fields if field.containing_oneof is not None else ()
-    known = (reader.fields_by_number.get(other.number) for other in others)
-    return any(other is not None and other.containing_oneof is not None for other in known)
+    siblings = field.containing_oneof.fields if field.containing_oneof is not None else ()
+    reader_siblings = (reader.fields_by_number.get(other.number) for other in siblings)
+    return any(other is not None and other.containing_oneof is not None for other in reader_siblings)
 
 
 def _required(path: str, reader: Descriptor, writer: Descriptor) -> Iterator[CompatibilityProblem]:
     for field in reader.fields:
-        other = writer.fields_by_number.get(field.number)
-        if field.is_required and (other is None or not other.is_required):
+        writer_field = writer.fields_by_number.get(field.number)
+        if field.is_required and (writer_field is None or not writer_field.is_required):
             message = f"the reader requires `{field.name}`, and the writer may leave it out"
             yield CompatibilityProblem(f"{path}.{field.name}", "required_field_added", message)
 

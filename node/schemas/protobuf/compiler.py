@@ -224,17 +224,17 @@ class ProtoCompiler:
     def compile(self, text: str, name: str) -> CompiledProtoFile:
         """Compile a text under a name. Raises SchemaParseError."""
         source = read(text, name)
-        own = names_of(source.file)
-        self._types += len(own)
+        own_names = names_of(source.file)
+        self._types += len(own_names)
         if self._types > MAX_TYPES:
             raise SchemaParseError(f"The schema and its references define more than {MAX_TYPES:,} types")
-        visible = self._visible(source.file, own)
+        visible = self._visible(source.file, own_names)
         resolve(source, visible)
         linking.set_standard(source)
         check(source.file)
         self._add(source.file)
         linking.set_custom(source, visible, self.pool)
-        return CompiledProtoFile(source.file, self._exported(source.file, own), visible)
+        return CompiledProtoFile(source.file, self._exported(source.file, own_names), visible)
 
     def print(self, file: FileDescriptorProto) -> str:
         """Return the text of a descriptor. Raises SchemaParseError."""
@@ -244,19 +244,19 @@ class ProtoCompiler:
         """Return the file with its types linked."""
         return self.pool.FindFileByName(compiled.file.name)
 
-    def _visible(self, file: FileDescriptorProto, own: dict[str, Kind]) -> dict[str, Kind]:
+    def _visible(self, file: FileDescriptorProto, own_names: dict[str, Kind]) -> dict[str, Kind]:
         visible: dict[str, Kind] = {}
         self._under_way.append(file.name)
         for path in file.dependency:
             visible.update(self._import(path).names)
         self._under_way.pop()
-        return visible | own
+        return visible | own_names
 
-    def _exported(self, file: FileDescriptorProto, own: dict[str, Kind]) -> dict[str, Kind]:
+    def _exported(self, file: FileDescriptorProto, own_names: dict[str, Kind]) -> dict[str, Kind]:
         exported: dict[str, Kind] = {}
         for index in file.public_dependency:
             exported.update(self._done[file.dependency[index]].names)
-        return exported | own
+        return exported | own_names
 
     def _import(self, path: str) -> CompiledProtoFile:
         if path in self._under_way:
@@ -274,10 +274,10 @@ class ProtoCompiler:
         file = generated(path)
         if file is None:
             return None
-        own = names_of(file)
-        visible = self._visible(file, own)
+        own_names = names_of(file)
+        visible = self._visible(file, own_names)
         self._add(file)
-        return CompiledProtoFile(file, self._exported(file, own), visible)
+        return CompiledProtoFile(file, self._exported(file, own_names), visible)
 
     def _referenced(self, path: str) -> CompiledProtoFile:
         if path not in self._texts:

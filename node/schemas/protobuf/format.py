@@ -79,10 +79,14 @@ def _sort_fields(message: DescriptorProto) -> None:
     def order(field: FieldDescriptorProto) -> tuple[int, int]:
         return lowest[field.oneof_index] if field.HasField("oneof_index") else field.number, field.number
 
-    own = {nested.name: index for index, nested in enumerate(message.nested_type) if nested.options.map_entry}
-    own |= {field.type_name.rpartition(".")[2]: -1 for field in message.field if field.type == field.TYPE_GROUP}
+    nested_indexes = {
+        nested.name: index for index, nested in enumerate(message.nested_type) if nested.options.map_entry
+    }
+    nested_indexes |= {
+        field.type_name.rpartition(".")[2]: -1 for field in message.field if field.type == field.TYPE_GROUP
+    }
     names = (field.type_name.rpartition(".")[2] for field in sorted(message.field, key=order))
-    indexes = [own[name] for name in names if name in own]
+    indexes = [nested_indexes[name] for name in names if name in nested_indexes]
     if all(one < other for one, other in pairwise(indexes)):
         message.field.sort(key=order)
 
@@ -143,14 +147,19 @@ class ProtobufFormat:
             return _parsed(compiler, text)
         # The options that the file itself defines can be printed only once it is compiled.
         file = _decode(text)
-        first = compiler.print(file)
-        without = _parsed(compiler, first)
+        # So the first print lacks them, and the second one, after compiling, has them.
+        partial_text = compiler.print(file)
+        partial_schema = _parsed(compiler, partial_text)
         try:
-            whole = compiler.print(file)
-            check_size([whole, *(reference.text for reference in references)])
-            return without if whole == first else replace(_parsed(ProtoCompiler(references), whole), former=without)
+            full_text = compiler.print(file)
+            check_size([full_text, *(reference.text for reference in references)])
+            return (
+                partial_schema
+                if full_text == partial_text
+                else replace(_parsed(ProtoCompiler(references), full_text), former=partial_schema)
+            )
         except SchemaParseError:  # no text may hold these options, and producers do not need them
-            return without
+            return partial_schema
 
     def problems(self, reader: ParsedSchema, writer: ParsedSchema) -> Sequence[CompatibilityProblem]:
         """Return why a reader cannot read what a writer wrote, or would lose parts of it."""

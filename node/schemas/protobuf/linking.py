@@ -28,21 +28,21 @@ _TYPES = {"message": FieldDescriptorProto.TYPE_MESSAGE, "enum": FieldDescriptorP
 
 def names_of(file: FileDescriptorProto) -> dict[str, Kind]:
     """Return the full names that a file defines, with those of its package's parts."""
-    found: dict[str, Kind] = {}
+    names: dict[str, Kind] = {}
     parts = file.package.split(".") if file.package else []
-    found.update((".".join(parts[: end + 1]), "package") for end in range(len(parts)))
+    names.update((".".join(parts[: end + 1]), "package") for end in range(len(parts)))
     prefix = f"{file.package}." if file.package else ""
-    _collect(file, file.message_type, prefix, found)
-    found.update((prefix + service.name, "service") for service in file.service)
-    return found
+    _collect(file, file.message_type, prefix, names)
+    names.update((prefix + service.name, "service") for service in file.service)
+    return names
 
 
-def _collect(holder: Any, messages: Iterable[Any], prefix: str, found: dict[str, Kind]) -> None:
-    found.update((prefix + enum.name, "enum") for enum in holder.enum_type)
-    found.update((prefix + extension.name, "extension") for extension in holder.extension)
+def _collect(holder: Any, messages: Iterable[Any], prefix: str, names: dict[str, Kind]) -> None:
+    names.update((prefix + enum.name, "enum") for enum in holder.enum_type)
+    names.update((prefix + extension.name, "extension") for extension in holder.extension)
     for message in messages:
-        found[prefix + message.name] = "message"
-        _collect(message, message.nested_type, f"{prefix}{message.name}.", found)
+        names[prefix + message.name] = "message"
+        _collect(message, message.nested_type, f"{prefix}{message.name}.", names)
 
 
 def find(names: Mapping[str, Kind], name: str, scope: str, kinds: Container[str | None]) -> str | None:
@@ -51,13 +51,13 @@ def find(names: Mapping[str, Kind], name: str, scope: str, kinds: Container[str 
         return name[1:] if names.get(name[1:]) in kinds else None
     first, dot, rest = name.partition(".")
     while True:
-        found = f"{scope}.{first}" if scope else first
-        kind = names.get(found)
+        candidate = f"{scope}.{first}" if scope else first
+        kind = names.get(candidate)
         if dot and kind is not None and kind != "extension":
-            whole = f"{found}.{rest}"
-            return whole if names.get(whole) in kinds else None
+            full_name = f"{candidate}.{rest}"
+            return full_name if names.get(full_name) in kinds else None
         if not dot and kind in kinds:
-            return found
+            return candidate
         if not scope:
             return None
         scope = scope.rpartition(".")[0]
@@ -65,27 +65,27 @@ def find(names: Mapping[str, Kind], name: str, scope: str, kinds: Container[str 
 
 def resolve(source: ProtoParserState, names: Mapping[str, Kind]) -> None:
     """Replace the names of types with full ones. Raises SchemaParseError."""
-    known: dict[tuple[str, str], str | None] = {}
+    resolved: dict[tuple[str, str], str | None] = {}
     for use in source.types:
         name = getattr(use.holder, use.attribute)
-        if (name, use.scope) not in known:
-            known[name, use.scope] = find(names, name, use.scope, _TYPES)
-        _replace(source, use, name, known[name, use.scope], names)
+        if (name, use.scope) not in resolved:
+            resolved[name, use.scope] = find(names, name, use.scope, _TYPES)
+        _replace(source, use, name, resolved[name, use.scope], names)
     for field, mark in source.defaults:
         if field.type != FieldDescriptorProto.TYPE_ENUM:
             raise source.tokens.error("messages have no default value", mark)
 
 
 def _replace(
-    source: ProtoParserState, use: UnresolvedTypeName, name: str, found: str | None, names: Mapping[str, Kind]
+    source: ProtoParserState, use: UnresolvedTypeName, name: str, full_name: str | None, names: Mapping[str, Kind]
 ) -> None:
-    if found is None:
+    if full_name is None:
         raise source.tokens.error(f"`{name}` is not defined here, nor in a file that is imported", use.mark)
     if use.attribute == "type_name":
-        use.holder.type = _TYPES[names[found]]
-    elif names[found] != "message":
+        use.holder.type = _TYPES[names[full_name]]
+    elif names[full_name] != "message":
         raise source.tokens.error(f"`{name}` is no message", use.mark)
-    setattr(use.holder, use.attribute, f".{found}")
+    setattr(use.holder, use.attribute, f".{full_name}")
 
 
 # ---- options
@@ -119,13 +119,15 @@ def options_class(pool: DescriptorPool, name: str) -> Any:
 
 def _by_holder(source: ProtoParserState, *, custom: bool) -> list[UninterpretedProtoOptions]:
     """Group the options by their element, since several statements may set options of the same one."""
-    found: dict[int, UninterpretedProtoOptions] = {}
+    by_element: dict[int, UninterpretedProtoOptions] = {}
     for options in source.options:
         wanted = [one for one in options.assignments if any(part[0] == "(" for part in one.path) == custom]
         if wanted:
-            kept = found.setdefault(id(options.holder), UninterpretedProtoOptions(options.holder, options.scope, []))
+            kept = by_element.setdefault(
+                id(options.holder), UninterpretedProtoOptions(options.holder, options.scope, [])
+            )
             kept.assignments.extend(wanted)
-    return list(found.values())
+    return list(by_element.values())
 
 
 def _parse(
@@ -150,10 +152,10 @@ def _with_full_names(
     path = []
     for part in assignment.path:
         if part[0] == "(":
-            found = find(names, part[1:-1], scope, {"extension"})
-            if found is None:
+            full_name = find(names, part[1:-1], scope, {"extension"})
+            if full_name is None:
                 raise source.tokens.error(f"the option `{part}` is not defined in an imported file", assignment.mark)
-            path.append(f"[{found}]")
+            path.append(f"[{full_name}]")
         else:
             path.append(part)
     return ProtoOptionAssignment(tuple(path), assignment.value, assignment.mark)

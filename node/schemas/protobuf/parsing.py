@@ -94,11 +94,11 @@ def read_list(tokens: ProtoTokenizer) -> list[ProtoOptionAssignment]:
     """Read `[name = value, ...]`, if it is there."""
     if not tokens.accept("["):
         return []
-    found = [_assignment(tokens)]
+    assignments = [_assignment(tokens)]
     while tokens.list_of("]"):
-        found.append(_assignment(tokens))
+        assignments.append(_assignment(tokens))
     tokens.expect("]")
-    return found
+    return assignments
 
 
 def _assignment(tokens: ProtoTokenizer) -> ProtoOptionAssignment:
@@ -383,7 +383,7 @@ def _read_oneof(source: ProtoParserState, message: DescriptorProto, scope: str, 
     index = len(message.oneof_decl)
     oneof = message.oneof_decl.add(name=tokens.identifier("the name of a oneof"))
     tokens.expect("{")
-    fields = len(message.field)
+    fields_before = len(message.field)
     while not tokens.accept("}"):
         if tokens.peek == "option":
             read_option(source, oneof, scope)
@@ -392,7 +392,7 @@ def _read_oneof(source: ProtoParserState, message: DescriptorProto, scope: str, 
                 raise tokens.error("fields of a oneof have no label")
             field = message.field.add(label=FieldDescriptorProto.LABEL_OPTIONAL, oneof_index=index)
             _read_field(source, field, message.nested_type, scope, depth)
-    if len(message.field) == fields:
+    if len(message.field) == fields_before:
         raise tokens.error(f"the oneof `{oneof.name}` has no field")
 
 
@@ -455,7 +455,7 @@ def _read_extensions(source: ProtoParserState, message: DescriptorProto, scope: 
     )
     options = read_list(source.tokens)
     if options:
-        source.options.extend(UninterpretedProtoOptions(found, scope, options) for found in ranges)
+        source.options.extend(UninterpretedProtoOptions(extension_range, scope, options) for extension_range in ranges)
     source.tokens.expect(";")
 
 

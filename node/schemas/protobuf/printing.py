@@ -126,7 +126,7 @@ class ProtoElementPrinter:
 
     def reserved(self, element: Any, beyond: int, last: int) -> Iterator[str]:
         """Yield the `reserved` statements. `beyond` is 1 if range ends are exclusive. `last` prints as `max`."""
-        ranges = [(found.start, found.end - beyond) for found in element.reserved_range]
+        ranges = [(numbers.start, numbers.end - beyond) for numbers in element.reserved_range]
         texts = [str(start) if start == end else f"{start} to {'max' if end == last else end}" for start, end in ranges]
         if texts:
             yield f"reserved {', '.join(texts)};"
@@ -178,9 +178,9 @@ class ProtoElementPrinter:
         """Yield the lines of a service."""
         lines = [f"option {option};" for option in self.options.of(service.options)]
         for method in service.method:
-            asks = ("stream " if method.client_streaming else "") + self.type_name(method.input_type, scope)
-            answers = ("stream " if method.server_streaming else "") + self.type_name(method.output_type, scope)
-            head = f"rpc {name(method.name)}({asks}) returns ({answers})"
+            input_text = ("stream " if method.client_streaming else "") + self.type_name(method.input_type, scope)
+            output_text = ("stream " if method.server_streaming else "") + self.type_name(method.output_type, scope)
+            head = f"rpc {name(method.name)}({input_text}) returns ({output_text})"
             if method.HasField("options"):
                 lines += block(head, [f"option {option};" for option in self.options.of(method.options)])
             else:
@@ -197,8 +197,8 @@ def _default(field: FieldDescriptorProto) -> str:
             return f'"{escaped(unescaped(value.encode()))}"'
     except (ValueError, OverflowError) as error:
         raise SchemaParseError(f"The default value of `{field.name}` is not valid") from error
-    named = field.type == FieldDescriptorProto.TYPE_ENUM
-    if default_value(None if named else field.type, value) is None:
+    is_enum = field.type == FieldDescriptorProto.TYPE_ENUM
+    if default_value(None if is_enum else field.type, value) is None:
         raise SchemaParseError(f"The default value of `{field.name}` is not valid")
     return value
 
@@ -224,9 +224,9 @@ def _body(elements: ProtoElementPrinter, message: DescriptorProto, scope: str, d
         raise SchemaParseError(f"More than {MAX_NESTING} messages in one another")
     yield from (f"option {option};" for option in elements.options.of(message.options))
     yield from elements.reserved(message, 1, MAX_NUMBER)
-    for found in message.extension_range:
-        end = "max" if found.end > MAX_NUMBER else str(found.end - 1)
-        yield f"extensions {found.start} to {end}{bracketed(elements.options.of(found.options))};"
+    for numbers in message.extension_range:
+        end = "max" if numbers.end > MAX_NUMBER else str(numbers.end - 1)
+        yield f"extensions {numbers.start} to {end}{bracketed(elements.options.of(numbers.options))};"
     yield from ProtoMemberPrinter(
         elements, message, f"{scope}.{message.name}" if scope else message.name, depth
     ).lines()
@@ -250,7 +250,9 @@ class ProtoMemberPrinter:
         self._units = (self._together(fields), self._together(holder.extension))
         self._owners = self._find_owners()
         self._next = [0, 0]
+        """The next unit to print in each list of `_units`. `which` selects the list: 0 for fields, 1 for extensions."""
         self._written = 0
+        """The number of nested messages that were printed."""
 
     def _together(self, fields: Sequence[FieldDescriptorProto]) -> list[_Unit]:
         def key(numbered: tuple[int, FieldDescriptorProto]) -> Hashable:
@@ -275,15 +277,15 @@ class ProtoMemberPrinter:
         """Return which statement defines each map's or group's message: its list, and its index in that list."""
         owners: dict[int, tuple[int, int]] = {}
         for which, units in enumerate(self._units):
-            found = [
+            definitions = [
                 (message_index, index)
                 for index, unit in enumerate(units)
                 for message_index in map(self._own, unit)
                 if message_index is not None
             ]
-            if any(one[0] >= other[0] for one, other in pairwise(found)):
+            if any(one[0] >= other[0] for one, other in pairwise(definitions)):
                 raise SchemaParseError("The messages of maps and groups are not in the order of the fields")
-            owners.update((message_index, (which, index)) for message_index, index in found)
+            owners.update((message_index, (which, index)) for message_index, index in definitions)
         return owners
 
     def lines(self) -> Iterator[str]:

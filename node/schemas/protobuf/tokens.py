@@ -262,12 +262,12 @@ def _float(type_: int, text: str) -> str | None:
 
 def shortest(type_: int, value: float) -> str:
     """Return the number with as few digits as keep its value, by C's format %g."""
-    digits, more = (6, 9) if type_ == Field.TYPE_FLOAT else (15, 17)
+    digits, max_digits = (6, 9) if type_ == Field.TYPE_FLOAT else (15, 17)
     if type_ == Field.TYPE_FLOAT:
         value = _single(value)
     short = f"{value:.{digits}g}"
-    same = _single(float(short)) == value if type_ == Field.TYPE_FLOAT else float(short) == value
-    return short if same or value != value else f"{value:.{more}g}"  # noqa: PLR0124 - NaN differs from itself
+    is_exact = _single(float(short)) == value if type_ == Field.TYPE_FLOAT else float(short) == value
+    return short if is_exact or value != value else f"{value:.{max_digits}g}"  # noqa: PLR0124 - NaN differs from itself
 
 
 def _single(value: float) -> float:

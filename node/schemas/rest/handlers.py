@@ -90,7 +90,7 @@ class RegistryConfigHandlers:
         if name == "IMPORT" and not request.flag("force"):
             subjects = self._registrar.registry.subjects
             named = subjects.values() if not subject else filter(None, [subjects.get(subject)])
-            if any(known.live for known in named):
+            if any(subject_info.live for subject_info in named):
                 raise RestError(
                     NOT_PERMITTED, "there are schemas already; use force=true to import others nevertheless"
                 )
@@ -106,10 +106,10 @@ class RegistryConfigHandlers:
         unknown.
         """
         registry = self._registrar.registry
-        known = registry.subjects.get(subject)
-        own = getattr(known, rule) if known is not None else 0
+        subject_info = registry.subjects.get(subject)
+        subject_setting = getattr(subject_info, rule) if subject_info is not None else 0
         is_removal = request.method == "DELETE"
-        if subject and not own and (is_removal or not request.flag("defaultToGlobal")):
+        if subject and not subject_setting and (is_removal or not request.flag("defaultToGlobal")):
             raise RestError(NO_SUBJECT if is_removal else missing, f"subject {subject!r} has no {rule} of its own")
         return effective(registry, subject)
 
@@ -148,19 +148,19 @@ class SubjectHandlers:
             subject_name(request.query.get("subjectPrefix", "").removeprefix(ALL_CONTEXTS)),
             PERMISSIONS.get(),
         )
-        found = sorted(name for name in registry.subjects if name.startswith(prefix) and listed(rights, name))
-        return [name for name in found if _shown(registry.subjects[name], request)][request.page()]
+        subject_names = sorted(name for name in registry.subjects if name.startswith(prefix) and listed(rights, name))
+        return [name for name in subject_names if _shown(registry.subjects[name], request)][request.page()]
 
     async def lookup(self, request: RegistryRequest) -> Any:
         """Return the version of a subject that has the schema."""
         subject, deleted = subject_name(request.path[1]), request.flag("deleted")
         await self._registrar.read(lambda registry: subject_of(registry, subject, include_deleted=deleted))
-        found = await self._registrar.find(registration(request, subject), include_deleted=deleted)
-        if found is None:
+        versioned = await self._registrar.find(registration(request, subject), include_deleted=deleted)
+        if versioned is None:
             raise SchemaRegistryError(
                 RegistryErrorKind.UNKNOWN_SCHEMA, f"subject {subject!r} does not have this schema"
             )
-        return version_message(subject, *found, await self._formatted(request, found.schema))
+        return version_message(subject, *versioned, await self._formatted(request, versioned.schema))
 
     async def delete_subject(self, request: RegistryRequest) -> Any:
         """Delete all versions."""
@@ -170,32 +170,38 @@ class SubjectHandlers:
         """List the versions of a subject."""
         subject = subject_name(request.path[1])
         include = request.flag("deleted") or request.flag("deletedOnly")
-        known = await self._registrar.read(lambda registry: subject_of(registry, subject, include_deleted=include))
-        return [version.version for version in _shown(known, request)][request.page()]
+        subject_info = await self._registrar.read(
+            lambda registry: subject_of(registry, subject, include_deleted=include)
+        )
+        return [version.version for version in _shown(subject_info, request)][request.page()]
 
     async def register(self, request: RegistryRequest) -> Any:
         """Add a version."""
         subject = subject_name(request.path[1])
-        found = await self._registrar.register(registration(request, subject), TIMEOUT_S)
+        versioned = await self._registrar.register(registration(request, subject), TIMEOUT_S)
         if not request.accepts_more:
-            return {"id": found.version.schema_id}
-        return {"id": found.version.schema_id, "version": found.version.version} | schema_message(found.schema)
+            return {"id": versioned.version.schema_id}
+        return {"id": versioned.version.schema_id, "version": versioned.version.version} | schema_message(
+            versioned.schema
+        )
 
     async def version(self, request: RegistryRequest) -> Any:
         """Return a version."""
-        found = await self._version(request)
-        return version_message(subject_name(request.path[1]), *found, await self._formatted(request, found.schema))
+        versioned = await self._version(request)
+        return version_message(
+            subject_name(request.path[1]), *versioned, await self._formatted(request, versioned.schema)
+        )
 
     async def version_text(self, request: RegistryRequest) -> Any:
         """Return the text of a version's schema."""
-        found = await self._version(request)
-        return SchemaTextResponse(await self._formatted(request, found.schema) or found.schema.text)
+        versioned = await self._version(request)
+        return SchemaTextResponse(await self._formatted(request, versioned.schema) or versioned.schema.text)
 
     async def referenced_by(self, request: RegistryRequest) -> Any:
         """List the ids of the schemas that refer to a version."""
-        found = await self._version(request, include_deleted=True)
+        versioned = await self._version(request, include_deleted=True)
         registry, deleted = self._registrar.registry, request.flag("deleted")
-        referring = registry.referring(subject_name(request.path[1]), {found.version.version})
+        referring = registry.referring(subject_name(request.path[1]), {versioned.version.version})
         ids = (schema.schema_id for schema in referring if any(_visible_versions(registry, schema, deleted=deleted)))
         return sorted(ids)[request.page()]
 
@@ -241,12 +247,12 @@ class SubjectHandlers:
         """List versions of all subjects with their schemas."""
         registry = self._registrar.registry
         prefix = subject_name(request.query.get("subjectPrefix", "").removeprefix(ALL_CONTEXTS))
-        found: list[tuple[str, SubjectVersionInfo]] = []
+        entries: list[tuple[str, SubjectVersionInfo]] = []
         rights = PERMISSIONS.get()
         for name in sorted(name for name in registry.subjects if name.startswith(prefix) and readable(rights, name)):
             versions = _shown(registry.subjects[name], request)
-            found += [(name, version) for version in (versions[-1:] if request.flag("latestOnly") else versions)]
-        return _each(registry, found[request.page(MAX_LISTED_SCHEMAS)])
+            entries += [(name, version) for version in (versions[-1:] if request.flag("latestOnly") else versions)]
+        return _each(registry, entries[request.page(MAX_LISTED_SCHEMAS)])
 
     async def schema(self, request: RegistryRequest) -> Any:
         """Return a schema by id."""
@@ -317,12 +323,12 @@ def _visible_versions(registry: SchemaRegistryImage, schema: SchemaInfo, *, dele
     """Yield the versions with a schema that the caller may see."""
     rights = PERMISSIONS.get()
     for subject, number in schema.places:
-        known = registry.subjects.get(subject)
-        version = known.version(number) if known is not None else None
+        subject_info = registry.subjects.get(subject)
+        version = subject_info.version(number) if subject_info is not None else None
         if version is not None and (deleted or not version.deleted) and listed(rights, subject):
             yield subject, number
 
 
-def _each(registry: SchemaRegistryImage, found: list[tuple[str, SubjectVersionInfo]]) -> Iterator[str]:
-    for subject, version in found:
+def _each(registry: SchemaRegistryImage, entries: list[tuple[str, SubjectVersionInfo]]) -> Iterator[str]:
+    for subject, version in entries:
         yield json.dumps(version_message(subject, version, registry.schemas[version.schema_id]))

@@ -92,10 +92,10 @@ class HttpQuotaThrottle:
     def headers(self, error: Mapping[str, str] = _NO_ERROR) -> Headers:
         """Return what an answer says about limits. `error`: metadata of the error that is answered."""
         waited_ms, self._waited_ms = self._waited_ms, 0
-        told = [(THROTTLE_KEY, str(waited_ms))] if waited_ms else []
+        headers = [(THROTTLE_KEY, str(waited_ms))] if waited_ms else []
         if RETRY_AFTER in error:
-            told.append(("retry-after", str(ceil(int(error[RETRY_AFTER]) / 1000))))
-        return told
+            headers.append(("retry-after", str(ceil(int(error[RETRY_AFTER]) / 1000))))
+        return headers
 
 
 # ---- connections
@@ -112,6 +112,7 @@ class RegistryHttpContext:
     """What the connections share."""
 
     entrance: RegistryAuthorizer
+    """Authenticates and authorizes a request, and calls its handler."""
     quotas: QuotaManager = UNLIMITED
 
 
@@ -131,8 +132,8 @@ def _refusal(error: Exception) -> _Refusal:
     if isinstance(error, NoRoomError):
         return _Refusal(RestErrorCode(503, 503), str(error))
     if isinstance(error, PenstockError):
-        told = error if isinstance(error, RestError) else rest_error(error)
-        return _Refusal(told.code, told.message, told.metadata)
+        http_error = error if isinstance(error, RestError) else rest_error(error)
+        return _Refusal(http_error.code, http_error.message, http_error.metadata)
     _connection_log.error("unexpected error in the HTTP API of the schema registry", exc_info=error)
     return _Refusal(RestErrorCode(500, 50001), "internal error; see the node's log for details")
 
@@ -172,8 +173,8 @@ class RegistryHttpConnection(HttpBodyConnection):
         path, query = path_of(head.target.decode("ascii"))
         method = head.method.decode("ascii")
         method = "GET" if method == "HEAD" else method
-        most = MAX_BODY_BYTES if method == "POST" and WITH_SCHEMAS.intersection(path[:1]) else SMALL_BODY_BYTES
-        data = await self._body(headers, most)
+        max_bytes = MAX_BODY_BYTES if method == "POST" and WITH_SCHEMAS.intersection(path[:1]) else SMALL_BODY_BYTES
+        data = await self._body(headers, max_bytes)
         self._throttle.received(len(data))
         if method in {"POST", "PUT"}:
             media_type = headers.get("content-type", "").partition(";")[0].strip().lower()
@@ -197,6 +198,7 @@ class RegistryHttpConnection(HttpBodyConnection):
     async def _send(
         self, head: h11.Request | None, status: int, answer: Any, *, last: bool = False, told: Headers = ()
     ) -> None:
+        """Send a response. `told` has additional headers. With `last`, the connection closes afterwards."""
         accept = b"".join(value for name, value in head.headers if name == b"accept") if head is not None else b""
         plain_json = b"application/json" in accept and b"vnd.schemaregistry" not in accept
         headers = [("content-type", "application/json" if plain_json else _MEDIA_TYPE), ("cache-control", "no-store")]
@@ -230,11 +232,11 @@ class RegistryHttpConnection(HttpBodyConnection):
 
 def _listed(items: Iterator[str]) -> Iterator[bytes]:
     """Yield a JSON list, one item at a time, because it may be too large for the memory."""
-    before = "["
+    separator = "["
     for item in items:
-        yield (before + item).encode()
-        before = ","
-    yield b"[]" if before == "[" else b"]"
+        yield (separator + item).encode()
+        separator = ","
+    yield b"[]" if separator == "[" else b"]"
 
 
 # ---- the port

@@ -88,8 +88,8 @@ class RestError(PenstockError):
     """An answer that is an error. It has a code instead of a reason; the audit log takes it for INVALID_ARGUMENT."""
 
     def __init__(self, code: RestErrorCode, message: str, metadata: Mapping[str, str] | None = None) -> None:
-        known = _KNOWN.get(code.code)
-        super().__init__(Reason.INVALID_ARGUMENT, f"{known}: {message}" if known else message, metadata)
+        prefix = _KNOWN.get(code.code)
+        super().__init__(Reason.INVALID_ARGUMENT, f"{prefix}: {message}" if prefix else message, metadata)
         self.code = code
 
 
@@ -192,17 +192,17 @@ def object_of(data: bytes) -> dict[str, Any]:
     if len(data) > MAX_STRUCTURE:
         _check_structure(data)
     try:
-        found = json.loads(data)
+        body = json.loads(data)
     except (ValueError, RecursionError) as error:
         raise plain(400, f"the body is not JSON: {error}") from error
-    if not isinstance(found, dict):
+    if not isinstance(body, dict):
         raise plain(400, "the body is not a JSON object")
     try:
-        for text in _texts(found):
+        for text in _texts(body):
             text.encode()
     except UnicodeEncodeError as error:
         raise plain(400, "the body has half a surrogate pair, which is no character") from error
-    return found
+    return body
 
 
 def _check_structure(data: bytes) -> None:
@@ -257,8 +257,8 @@ def version_message(
     subject: str, version: SubjectVersionInfo, schema: SchemaInfo, text: str | None = None
 ) -> dict[str, Any]:
     """Return a version of a subject."""
-    first = {"subject": subject, "id": version.schema_id, "version": version.version}
-    return first | schema_message(schema, text) | ({"deleted": True} if version.deleted else {})
+    version_fields = {"subject": subject, "id": version.schema_id, "version": version.version}
+    return version_fields | schema_message(schema, text) | ({"deleted": True} if version.deleted else {})
 
 
 def _type(body: Mapping[str, Any]) -> int:

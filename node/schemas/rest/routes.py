@@ -32,8 +32,8 @@ class RegistryRouter:
     """The routes of Confluent's registry, without contexts, data contracts and associations."""
 
     def __init__(self, registrar: SchemaRegistrar) -> None:
-        subjects, rules = SubjectHandlers(registrar), RegistryConfigHandlers(registrar)
-        rule_methods = ("GET", "PUT", "DELETE")
+        subjects, settings = SubjectHandlers(registrar), RegistryConfigHandlers(registrar)
+        setting_methods = ("GET", "PUT", "DELETE")
         self._table: dict[str, dict[str, Handler]] = {
             "": {"GET": _root, "POST": _root},
             "contexts": {"GET": _contexts},
@@ -51,10 +51,10 @@ class RegistryRouter:
             "schemas/ids/*/versions": {"GET": subjects.schema_versions},
             "compatibility/subjects/*/versions": {"POST": subjects.check},
             "compatibility/subjects/*/versions/*": {"POST": subjects.check},
-            "config": dict.fromkeys(rule_methods, rules.config),
-            "config/*": dict.fromkeys(rule_methods, rules.config),
-            "mode": dict.fromkeys(rule_methods, rules.mode),
-            "mode/*": dict.fromkeys(rule_methods, rules.mode),
+            "config": dict.fromkeys(setting_methods, settings.config),
+            "config/*": dict.fromkeys(setting_methods, settings.config),
+            "mode": dict.fromkeys(setting_methods, settings.mode),
+            "mode/*": dict.fromkeys(setting_methods, settings.mode),
         }
 
     def find(self, method: str, path: tuple[str, ...]) -> tuple[str, Handler]:
