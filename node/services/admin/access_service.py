@@ -55,10 +55,10 @@ class AccessService(services.AccessServiceServicer):
         del request
         permissions = PERMISSIONS.get()
         identity = permissions.identity
-        known = self._changes.table.users.get(identity.user)
+        user_info = self._changes.table.users.get(identity.user)
         return pb.GetIdentityResponse(
             user=identity.user,
-            roles=known.roles if known is not None else (),
+            roles=user_info.roles if user_info is not None else (),
             administrator=identity.is_known and self._authorizer.is_administrator(identity.user),
             method=identity.method,
             host=identity.host or host_of(context.peer()),
@@ -72,9 +72,9 @@ class AccessService(services.AccessServiceServicer):
         image = await self._reader.at_least(request.min_metadata_version, context)
         users = image.access.users
         names = {*users, *(self._authorizer.administrators if request.with_configured_administrators else ())}
-        shown, token = page(sorted(names), request.page_size, request.page_token)
+        page_names, token = page(sorted(names), request.page_size, request.page_token)
         return pb.ListUsersResponse(
-            users=[self._user_message(users.get(name) or UserInfo(name)) for name in shown],
+            users=[self._user_message(users.get(name) or UserInfo(name)) for name in page_names],
             next_page_token=token,
             metadata_version=image.version,
         )
@@ -84,7 +84,7 @@ class AccessService(services.AccessServiceServicer):
         _check_name(request.name)
         for password in request.passwords:
             _check_password(password)
-        named = [password.mechanism for password in request.passwords]
+        new_mechanisms = [password.mechanism for password in request.passwords]
         change = metadata.UserChange(
             name=request.name,
             put_scram=[
@@ -97,7 +97,9 @@ class AccessService(services.AccessServiceServicer):
                 )
                 for one in request.passwords
             ],
-            removed_scram=[mechanism for mechanism in HASHES if request.remove_passwords and mechanism not in named],
+            removed_scram=[
+                mechanism for mechanism in HASHES if request.remove_passwords and mechanism not in new_mechanisms
+            ],
             administrator=request.administrator if request.HasField("administrator") else None,
             roles=metadata.RoleNames(names=request.roles.names) if request.HasField("roles") else None,
         )
@@ -163,7 +165,10 @@ class AccessService(services.AccessServiceServicer):
         return pb.CreateTokenResponse(token=text, created=created, user=user, metadata_version=self._version)
 
     def _tokens_to_remove(self, name: str) -> list[str]:
-        """Return the expired tokens to drop so that a new one fits, oldest first. Needs a trusted clock (rule 30)."""
+        """Return the expired tokens to drop so that a new one fits, oldest first.
+
+        That needs a trusted clock (rule 30 of docs/replication-rules.md).
+        """
         user, now_ms = self._changes.table.users.get(name), self._wall.trusted_ms()
         if user is None or now_ms is None:
             return []
@@ -187,9 +192,9 @@ class AccessService(services.AccessServiceServicer):
         image = await self._reader.at_least(request.min_metadata_version, context)
         acls = matching(image.access.acls, request.filter)
         numbers = {f"{number:010}": acl for number, acl in enumerate(acls)}
-        shown, token = page(list(numbers), request.page_size or MAX_PAGE, request.page_token)
+        page_keys, token = page(list(numbers), request.page_size or MAX_PAGE, request.page_token)
         return pb.ListAclsResponse(
-            acls=[message_of_acl(numbers[number]) for number in shown],
+            acls=[message_of_acl(numbers[number]) for number in page_keys],
             next_page_token=token,
             metadata_version=image.version,
         )
@@ -206,8 +211,8 @@ class AccessService(services.AccessServiceServicer):
         """Remove the ACLs that fit a filter."""
         if not request.filters:
             raise PenstockError(Reason.INVALID_ARGUMENT, "say which ACLs: the request has no filter")
-        found = partial(matching, self._changes.table.acls)
-        removed = sorted({acl for asked in request.filters for acl in found(asked)})
+        acls_matching = partial(matching, self._changes.table.acls)
+        removed = sorted({acl for acl_filter in request.filters for acl in acls_matching(acl_filter)})
         if not request.validate_only:
             for start in range(0, len(removed), MAX_ACL_CHANGES):
                 with after_write(may_have_written=start > 0):
@@ -217,24 +222,25 @@ class AccessService(services.AccessServiceServicer):
     async def CheckAccess(self, request: pb.CheckAccessRequest, context: Context) -> pb.CheckAccessResponse:  # noqa: N802
         """Say whether a user may do something, and why."""
         user = request.user or PERMISSIONS.get().identity.user
-        asked = pb.Acl(
+        acl = pb.Acl(
             principal=f"User:{user}",
             operation=request.operation,
             resource_type=request.resource_type,
             resource_name=request.resource_name,
             host=request.host,
         )
-        acl_of_message(asked)
+        acl_of_message(acl)
         image = await self._reader.at_least(request.min_metadata_version, context)
         if self._authorizer.is_administrator(user):
             return pb.CheckAccessResponse(allowed=True, administrator=True, metadata_version=image.version)
+        # Only the ACLs for this user, its roles and this host can decide.
         concerning = acls_for(sorted(image.access.acls), principals_of(image.access, user), request.host)
-        found = deciding(
+        deciding_acl = deciding(
             concerning, RequiredPermission(request.operation, request.resource_type, request.resource_name)
         )
         return pb.CheckAccessResponse(
-            allowed=found is not None and not found.denies,
-            decided_by=None if found is None else message_of_acl(found),
+            allowed=deciding_acl is not None and not deciding_acl.denies,
+            decided_by=None if deciding_acl is None else message_of_acl(deciding_acl),
             metadata_version=image.version,
         )
 

@@ -80,7 +80,7 @@ class BackupService:
             raise PenstockError(Reason.INVALID_ARGUMENT, text)
         self._activity.note(self._reader.view.image, topic.topic_id, request.backup, monotonic_ms())
         batches = [admit_restored(stored) for stored in request.batches]
-        if any(former.last_offset + 1 != batch.base_offset for former, batch in pairwise(batches)):
+        if any(previous.last_offset + 1 != batch.base_offset for previous, batch in pairwise(batches)):
             raise PenstockError(Reason.INVALID_ARGUMENT, "a batch does not begin where the one before it ends")
         try:
             partition = self._locator.leader_of(request.topic_id, request.partition)

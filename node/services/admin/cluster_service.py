@@ -52,7 +52,8 @@ class UndrainBrokerHandler:
     """The handler of UndrainBroker: ends the drain of this node while it keeps running.
 
     A draining node gets no leaderships and no new partitions. That lasts as long as its registration with the
-    controller. So the node registers again, as the same process, which keeps it in its ISRs (rule 27).
+    controller. So the node registers again, as the same process, which keeps it in its ISRs (rule 27 of
+    docs/replication-rules.md).
     """
 
     node_id: int
@@ -105,11 +106,11 @@ async def list_clients(node_id: int, quotas: QuotaManager, request: pb.ListClien
         await asyncio.sleep(min(request.measure_ms or DEFAULT_MS, MAX_MS) / 1000)
         took_s = quotas.now_s() - began_s
     connected = [one.caller for one in quotas.connected if one.caller is not None]
-    found, others = measure.clients(connected, min(request.page_size or DEFAULT_CLIENTS, MAX_CLIENTS))
+    totals, others = measure.clients(connected, min(request.page_size or DEFAULT_CLIENTS, MAX_CLIENTS))
     return pb.ListClientsResponse(
         node_id=node_id,
         measured_ms=max(1, round(1000 * took_s)),
-        clients=[_client(quotas, total) for total in found],
+        clients=[_client(quotas, total) for total in totals],
         others=None if others is None else _usage(others),
     )
 
@@ -159,8 +160,8 @@ async def list_logs(node_id: int, source: LocalLogLookup, request: pb.ListLogsRe
         for log in source.logs()
         if (not wanted or log.key.topic_id in wanted) and not (request.strays_only and source.find(log.key))
     }
-    shown, token = page(sorted(logs), request.page_size, request.page_token)
-    chosen = [logs[name] for name in shown]
+    page_names, token = page(sorted(logs), request.page_size, request.page_token)
+    chosen = [logs[name] for name in page_names]
     dirty = await asyncio.to_thread(lambda: [_dirty_bytes(log) for log in chosen])
     infos = [
         _info(log, source.find(log.key), dirty_bytes)
@@ -290,13 +291,13 @@ class ClusterService(services.ClusterServiceServicer):
             if has_other_rights or self._controller() != controller or _shows_change(old, new, selection):
                 changed.set()
 
-        unsubscribe, show = view.subscribe(look), self._checked_metadata
+        unsubscribe, build_metadata = view.subscribe(look), self._checked_metadata
         try:
             while not self._closing.is_set():
                 changed.clear()
                 controller = self._controller()
-                yield pb.WatchMetadataResponse(metadata=show(view.image, selection))
-                show = self._metadata  # a topic that is missing later was really deleted
+                yield pb.WatchMetadataResponse(metadata=build_metadata(view.image, selection))
+                build_metadata = self._metadata  # a topic that is missing later was really deleted
                 await _first(changed, self._closing)
         finally:
             unsubscribe()
@@ -304,11 +305,11 @@ class ClusterService(services.ClusterServiceServicer):
     async def ListBrokers(self, request: pb.ListBrokersRequest, context: Context) -> pb.ListBrokersResponse:  # noqa: N802
         """List brokers by id."""
         image = await self._reader.at_least(0, context)
-        shown, token = page(
+        page_ids, token = page(
             [f"{node_id:010}" for node_id in sorted(image.nodes)], request.page_size, request.page_token
         )
         return pb.ListBrokersResponse(
-            brokers=[broker_message(image.nodes[int(node_id)]) for node_id in shown],
+            brokers=[broker_message(image.nodes[int(node_id)]) for node_id in page_ids],
             next_page_token=token,
             controller=self._controller(),
             metadata_version=image.version,
@@ -346,8 +347,8 @@ class ClusterService(services.ClusterServiceServicer):
 
     async def CompactStore(self, request: pb.CompactStoreRequest, _: Context) -> pb.CompactStoreResponse:  # noqa: N802
         """Start to return the store's free space to the disk. Return the current sizes."""
-        found = self._compact_store(validate_only=request.validate_only)
-        return pb.CompactStoreResponse(node_id=self._node_id, used_bytes=found.used_bytes, disk_bytes=found.disk_bytes)
+        sizes = self._compact_store(validate_only=request.validate_only)
+        return pb.CompactStoreResponse(node_id=self._node_id, used_bytes=sizes.used_bytes, disk_bytes=sizes.disk_bytes)
 
     async def CheckStore(self, request: pb.CheckStoreRequest, _: Context) -> pb.CheckStoreResponse:  # noqa: N802
         """Check the next part of this node's store for damage."""
@@ -363,8 +364,8 @@ class ClusterService(services.ClusterServiceServicer):
         if not request.validate_only and ranges:
             lost = await asyncio.shield(self.scrubber.repairer.give_up(partition, force=request.force))
             note({"given_up": [[start, end - 1] for start, end in lost]})
-            where = partial(pb.DamagedRange, topic=ranges[0].topic, partition=request.partition, lost=True)
-            ranges = [where(topic_id=request.topic_id, start_offset=start, end_offset=end) for start, end in lost]
+            lost_range = partial(pb.DamagedRange, topic=ranges[0].topic, partition=request.partition, lost=True)
+            ranges = [lost_range(topic_id=request.topic_id, start_offset=start, end_offset=end) for start, end in lost]
         return pb.GiveUpRecordsResponse(ranges=ranges)
 
     async def CheckDowntime(self, request: pb.CheckDowntimeRequest, context: Context) -> pb.CheckDowntimeResponse:  # noqa: N802
@@ -373,19 +374,23 @@ class ClusterService(services.ClusterServiceServicer):
         node_ids = nodes_named(image, request.node_id, request.machine)
         if (faults := self.faults()) is not None and self.scrubber.file is not None:
             with contextlib.suppress(TimeoutError):  # a node is silent
-                found = (await asyncio.wait_for(self.health(), HEALTH_TIMEOUT_S)).problems
-                about = [one.metadata for one in found if one.reason in {"REPLICA_DAMAGED", "RECORDS_LOST"}]
-                faults = faults._replace(damaged=frozenset((one["replica"], one["node_id"]) for one in about))
-        known = (None, KnownFaults()) if faults is None else (self._controller(), faults)
+                problems = (await asyncio.wait_for(self.health(), HEALTH_TIMEOUT_S)).problems
+                damage_details = [one.metadata for one in problems if one.reason in {"REPLICA_DAMAGED", "RECORDS_LOST"}]
+                faults = faults._replace(damaged=frozenset((one["replica"], one["node_id"]) for one in damage_details))
+        controller_and_faults = (None, KnownFaults()) if faults is None else (self._controller(), faults)
         if request.machine:
-            answer = check_machine_downtime(image, request.machine, *known)
+            answer = check_machine_downtime(image, request.machine, *controller_and_faults)
         else:
-            answer = check_downtime(image, request.node_id, *known)
+            answer = check_downtime(image, request.node_id, *controller_and_faults)
         answer.objections.extend(
-            self.restarts.objections(node_ids, renew=request.renew, request_id=request.request_id, controller=known[0])
+            self.restarts.objections(
+                node_ids, renew=request.renew, request_id=request.request_id, controller=controller_and_faults[0]
+            )
         )
         if request.reserve and not answer.objections:
-            answer.MergeFrom(await reserve_downtime(self._client, image, request, known[1], RESERVE_TIMEOUT_S))
+            answer.MergeFrom(
+                await reserve_downtime(self._client, image, request, controller_and_faults[1], RESERVE_TIMEOUT_S)
+            )
         return answer
 
     async def ReleaseDowntime(self, request: pb.ReleaseDowntimeRequest, context: Context) -> pb.ReleaseDowntimeResponse:  # noqa: N802
@@ -422,8 +427,8 @@ class ClusterService(services.ClusterServiceServicer):
         rate = request.bytes_per_second if request.HasField("bytes_per_second") else None
         note_settings({}, {"copy_bytes_per_second": rate})
         timeout_s = min(DEFAULT_TIMEOUT_S, context.time_remaining() or DEFAULT_TIMEOUT_S)
-        asked = ThrottleCopiesRequest(change=SetCopyThrottle(bytes_per_second=rate))
-        version = (await self._client.throttle_copies(asked, timeout_s)).metadata_version
+        throttle_request = ThrottleCopiesRequest(change=SetCopyThrottle(bytes_per_second=rate))
+        version = (await self._client.throttle_copies(throttle_request, timeout_s)).metadata_version
         await self._reader.shows(version, context)
         return pb.SetCopyThrottleResponse(metadata_version=version)
 
@@ -444,11 +449,11 @@ class ClusterService(services.ClusterServiceServicer):
             return metadata_message(image, self._controller(), selected, self._topics.message)
         may_see = partial(permissions.may, OPERATION_DESCRIBE, RESOURCE_TYPE_TOPIC)
         visible = [topic for topic in selected if may_see(topic.name)]
-        found = metadata_message(image, self._controller(), visible, self._topics.message)
+        metadata = metadata_message(image, self._controller(), visible, self._topics.message)
         for name in dict.fromkeys(selection.names) if selection else ():
             if name and not permissions.permits(OPERATION_DESCRIBE, RESOURCE_TYPE_TOPIC, name):
-                found.denied_topics.append(name)
-        return found
+                metadata.denied_topics.append(name)
+        return metadata
 
 
 _CLUSTER = attrgetter("cluster_id", "cluster_uuid", "feature_level", "nodes", "voter_change", "copy_bytes_per_second")

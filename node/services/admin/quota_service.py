@@ -22,16 +22,16 @@ class QuotaService(services.QuotaServiceServicer):
     async def ListQuotas(self, request: pb.ListQuotasRequest, context: Context) -> pb.ListQuotasResponse:  # noqa: N802
         """List all quotas by entity."""
         quotas = (await self._reader.at_least(request.min_metadata_version, context)).quotas
-        numbers = {f"{number:010}": entity for number, entity in enumerate(sorted(quotas, key=order_of))}
-        shown, token = page(list(numbers), request.page_size or MAX_PAGE, request.page_token)
-        found = [numbers[number] for number in shown]
+        by_page_key = {f"{number:010}": entity for number, entity in enumerate(sorted(quotas, key=order_of))}
+        page_keys, token = page(list(by_page_key), request.page_size or MAX_PAGE, request.page_token)
+        entities = [by_page_key[number] for number in page_keys]
         return pb.ListQuotasResponse(
             quotas=[
                 pb.Quota(
                     entity=pb.QuotaEntity(user=entity.user, client_id=entity.client_id, ip=entity.ip),
                     limits=quotas[entity],
                 )
-                for entity in found
+                for entity in entities
             ],
             next_page_token=token,
         )

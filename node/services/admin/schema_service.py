@@ -36,24 +36,24 @@ class SchemaService(services.SchemaServiceServicer):
 
     async def RegisterSchema(self, request: pb.RegisterSchemaRequest, context: Context) -> pb.RegisterSchemaResponse:  # noqa: N802
         """Add a version, unless the subject has the schema."""
-        asked = SchemaRegistration(request.subject, draft_of(request.schema), request.normalize)
-        found = await self._registrar.register(asked, _timeout(context))
-        registered = version_message(request.subject, found.version, found.schema, with_text=False)
+        registration = SchemaRegistration(request.subject, draft_of(request.schema), request.normalize)
+        versioned = await self._registrar.register(registration, _timeout(context))
+        registered = version_message(request.subject, versioned.version, versioned.schema, with_text=False)
         return pb.RegisterSchemaResponse(registered=registered)
 
     async def FindSchema(self, request: pb.FindSchemaRequest, context: Context) -> pb.FindSchemaResponse:  # noqa: N802
         """Find the version of a subject that has the schema."""
         del context
-        asked = SchemaRegistration(request.subject, draft_of(request.schema), request.normalize)
+        registration = SchemaRegistration(request.subject, draft_of(request.schema), request.normalize)
         await self._registrar.read(
             lambda registry: subject_of(registry, request.subject, include_deleted=request.include_deleted)
         )
-        found = await self._registrar.find(asked, include_deleted=request.include_deleted)
-        if found is None:
+        versioned = await self._registrar.find(registration, include_deleted=request.include_deleted)
+        if versioned is None:
             raise SchemaRegistryError(
                 RegistryErrorKind.UNKNOWN_SCHEMA, f"subject {request.subject!r} does not have this schema"
             )
-        return pb.FindSchemaResponse(found=version_message(request.subject, found.version, found.schema))
+        return pb.FindSchemaResponse(found=version_message(request.subject, versioned.version, versioned.schema))
 
     async def GetSchema(self, request: pb.GetSchemaRequest, context: Context) -> pb.GetSchemaResponse:  # noqa: N802
         """Return a schema by id, or by subject and version."""
@@ -78,9 +78,11 @@ class SchemaService(services.SchemaServiceServicer):
             and (subject.versions if request.include_deleted else subject.live)
             and listed(permissions, name)
         )
-        shown, token = page(names, request.page_size, request.page_token)
+        page_names, token = page(names, request.page_size, request.page_token)
         return pb.ListSubjectsResponse(
-            subjects=[_subject_message(registry, registry.subjects[name], request.include_deleted) for name in shown],
+            subjects=[
+                _subject_message(registry, registry.subjects[name], request.include_deleted) for name in page_names
+            ],
             next_page_token=token,
             compatibility=registry.compatibility or pb.COMPATIBILITY_BACKWARD,  # type: ignore[arg-type]  # an enum's number
         )
@@ -88,8 +90,8 @@ class SchemaService(services.SchemaServiceServicer):
     async def CheckSchema(self, request: pb.CheckSchemaRequest, context: Context) -> pb.CheckSchemaResponse:  # noqa: N802
         """Say what keeps a schema from being registered."""
         del context
-        asked = SchemaRegistration(request.subject, draft_of(request.schema))
-        problems, level = await self._registrar.check(asked, request.version or None)
+        registration = SchemaRegistration(request.subject, draft_of(request.schema))
+        problems, level = await self._registrar.check(registration, request.version or None)
         return pb.CheckSchemaResponse(
             incompatibilities=[
                 pb.Incompatibility(
@@ -124,7 +126,10 @@ class SchemaService(services.SchemaServiceServicer):
         return pb.DeleteSchemasResponse(versions=[version.version for version in versions])
 
     async def ExportSchemas(self, request: pb.ExportSchemasRequest, context: Context) -> pb.ExportSchemasResponse:  # noqa: N802
-        """Return the subjects that have changed. Catch up first, so that a lagging node omits none (rule 67)."""
+        """Return the subjects that have changed.
+
+        Catch up first, so that a lagging node omits none (rule 67 of docs/replication-rules.md).
+        """
         del context
         await self._registrar.catch_up()
         return export_page(self._registrar.image, request, partial(readable, PERMISSIONS.get()))

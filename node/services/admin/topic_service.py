@@ -93,24 +93,24 @@ class TopicService(services.TopicServiceServicer):
             timeout_s = min(timeout_s, request.timeout.ToTimedelta().total_seconds())
         if timeout_s <= 0:
             raise PenstockError(Reason.INVALID_ARGUMENT, "timeout must be greater than 0")
-        results = await asyncio.gather(*(self._trim(asked, timeout_s) for asked in request.partitions))
-        done = [
-            (asked, result.log_start_offset)
-            for asked, result in zip(request.partitions, results, strict=True)
+        results = await asyncio.gather(*(self._trim(trim, timeout_s) for trim in request.partitions))
+        trimmed = [
+            (trim, result.log_start_offset)
+            for trim, result in zip(request.partitions, results, strict=True)
             if not result.HasField("error")
         ]
-        if done and (topic := self._locator.image.topics.get(done[0][0].topic_id)) is not None:
-            log_trimmed(topic.name, [(asked.partition, start) for asked, start in done])
+        if trimmed and (topic := self._locator.image.topics.get(trimmed[0][0].topic_id)) is not None:
+            log_trimmed(topic.name, [(trim.partition, start) for trim, start in trimmed])
         return pb.TrimPartitionsResponse(results=results)
 
-    async def _trim(self, asked: pb.PartitionTrim, timeout_s: float) -> pb.PartitionTrimResult:
-        epoch = asked.leader_epoch if asked.HasField("leader_epoch") else None
+    async def _trim(self, trim: pb.PartitionTrim, timeout_s: float) -> pb.PartitionTrimResult:
+        epoch = trim.leader_epoch if trim.HasField("leader_epoch") else None
         try:
-            refuse_internal(self._locator.topic_of(asked.topic_id))
-            partition = self._locator.leader_of(asked.topic_id, asked.partition)
-            start = await partition.trim(await _trim_position(partition, asked, epoch), epoch, timeout_s)
+            refuse_internal(self._locator.topic_of(trim.topic_id))
+            partition = self._locator.leader_of(trim.topic_id, trim.partition)
+            start = await partition.trim(await _trim_position(partition, trim, epoch), epoch, timeout_s)
         except PenstockError as error:
-            explained = self._locator.explain(error, asked.topic_id, asked.partition)
+            explained = self._locator.explain(error, trim.topic_id, trim.partition)
             return pb.PartitionTrimResult(error=to_status(explained))
         return pb.PartitionTrimResult(log_start_offset=start)
 
@@ -131,9 +131,9 @@ class TopicService(services.TopicServiceServicer):
     ) -> pb.ElectPreferredLeadersResponse:
         """Make the preferred leaders lead, of the named partitions or of all."""
         image = await self._reader.at_least(0, context)
-        asked = request.partitions or led_by_others(image)
+        partitions = request.partitions or led_by_others(image)
         names = {topic_id: topic.name for topic_id, topic in image.topics.items()}
-        answer = await elect_preferred_leaders(self._controller, asked, _timeout(context))
+        answer = await elect_preferred_leaders(self._controller, partitions, _timeout(context))
         await self._reader.shows(answer.metadata_version, context)
         results = [
             pb.PreferredLeaderResult(
@@ -142,19 +142,21 @@ class TopicService(services.TopicServiceServicer):
                 topic=names.get(one.topic_id, ""),
                 error=_status(error),
             )
-            for one, error in zip(asked, answer.errors, strict=True)
+            for one, error in zip(partitions, answer.errors, strict=True)
         ]
         return pb.ElectPreferredLeadersResponse(results=results, metadata_version=answer.metadata_version)
 
     async def ListTopics(self, request: pb.ListTopicsRequest, context: Context) -> pb.ListTopicsResponse:  # noqa: N802
         """List topics by name."""
         image = await self._reader.at_least(request.min_metadata_version, context)
-        may = partial(PERMISSIONS.get().may, OPERATION_DESCRIBE, RESOURCE_TYPE_TOPIC)
+        may_describe = partial(PERMISSIONS.get().may, OPERATION_DESCRIBE, RESOURCE_TYPE_TOPIC)
         names = sorted(
-            t.name for t in image.topics.values() if (request.include_internal or not t.internal) and may(t.name)
+            t.name
+            for t in image.topics.values()
+            if (request.include_internal or not t.internal) and may_describe(t.name)
         )
-        shown, token = page(names, request.page_size, request.page_token)
-        topics = [topic_message(image.topics[image.topic_ids[name]]) for name in shown]
+        page_names, token = page(names, request.page_size, request.page_token)
+        topics = [topic_message(image.topics[image.topic_ids[name]]) for name in page_names]
         return pb.ListTopicsResponse(topics=topics, next_page_token=token, metadata_version=image.version)
 
     async def DescribeTopic(self, request: pb.DescribeTopicRequest, context: Context) -> pb.DescribeTopicResponse:  # noqa: N802
@@ -178,15 +180,15 @@ def _status(error: PenstockError | None) -> status_pb2.Status | None:
     return None if error is None else to_status(error)
 
 
-async def _trim_position(partition: Partition, asked: pb.PartitionTrim, epoch: int | None) -> int | None:
+async def _trim_position(partition: Partition, trim: pb.PartitionTrim, epoch: int | None) -> int | None:
     """Return the offset that a trim names, or None for all that is committed."""
-    position = asked.WhichOneof("position")
+    position = trim.WhichOneof("position")
     if position == "before_offset":
-        return asked.before_offset
+        return trim.before_offset
     if position == "before_timestamp_ms":
         uncommitted = common_pb2.ISOLATION_READ_UNCOMMITTED
-        return (await partition.find_timestamp(asked.before_timestamp_ms, epoch, uncommitted)).offset
-    if position == "everything" and asked.everything:
+        return (await partition.find_timestamp(trim.before_timestamp_ms, epoch, uncommitted)).offset
+    if position == "everything" and trim.everything:
         return None
     text = "position is missing: one of before_offset, before_timestamp_ms, everything (true)"
     raise PenstockError(Reason.INVALID_ARGUMENT, text)

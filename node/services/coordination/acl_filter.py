@@ -64,7 +64,7 @@ def _topic(permissions: CallerPermissions, name: str) -> bool:
 
 
 def _cause(permissions: CallerPermissions, text: str) -> str:
-    return _NAMED.sub(lambda found: found[0] if _topic(permissions, found[1]) else "a topic", text)
+    return _NAMED.sub(lambda match: match[0] if _topic(permissions, match[1]) else "a topic", text)
 
 
 def _keep(items: Any, is_visible: Callable[[Any], bool]) -> None:

@@ -37,15 +37,17 @@ async def add_lag(
         elif row.HasField("lag"):
             row.lag_time.FromMilliseconds(0)
     undecided = []
-    found = await leaders.find([_query(one) for one in behind], timeout_s, COMMITTED)
-    for one, answer in zip(behind, found, strict=True):
-        stable = _stable_end(one, answer)
+    next_records = await leaders.find([_query(lagging) for lagging in behind], timeout_s, COMMITTED)
+    for lagging, answer in zip(behind, next_records, strict=True):
+        stable = _stable_end(lagging, answer)
         if stable is None:
-            _add_next(one.row, answer, now_ms)
+            _add_next(lagging.row, answer, now_ms)
         else:
-            undecided.append(one._replace(position=stable))
-    for one, answer in zip(undecided, await leaders.find([_query(one) for one in undecided], timeout_s), strict=True):
-        _add_next(one.row, answer, now_ms)
+            undecided.append(lagging._replace(position=stable))
+    for lagging, answer in zip(
+        undecided, await leaders.find([_query(lagging) for lagging in undecided], timeout_s), strict=True
+    ):
+        _add_next(lagging.row, answer, now_ms)
 
 
 def _query(behind: _LaggingPartition) -> consumer.OffsetQuery:

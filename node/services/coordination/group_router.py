@@ -30,10 +30,10 @@ def client_assigned_summary(
     group: ConsumerGroupMetadata, core: ClientAssignedGroupCore, image: MetadataImage
 ) -> pb.GroupSummary:
     """Return the entry of a group that has members."""
-    found = summary(group, image)
-    found.state = pb.GROUP_STATE_STABLE if core.phase is ClassicGroupPhase.STABLE else pb.GROUP_STATE_REBALANCING
-    found.generation, found.members, found.assignor = core.generation, core.member_count, pb.ASSIGNOR_UNSPECIFIED
-    return found
+    entry = summary(group, image)
+    entry.state = pb.GROUP_STATE_STABLE if core.phase is ClassicGroupPhase.STABLE else pb.GROUP_STATE_REBALANCING
+    entry.generation, entry.members, entry.assignor = core.generation, core.member_count, pb.ASSIGNOR_UNSPECIFIED
+    return entry
 
 
 def client_assigned_members(core: ClientAssignedGroupCore) -> list[pb.GroupMember]:
@@ -69,8 +69,8 @@ async def elsewhere(node_id: int, image: MetadataImage, forwarder: Forwarder) ->
     topic = image.topics.get(image.topic_ids.get(OFFSETS_TOPIC, b""))
     if topic is None or all(group.members for group in image.groups.values()):
         return []
-    others = sorted(({info.leader for info in topic.partitions} & image.nodes.keys()) - {node_id})
-    return [one for answer in await asyncio.gather(*(_ask(each, forwarder) for each in others)) for one in answer]
+    other_nodes = sorted(({info.leader for info in topic.partitions} & image.nodes.keys()) - {node_id})
+    return [one for answer in await asyncio.gather(*(_ask(each, forwarder) for each in other_nodes)) for one in answer]
 
 
 async def _ask(node_id: int, forwarder: Forwarder) -> Iterable[pb.GroupSummary]:
@@ -96,5 +96,5 @@ class GroupRequestRouter(CoordinatorRequestRouter[GroupCoordinator]):
 
     async def client_assigned_groups(self, image: MetadataImage) -> dict[str, GroupSummary]:
         """Return the groups whose members assign the work themselves. On the peer listener: those of this node."""
-        others = [] if self._forwarder is None else await elsewhere(self._local.node_id, image, self._forwarder)
-        return {one.group_id: one for one in (*others, *coordinated(self._local, image))}
+        remote_groups = [] if self._forwarder is None else await elsewhere(self._local.node_id, image, self._forwarder)
+        return {one.group_id: one for one in (*remote_groups, *coordinated(self._local, image))}

@@ -95,13 +95,13 @@ async def reset_offsets(
     resets = []
     for partition in in_order(chosen, image.topics):
         target = targets[partition]
-        former = committed.get(partition)
+        old_commit = committed.get(partition)
         resets.append(
             pb.OffsetReset(
                 topic_id=partition.topic_id,
                 topic=image.topics[partition.topic_id].name,
                 partition=partition.partition,
-                previous_offset=None if former is None else former.offset,
+                previous_offset=None if old_commit is None else old_commit.offset,
                 offset=0 if isinstance(target, PenstockError) else target,
                 error=to_status(target) if isinstance(target, PenstockError) else None,
             )
@@ -152,8 +152,8 @@ async def _targets(
     to = request.WhichOneof("to")
     if to in {"earliest", "latest", "timestamp_ms"}:
         position = {to: getattr(request, to)}
-        found = await leaders.find([query_of(*partition, **position) for partition in partitions], timeout_s)
-        answers = [answer if isinstance(answer, PenstockError) else answer.offset for answer in found]
+        offsets = await leaders.find([query_of(*partition, **position) for partition in partitions], timeout_s)
+        answers = [answer if isinstance(answer, PenstockError) else answer.offset for answer in offsets]
         return dict(zip(partitions, answers, strict=True))
     bounds = await _bounds(partitions, leaders, timeout_s)
     return {partition: _within(request, bounds[partition], committed.get(partition)) for partition in partitions}
@@ -162,14 +162,14 @@ async def _targets(
 async def _bounds(
     partitions: Sequence[GroupPartition], leaders: LeaderOffsetFetcher, timeout_s: float
 ) -> dict[GroupPartition, "_LogOffsetBounds | PenstockError"]:
-    ends = [
+    queries = [
         query_of(*partition, **position)
         for partition in partitions
         for position in ({"earliest": consumer.EarliestOffset()}, {"latest": consumer.LatestOffset()})
     ]
-    found = await leaders.find(ends, timeout_s)
+    offsets = await leaders.find(queries, timeout_s)
     bounds: dict[GroupPartition, _LogOffsetBounds | PenstockError] = {}
-    for partition, start, end in zip(partitions, found[::2], found[1::2], strict=True):
+    for partition, start, end in zip(partitions, offsets[::2], offsets[1::2], strict=True):
         if isinstance(start, PenstockError):
             bounds[partition] = start
         elif isinstance(end, PenstockError):
@@ -180,17 +180,17 @@ async def _bounds(
 
 
 def _within(
-    request: pb.ResetOffsetsRequest, bounds: "_LogOffsetBounds | PenstockError", former: pb.CommittedOffset | None
+    request: pb.ResetOffsetsRequest, bounds: "_LogOffsetBounds | PenstockError", old_commit: pb.CommittedOffset | None
 ) -> "int | PenstockError":
     """Return the requested offset, which must be in the log, or the shifted one, limited to the log."""
     if isinstance(bounds, PenstockError):
         return bounds
     if request.WhichOneof("to") == "shift":
-        if former is None:
+        if old_commit is None:
             return PenstockError(
                 Reason.INVALID_ARGUMENT, "cannot shift: the group has no committed offset for this partition"
             )
-        return min(max(former.offset + request.shift, bounds.start), bounds.end)
+        return min(max(old_commit.offset + request.shift, bounds.start), bounds.end)
     if request.offset < 0:
         return PenstockError(Reason.INVALID_ARGUMENT, f"offset {request.offset} is negative")
     if request.offset < bounds.start:
@@ -241,18 +241,18 @@ async def group_history(
         raise PenstockError(Reason.INVALID_ARGUMENT, f"page_size is {request.page_size}, the limit is {MAX_PAGE}")
     size = request.page_size or DEFAULT_PAGE
     before = _before(request.page_token, partition.high_watermark)
-    seen: list[_GroupHistoryRecord] = []
+    records: list[_GroupHistoryRecord] = []
     for _ in range(WINDOWS):
         start = max(partition.log_start_offset, before - WINDOW)
-        if len(seen) > size or start >= before:
+        if len(records) > size or start >= before:
             break
-        seen = await _window(partition, request.group_id, start, before) + seen
+        records = await _window(partition, request.group_id, start, before) + records
         before = start
-    if len(seen) > size:
-        seen = seen[-size:]
-        before = seen[0].offset
+    if len(records) > size:
+        records = records[-size:]
+        before = records[0].offset
     token = encode_token(str(before)) if before > partition.log_start_offset else ""
-    return pb.ListGroupHistoryResponse(events=[_event(one, topics) for one in seen], next_page_token=token)
+    return pb.ListGroupHistoryResponse(events=[_event(one, topics) for one in records], next_page_token=token)
 
 
 def _before(token: str, end: int) -> int:
@@ -268,34 +268,34 @@ def _before(token: str, end: int) -> int:
 
 async def _window(partition: Partition, group_id: str, start: int, end: int) -> list[_GroupHistoryRecord]:
     """Return the group's records from `start` up to, but not including, `end`."""
-    found: list[_GroupHistoryRecord] = []
+    records: list[_GroupHistoryRecord] = []
     while start < end:
         batches = await partition.read(PartitionReadRequest(start, READ_BYTES, common_pb2.ISOLATION_READ_UNCOMMITTED))
         if not batches:
             break
-        found += [one for one in await asyncio.to_thread(_of_group, batches, group_id) if start <= one.offset < end]
+        records += [one for one in await asyncio.to_thread(_of_group, batches, group_id) if start <= one.offset < end]
         start = batches[-1].last_offset + 1
-    return found
+    return records
 
 
 def _of_group(batches: Sequence[LogBatch], group_id: str) -> list[_GroupHistoryRecord]:
     return [
         _GroupHistoryRecord(
-            batch.base_offset + record.offset_delta, batch.header.base_timestamp_ms + record.timestamp_delta_ms, known
+            batch.base_offset + record.offset_delta, batch.header.base_timestamp_ms + record.timestamp_delta_ms, decoded
         )
         for batch in batches
-        for record, known in records_of(batch)
-        if isinstance(known, OffsetCommitRecord | RebalanceRecord)  # staged offsets are shown when they are committed
-        and known.group_id == group_id
-        and (isinstance(known, OffsetCommitRecord) or known.rebalance is not None)
+        for record, decoded in records_of(batch)
+        if isinstance(decoded, OffsetCommitRecord | RebalanceRecord)  # staged offsets are shown when they are committed
+        and decoded.group_id == group_id
+        and (isinstance(decoded, OffsetCommitRecord) or decoded.rebalance is not None)
     ]
 
 
-def _event(seen: _GroupHistoryRecord, topics: Mapping[bytes, TopicInfo]) -> pb.GroupEvent:
-    record = seen.record
+def _event(entry: _GroupHistoryRecord, topics: Mapping[bytes, TopicInfo]) -> pb.GroupEvent:
+    record = entry.record
     if isinstance(record, OffsetCommitRecord):
-        return pb.GroupEvent(time_ms=seen.timestamp_ms, committed=_committed(record, topics))
-    rebalance = record.rebalance or RebalanceHistoryEntry(seen.timestamp_ms, "")
+        return pb.GroupEvent(time_ms=entry.timestamp_ms, committed=_committed(record, topics))
+    rebalance = record.rebalance or RebalanceHistoryEntry(entry.timestamp_ms, "")
     shares = [pb.MemberShare(member_id=m, client_id=c, partitions=n) for m, c, n in rebalance.members]
     rebalanced = pb.GroupRebalanced(generation=record.generation, cause=rebalance.cause, members=shares)
     return pb.GroupEvent(time_ms=rebalance.time_ms, rebalanced=rebalanced)
@@ -436,7 +436,9 @@ class GroupService:
 
     async def CommitOffsets(self, request: pb.CommitOffsetsRequest, context: Context) -> pb.CommitOffsetsResponse:  # noqa: N802
         """Commit offsets. The answer comes when they are durable on all in-sync replicas."""
-        return await self._calls.answer(_COMMIT, request, context, lambda at, _: at.commit_outside_stream(request))
+        return await self._calls.answer(
+            _COMMIT, request, context, lambda coordinator, _: coordinator.commit_outside_stream(request)
+        )
 
     async def StageOffsets(self, request: pb.StageOffsetsRequest, context: Context) -> pb.StageOffsetsResponse:  # noqa: N802
         """Make offsets a part of a transaction. The answer comes when they are durable and the group is registered."""
@@ -444,24 +446,26 @@ class GroupService:
         PERMISSIONS.get().check_some(OPERATION_WRITE, RESOURCE_TYPE_TRANSACTIONAL_ID)
         await self._owners.check_transaction(PERMISSIONS.get(), request.producer_id)
         rpc = _STAGE._replace(effect=Effect.IDEMPOTENT) if request.sequence > 0 else _STAGE
-        return await self._calls.answer(rpc, request, context, lambda at, _: at.stage(request))
+        return await self._calls.answer(rpc, request, context, lambda coordinator, _: coordinator.stage(request))
 
     async def FetchOffsets(self, request: pb.FetchOffsetsRequest, context: Context) -> pb.FetchOffsetsResponse:  # noqa: N802
         """Return committed offsets. `settled`: wait until no transaction can change them any more."""
         if len(request.partitions) > MAX_GROUP_OFFSETS:
             text = f"the request names {len(request.partitions)} partitions, the limit is {MAX_GROUP_OFFSETS}"
             raise PenstockError(Reason.INVALID_ARGUMENT, text)
-        answer = await self._calls.answer(_FETCH, request, context, lambda at, left: self._fetch(request, at, left))
+        answer = await self._calls.answer(
+            _FETCH, request, context, lambda coordinator, left: self._fetch(request, coordinator, left)
+        )
         return show_offsets(answer, PERMISSIONS.get())
 
     async def _fetch(
         self, request: pb.FetchOffsetsRequest, coordinator: GroupCoordinator, left_s: float
     ) -> pb.FetchOffsetsResponse:
         self._group(request.group_id)
-        asked = {GroupPartition(item.topic_id, item.partition) for item in request.partitions}
+        partitions = {GroupPartition(item.topic_id, item.partition) for item in request.partitions}
         if request.settled:
-            await coordinator.settled(request.group_id, asked or None, SETTLED_SHARE * left_s)
-        offsets, topics = coordinator.offsets(request.group_id, asked or None), self._image.topics
+            await coordinator.settled(request.group_id, partitions or None, SETTLED_SHARE * left_s)
+        offsets, topics = coordinator.offsets(request.group_id, partitions or None), self._image.topics
         return pb.FetchOffsetsResponse(
             offsets=[
                 pb.GroupOffset(
@@ -481,7 +485,7 @@ class GroupService:
         image = await self._reader.at_least(request.min_metadata_version, context)
         _check_states(request.states)
         wanted = set(request.states)
-        may = partial(PERMISSIONS.get().may, OPERATION_DESCRIBE, RESOURCE_TYPE_GROUP)
+        may_describe = partial(PERMISSIONS.get().may, OPERATION_DESCRIBE, RESOURCE_TYPE_GROUP)
         client_assigned = await self._calls.client_assigned_groups(image)
         ids = sorted(
             group_id
@@ -490,16 +494,16 @@ class GroupService:
                 not wanted
                 or (client_assigned[group_id].state if group_id in client_assigned else group_state(group)) in wanted
             )
-            and may(group_id)
+            and may_describe(group_id)
         )
-        shown, token = page(ids, request.page_size, request.page_token)
-        groups = [client_assigned.get(group_id) or summary(image.groups[group_id], image) for group_id in shown]
+        page_ids, token = page(ids, request.page_size, request.page_token)
+        groups = [client_assigned.get(group_id) or summary(image.groups[group_id], image) for group_id in page_ids]
         return pb.ListGroupsResponse(groups=groups, next_page_token=token, metadata_version=image.version)
 
     async def DescribeGroup(self, request: pb.DescribeGroupRequest, context: Context) -> pb.DescribeGroupResponse:  # noqa: N802
         """Describe a group: members, partitions, offsets and lag."""
         answer = await self._calls.answer(
-            _DESCRIBE, request, context, lambda at, left: self._describe(request, at, left)
+            _DESCRIBE, request, context, lambda coordinator, left: self._describe(request, coordinator, left)
         )
         return show_group(answer, PERMISSIONS.get())
 
@@ -526,7 +530,9 @@ class GroupService:
         self, request: pb.ListGroupHistoryRequest, context: Context
     ) -> pb.ListGroupHistoryResponse:
         """List commits and rebalances, with their members and times."""
-        answer = await self._calls.answer(_HISTORY, request, context, lambda at, _: self._history(request, at))
+        answer = await self._calls.answer(
+            _HISTORY, request, context, lambda coordinator, _: self._history(request, coordinator)
+        )
         return show_history(answer, PERMISSIONS.get())
 
     async def _history(
@@ -542,16 +548,20 @@ class GroupService:
             if not request.partitions:
                 return pb.ResetOffsetsResponse()
         rpc = _RESET._replace(effect=Effect.NONE) if request.validate_only else _RESET
-        return await self._calls.answer(rpc, request, context, lambda at, left: self._reset(request, at, left))
+        return await self._calls.answer(
+            rpc, request, context, lambda coordinator, left: self._reset(request, coordinator, left)
+        )
 
     async def _readable_offsets(self, group_id: str, context: Context) -> list[common_pb2.TopicPartition]:
         """Return where a group has offsets. Raises ACCESS_DENIED if the caller may not read all of these topics."""
-        asked = pb.FetchOffsetsRequest(group_id=group_id)
-        found = await self._calls.answer(_FETCH, asked, context, lambda at, left: self._fetch(asked, at, left))
+        request = pb.FetchOffsetsRequest(group_id=group_id)
+        response = await self._calls.answer(
+            _FETCH, request, context, lambda coordinator, left: self._fetch(request, coordinator, left)
+        )
         permissions = PERMISSIONS.get()
-        for topic, topic_id in sorted({(offset.topic, offset.topic_id) for offset in found.offsets}):
+        for topic, topic_id in sorted({(offset.topic, offset.topic_id) for offset in response.offsets}):
             permissions.check(OPERATION_READ, RESOURCE_TYPE_TOPIC, topic, topic_id.hex())
-        return [common_pb2.TopicPartition(topic_id=one.topic_id, partition=one.partition) for one in found.offsets]
+        return [common_pb2.TopicPartition(topic_id=one.topic_id, partition=one.partition) for one in response.offsets]
 
     async def _reset(
         self, request: pb.ResetOffsetsRequest, coordinator: GroupCoordinator, left_s: float
@@ -563,7 +573,9 @@ class GroupService:
     async def DeleteGroup(self, request: pb.DeleteGroupRequest, context: Context) -> pb.DeleteGroupResponse:  # noqa: N802
         """Delete a group without members, and its offsets."""
         rpc = _DELETE._replace(effect=Effect.NONE) if request.validate_only else _DELETE
-        response = await self._calls.answer(rpc, request, context, lambda at, _: self._delete(request, at))
+        response = await self._calls.answer(
+            rpc, request, context, lambda coordinator, _: self._delete(request, coordinator)
+        )
         await self._reader.shows(response.metadata_version, context)
         return response
 
@@ -596,18 +608,18 @@ async def _requests(
     """
     permissions, group_id, wanted = PERMISSIONS.get(), first.start.group_id, pb.Subscription()
     wanted.CopyFrom(first.start.subscription)
-    readable = AuthorizedPatternResolver()
-    told = _readable(readable, wanted, permissions, catalog())
-    first.start.subscription.CopyFrom(told)
+    resolver = AuthorizedPatternResolver()
+    last_selected = _readable(resolver, wanted, permissions, catalog())
+    first.start.subscription.CopyFrom(last_selected)
     yield first
     while (request := await context.read()) is not grpc.aio.EOF:
         is_new = request.WhichOneof("request") == "subscribe"
         if is_new:
             wanted = request.subscribe
         _check_member(permissions, group_id, wanted)  # also with each heartbeat: the member may have lost an ACL
-        selected = _readable(readable, wanted, permissions, catalog())
-        if is_new or selected != told:
-            told = selected
+        selected = _readable(resolver, wanted, permissions, catalog())
+        if is_new or selected != last_selected:
+            last_selected = selected
             yield pb.JoinRequest(subscribe=selected)
         if not is_new:
             yield request

@@ -99,23 +99,23 @@ class MirrorService:
     async def list_mirrors(self, request: pb.ListMirrorsRequest, context: Context) -> pb.ListMirrorsResponse:
         """Choose a page of the topics that the caller may see, and ask the coordinator of the states about them."""
         image = await self._reader.at_least(request.min_metadata_version, context)
-        shown, token = _page(request, image)
+        page_topics, token = _page(request, image)
         with_partitions = request.include_partitions
-        if not shown or self._coordinators.topic is None:  # nothing was ever reported
-            topics = [mirror_status(topic, {}, wall_ms(), with_partitions=with_partitions) for topic in shown]
+        if not page_topics or self._coordinators.topic is None:  # nothing was ever reported
+            topics = [mirror_status(topic, {}, wall_ms(), with_partitions=with_partitions) for topic in page_topics]
             return pb.ListMirrorsResponse(topics=topics, next_page_token=token)
 
         async def here(coordinator: GroupCoordinator, _: float) -> pb.ListMirrorsResponse:
             describe = partial(coordinator.mirrors.describe, with_partitions=with_partitions)
-            return pb.ListMirrorsResponse(topics=map(describe, shown))
+            return pb.ListMirrorsResponse(topics=map(describe, page_topics))
 
-        chosen = pb.ListMirrorsRequest(
-            topics=[topic.name for topic in shown],
+        page_request = pb.ListMirrorsRequest(
+            topics=[topic.name for topic in page_topics],
             include_partitions=with_partitions,
-            page_size=len(shown),
+            page_size=len(page_topics),
             min_metadata_version=image.version,
         )
-        response = await self._states.answer(_LIST, chosen, context, here)
+        response = await self._states.answer(_LIST, page_request, context, here)
         response.next_page_token = response.next_page_token or token  # the coordinator may know of more partitions
         return response
 
@@ -165,8 +165,15 @@ def _check_access(
 
 def _page(request: pb.ListMirrorsRequest, image: MetadataImage) -> tuple[list[TopicInfo], str]:
     """Return the topics of the page, and the token of the next one."""
-    may, wanted = partial(PERMISSIONS.get().may, OPERATION_DESCRIBE, RESOURCE_TYPE_TOPIC), set(request.topics)
-    topics = {one.name: one for one in mirrored_topics(image) if (not wanted or one.name in wanted) and may(one.name)}
+    may_describe, requested_names = (
+        partial(PERMISSIONS.get().may, OPERATION_DESCRIBE, RESOURCE_TYPE_TOPIC),
+        set(request.topics),
+    )
+    topics = {
+        one.name: one
+        for one in mirrored_topics(image)
+        if (not requested_names or one.name in requested_names) and may_describe(one.name)
+    }
     names, token = page(list(topics), request.page_size, request.page_token)
     if request.include_partitions:
         totals = accumulate(len(topics[name].partitions) for name in names)

@@ -37,6 +37,7 @@ RECEIPT = struct.Struct(f">Q16sI{NUMBER.size}sq")
 DEFAULT_WAIT_MS = 5_000
 LONGEST_WAIT_MS = 45_000
 """A Take that may wait longer is answered after this time. Proxies usually give up after 50 or 60 s."""
+# The Protobuf tags of TakeResponse.jobs, Job.receipt (with its length) and the job's count of deliveries.
 _JOBS, _RECEIPT, _DELIVERIES = b"\x0a", b"\x52" + varint(RECEIPT.size), b"\x58"
 _FIRST = _DELIVERIES + varint(1)
 _OFFSET_BYTES = 8
@@ -97,26 +98,34 @@ def take_response(
     settings: QueueSettings | None = None,
 ) -> bytes:
     """Return a serialized TakeResponse. Jobs are encoded by hand, as the records of Subscribe are, and as fast."""
-    rest = pb.TakeResponse(results=response.results)  # type: ignore[arg-type]  # plain ints of the enum
-    rest.suspect, rest.queue_id = response.is_suspect, queue_id
+    other_fields = pb.TakeResponse(results=response.results)  # type: ignore[arg-type]  # plain ints of the enum
+    other_fields.suspect, other_fields.queue_id = response.is_suspect, queue_id
     if settings is not None:
-        rest.max_deliveries, rest.has_dead_letter_topic = settings.max_deliveries, bool(settings.dead_letter_topic)
-    rest.lease.FromMilliseconds(response.lease_ms)
-    rest.waited.FromMilliseconds(response.waited_ms)
+        other_fields.max_deliveries, other_fields.has_dead_letter_topic = (
+            settings.max_deliveries,
+            bool(settings.dead_letter_topic),
+        )
+    other_fields.lease.FromMilliseconds(response.lease_ms)
+    other_fields.waited.FromMilliseconds(response.waited_ms)
     parts: list[bytes] = []
-    current, stamp_ms, upper = None, None, -1
-    opening = time = receipt = offset_end = b""
+    current, stamp_ms, offset_high_bits = None, None, -1
+    partition_fields = time_field = receipt = offset_end = b""
     for topic_id, partition, offset, deliveries, time_ms, key, value, headers, _, _ in response.jobs:  # keep it short
         if (topic_id, partition) != current:
             current = topic_id, partition
-            opening = pb.Job(topic=names[topic_id], partition=partition).SerializeToString()
+            partition_fields = pb.Job(topic=names[topic_id], partition=partition).SerializeToString()
             receipt = _RECEIPT + RECEIPT.pack(queue_id, topic_id, partition, response.lease, 0)[:-_OFFSET_BYTES]
         if time_ms != stamp_ms:
-            stamp_ms, time = time_ms, encode_time(time_ms)
-        if offset >> 7 != upper:
-            upper = offset >> 7
-            offset_end = varint(upper)
-        body = opening + (LOW_OFFSETS[offset & 0x7F] + offset_end if upper else SMALL_OFFSETS[offset]) + time
+            stamp_ms, time_field = time_ms, encode_time(time_ms)
+        # A varint begins with its low 7 bits. The bytes after these are the same for 128 offsets, and are reused.
+        if offset >> 7 != offset_high_bits:
+            offset_high_bits = offset >> 7
+            offset_end = varint(offset_high_bits)
+        body = (
+            partition_fields
+            + (LOW_OFFSETS[offset & 0x7F] + offset_end if offset_high_bits else SMALL_OFFSETS[offset])
+            + time_field
+        )
         if key is not None:
             body += length_delimited(KEY_TEXT if as_text and is_text(key) else KEY, key)
         if value is not None:
@@ -128,5 +137,5 @@ def take_response(
         )
         size = len(body) + len(end)
         parts += (_JOBS, VARINTS[size] if size < TABLE_SIZE else varint(size), body, end)
-    parts.append(rest.SerializeToString())
+    parts.append(other_fields.SerializeToString())
     return b"".join(parts)

@@ -1,6 +1,7 @@
 """QueueService on any node: checks the calls, and passes them to the queue's coordinator or to the controller.
 
 A queue is Kafka's share group. Workers lease its records as jobs with Take, and acknowledge each with a settlement.
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -51,10 +52,10 @@ def _timeout_s(context: Context, more_s: float = 0.0) -> float:
 def _keep_visible(items: MutableSequence[Any]) -> None:
     """Leave out the items of topics that the caller may not describe."""
     permissions = PERMISSIONS.get()
-    for at in reversed(range(len(items) if permissions.is_enforced else 0)):
-        name = items[at] if isinstance(items[at], str) else items[at].topic
+    for index in reversed(range(len(items) if permissions.is_enforced else 0)):
+        name = items[index] if isinstance(items[index], str) else items[index].topic
         if not permissions.may(OPERATION_DESCRIBE, RESOURCE_TYPE_TOPIC, name):
-            del items[at]
+            del items[index]
 
 
 async def _within_quota(meter: QuotaMeter, context: Context, max_jobs: int, *, settles: bool) -> tuple[int, int]:
@@ -133,9 +134,9 @@ class QueueService:
         info = await self._queue_of(request.queue, queue_ids, request.queue_id)
         info = info or await self._changes.ensure(request.queue, QueueSettings(), _timeout_s(context))
 
-        timeout_s, passed_ms = _timeout_s(context, MAX_TAKE_WAIT_MS / 1000), int(1000 * (loop_s() - began_s))
-        wait_ms = min(wait_ms - passed_ms, int(1000 * max(timeout_s / 2, timeout_s - ANSWER_S)))
-        own = WorkerRequest(
+        timeout_s, elapsed_ms = _timeout_s(context, MAX_TAKE_WAIT_MS / 1000), int(1000 * (loop_s() - began_s))
+        wait_ms = min(wait_ms - elapsed_ms, int(1000 * max(timeout_s / 2, timeout_s - ANSWER_S)))
+        worker_request = WorkerRequest(
             info.name,
             info.queue_id,
             request.worker or host_of(context.peer()),
@@ -147,11 +148,11 @@ class QueueService:
             wait_ms=0 if settlements else max(0, wait_ms),  # the results of settlements do not wait for jobs
             is_busy=request.busy,
         )
-        response = _with_all_results(info, queue_ids, await self._router.work(own, timeout_s))
+        response = _with_all_results(info, queue_ids, await self._router.work(worker_request, timeout_s))
         if meter is not None:
             meter.charge(CONSUMED, sum(job.size for job in response.jobs))
-        if passed_ms:
-            response = response._replace(waited_ms=response.waited_ms + passed_ms)
+        if elapsed_ms:
+            response = response._replace(waited_ms=response.waited_ms + elapsed_ms)
         return take_response(info.queue_id, response, topics, as_text=request.text, settings=info.settings)
 
     async def Settle(self, request: pb.SettleRequest, context: Context) -> pb.SettleResponse:  # noqa: N802
@@ -162,8 +163,10 @@ class QueueService:
         if info is None:
             check_name(self._locator.image, request.queue)
         else:
-            own = WorkerRequest(info.name, info.queue_id, "", _of_queue(info, queue_ids, settlements))
-            results = _with_all_results(info, queue_ids, await self._router.work(own, _timeout_s(context))).results
+            worker_request = WorkerRequest(info.name, info.queue_id, "", _of_queue(info, queue_ids, settlements))
+            results = _with_all_results(
+                info, queue_ids, await self._router.work(worker_request, _timeout_s(context))
+            ).results
         return pb.SettleResponse(results=results)
 
     def _topics(self, names: Sequence[str]) -> list[TopicInfo]:
@@ -182,8 +185,12 @@ class QueueService:
             text = f"queue {name!r} was deleted{'' if info is None else ' and made again'} since this worker began"
             raise PenstockError(Reason.UNKNOWN_QUEUE, text, {"queue": name})
         if queue_ids and (info is None or any(queue_id != info.queue_id for queue_id in queue_ids)):
-            named = set(queue_ids)
-            if any(other.queue_id in named for other in self._locator.image.queues.values() if other is not info):
+            receipt_queue_ids = set(queue_ids)
+            if any(
+                other.queue_id in receipt_queue_ids
+                for other in self._locator.image.queues.values()
+                if other is not info
+            ):
                 raise PenstockError(Reason.INVALID_ARGUMENT, f"a receipt is of another queue than {name!r}")
         return info
 
@@ -204,12 +211,14 @@ class QueueService:
     async def CreateQueue(self, request: pb.CreateQueueRequest, context: Context) -> pb.CreateQueueResponse:  # noqa: N802
         """Create a queue, and fix its start offsets in its topics."""
         check_count("topics", len(request.topics), MAX_QUEUE_TOPICS)
-        topics, asked = self._topics(request.topics), changed_by(request.settings, QueueSettings())
-        if asked.dead_letter_topic in request.topics:
-            text = f"topic {asked.dead_letter_topic!r} cannot be both a topic of the queue and its dead-letter topic"
+        topics, requested = self._topics(request.topics), changed_by(request.settings, QueueSettings())
+        if requested.dead_letter_topic in request.topics:
+            text = (
+                f"topic {requested.dead_letter_topic!r} cannot be both a topic of the queue and its dead-letter topic"
+            )
             raise PenstockError(Reason.INVALID_ARGUMENT, text)
         settings = await self._changes.create(
-            request.queue, asked, PERMISSIONS.get(), _timeout_s(context), validate_only=request.validate_only
+            request.queue, requested, PERMISSIONS.get(), _timeout_s(context), validate_only=request.validate_only
         )
         if topics and not request.validate_only:
             try:
@@ -247,9 +256,9 @@ class QueueService:
         """Return the queues that the caller may describe."""
         queues, may = (await self._reader.at_least(request.min_metadata_version, context)).queues, PERMISSIONS.get().may
         names = sorted(name for name in queues if may(OPERATION_DESCRIBE, RESOURCE_TYPE_GROUP, name))
-        shown, token = page(names, request.page_size, request.page_token)
+        page_names, token = page(names, request.page_size, request.page_token)
         timeout_s = min(SUMMARY_S, _timeout_s(context) / 2)
-        summaries = await self._router.summaries([queues[name] for name in shown], timeout_s)
+        summaries = await self._router.summaries([queues[name] for name in page_names], timeout_s)
         for summary in summaries:
             _keep_visible(summary.topics)
         return pb.ListQueuesResponse(queues=summaries, next_page_token=token)

@@ -106,11 +106,12 @@ class CoordinatorRequestRouter(Generic[Coordinator]):
             return getattr(self._stub_of(channel), rpc.name)(request, timeout=left_s)
 
         async def once(is_in_doubt: bool) -> Response:
-            found = coordinator_of(lambda: self._coordinators.find(self._id_of(request)))
-            if isinstance(found, Owner):
-                response: Response = await forwarder.call(found, send, deadline, rpc.effect)
+            destination = coordinator_of(lambda: self._coordinators.find(self._id_of(request)))
+            if isinstance(destination, Owner):
+                response: Response = await forwarder.call(destination, send, deadline, rpc.effect)
             else:
-                response = await here(found, deadline - loop_s())
+                response = await here(destination, deadline - loop_s())
+            # If an earlier attempt may have been applied, an item's error no longer proves that nothing was written.
             for result in getattr(response, "results", ()) if is_in_doubt else ():
                 if result.HasField("error"):
                     result.error.CopyFrom(to_status(unknown_outcome(from_status(result.error))))

@@ -62,14 +62,16 @@ class TransactionLister:
         self, request: pb.ListTransactionsRequest, time_remaining_s: float | None
     ) -> pb.ListTransactionsResponse:
         """Answer ListTransactions."""
-        own = self._own(request)
+        local_page = self._own(request)
         topic = self._coordinators.topic
         if self._forwarder is None or topic is None:
-            return own
-        others = sorted({info.leader for info in topic.partitions} - {self._node_id, NO_LEADER})
+            return local_page
+        other_nodes = sorted({info.leader for info in topic.partitions} - {self._node_id, NO_LEADER})
         deadline_s = loop_s() + min(LIST_TIMEOUT_S, LIST_SHARE * (time_remaining_s or LIST_TIMEOUT_S))
-        answers = await asyncio.gather(*(_ask(self._forwarder, node_id, request, deadline_s) for node_id in others))
-        merged = _merged([own, *answers], request.page_size or DEFAULT_PAGE)
+        answers = await asyncio.gather(
+            *(_ask(self._forwarder, node_id, request, deadline_s) for node_id in other_nodes)
+        )
+        merged = _merged([local_page, *answers], request.page_size or DEFAULT_PAGE)
         for info in topic.partitions:
             if info.leader == NO_LEADER:
                 text = f"partition {info.partition} of {TRANSACTIONS_TOPIC} has no leader now"
@@ -84,32 +86,32 @@ class TransactionLister:
     ) -> pb.ListTransactionsResponse:
         """Like `answer`, with only the ids that the caller may see. The page token names none of the others."""
         _selection(request)  # validates the request
-        asked, found = pb.ListTransactionsRequest(), pb.ListTransactionsResponse()
-        asked.CopyFrom(request)
-        asked.page_size, size = MAX_PAGE, request.page_size or DEFAULT_PAGE
+        page_request, response = pb.ListTransactionsRequest(), pb.ListTransactionsResponse()
+        page_request.CopyFrom(request)
+        page_request.page_size, size = MAX_PAGE, request.page_size or DEFAULT_PAGE
         while True:
-            answer = await self.answer(asked, time_remaining_s())
-            found.transactions.extend(one for one in answer.transactions if is_visible(one.transactional_id))
-            found.errors.extend(answer.errors)
-            asked.page_token = answer.next_page_token
-            if len(found.transactions) > size:
-                del found.transactions[size:]
-                found.next_page_token = encode_token(found.transactions[-1].transactional_id)
-                return found
-            if not asked.page_token:
-                return found
+            answer = await self.answer(page_request, time_remaining_s())
+            response.transactions.extend(one for one in answer.transactions if is_visible(one.transactional_id))
+            response.errors.extend(answer.errors)
+            page_request.page_token = answer.next_page_token
+            if len(response.transactions) > size:
+                del response.transactions[size:]
+                response.next_page_token = encode_token(response.transactions[-1].transactional_id)
+                return response
+            if not page_request.page_token:
+                return response
 
     def _own(self, request: pb.ListTransactionsRequest) -> pb.ListTransactionsResponse:
         """Return a page of the ids that this node coordinates."""
         selection = _selection(request)
-        response, found = pb.ListTransactionsResponse(), dict[str, pb.TransactionSummary]()
+        response, summaries = pb.ListTransactionsResponse(), dict[str, pb.TransactionSummary]()
         for coordinator in self._coordinators.all():
             try:
-                found |= {one.transactional_id: one for one in coordinator.summaries(selection)}
+                summaries |= {one.transactional_id: one for one in coordinator.summaries(selection)}
             except PenstockError as error:
                 response.errors.append(to_status(error))
-        shown, response.next_page_token = page(sorted(found), request.page_size, request.page_token)
-        response.transactions.extend(found[transactional_id] for transactional_id in shown)
+        page_ids, response.next_page_token = page(sorted(summaries), request.page_size, request.page_token)
+        response.transactions.extend(summaries[transactional_id] for transactional_id in page_ids)
         return response
 
 
@@ -139,12 +141,12 @@ def _selection(request: pb.ListTransactionsRequest) -> TransactionListFilter:
 
 def _merged(answers: Sequence[pb.ListTransactionsResponse], size: int) -> pb.ListTransactionsResponse:
     """Return the first `size` ids. Each answer has the first ones of its node, and a token if there are more."""
-    found = {one.transactional_id: one for answer in answers for one in answer.transactions}
-    shown = sorted(found)[:size]
-    is_more = len(found) > size or any(answer.next_page_token for answer in answers)
+    summaries = {one.transactional_id: one for answer in answers for one in answer.transactions}
+    page_ids = sorted(summaries)[:size]
+    is_more = len(summaries) > size or any(answer.next_page_token for answer in answers)
     return pb.ListTransactionsResponse(
-        transactions=[found[transactional_id] for transactional_id in shown],
-        next_page_token=encode_token(shown[-1]) if is_more and shown else "",
+        transactions=[summaries[transactional_id] for transactional_id in page_ids],
+        next_page_token=encode_token(page_ids[-1]) if is_more and page_ids else "",
         errors=[error for answer in answers for error in answer.errors],
     )
 
@@ -245,18 +247,18 @@ def _stuck_problems(one: pb.TransactionSummary) -> Iterator[cluster_service_pb2.
     if ending_ms < STUCK_MS:
         return
     for participant in one.unfinished:
-        where = {"transactional_id": one.transactional_id}
+        details = {"transactional_id": one.transactional_id}
         if participant.group_id:
             name = f"group {participant.group_id!r}"
-            where["group"] = participant.group_id
+            details["group"] = participant.group_id
         else:
             name = f"partition {participant.partition} of {participant.topic!r}"
-            where |= {"topic": participant.topic, "partition": str(participant.partition)}
+            details |= {"topic": participant.topic, "partition": str(participant.partition)}
         why = f": {from_status(participant.error).message}" if participant.HasField("error") else ""
         text = (
             f"the last transaction of {one.transactional_id!r} ended {ending_ms // 1000} s ago, but {name} cannot show "
             f"that{why}"
         )
         yield cluster_service_pb2.HealthProblem(
-            reason="TRANSACTION_STUCK", message=text, metadata=where, age_ms=ending_ms
+            reason="TRANSACTION_STUCK", message=text, metadata=details, age_ms=ending_ms
         )

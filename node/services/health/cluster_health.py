@@ -62,23 +62,23 @@ class NodeConditionsService(conditions_pb2_grpc.ConditionsServiceServicer):
 
     def own(self) -> conditions_pb2.ListConditionsResponse:
         """Return this node's conditions."""
-        answer, now_ms = conditions_pb2.ListConditionsResponse(), monotonic_ms()
+        response, now_ms = conditions_pb2.ListConditionsResponse(), monotonic_ms()
         for condition, since_ms in self._present(now_ms):
             about = {"node_id": str(self._node_id), "file": condition.file, "limit": condition.limit}
             names = {key: name for key, name in (*about.items(), ("queue", condition.queue), *condition.about) if name}
-            found = answer.problems if condition.is_problem else answer.warnings
-            found.add(reason=condition.reason, message=condition.message, metadata=names, age_ms=now_ms - since_ms)
-        answer.MergeFrom(self.progress())
-        answer.warnings.extend(failed_coordinators(self._node_id, self._counters, now_ms))
-        answer.restores.extend(self.restores.sights(self._view.image, now_ms))
-        return answer
+            section = response.problems if condition.is_problem else response.warnings
+            section.add(reason=condition.reason, message=condition.message, metadata=names, age_ms=now_ms - since_ms)
+        response.MergeFrom(self.progress())
+        response.warnings.extend(failed_coordinators(self._node_id, self._counters, now_ms))
+        response.restores.extend(self.restores.sights(self._view.image, now_ms))
+        return response
 
     async def of_all(self, without: Container[int] = ()) -> conditions_pb2.ListConditionsResponse:
         """Return the conditions of all nodes that are not fenced. A node that does not answer is a problem."""
-        found = conditions_pb2.ListConditionsResponse()
+        merged = conditions_pb2.ListConditionsResponse()
         for answer in await asyncio.gather(*(self._ask(one) for one in self.asked() if one not in without)):
-            found.MergeFrom(answer)
-        return found
+            merged.MergeFrom(answer)
+        return merged
 
     def asked(self) -> list[int]:
         """Return the nodes that `of_all` asks."""
@@ -90,9 +90,9 @@ class NodeConditionsService(conditions_pb2_grpc.ConditionsServiceServicer):
         try:
             channel = await self._channel_to(node_id)
             if channel is not None:
-                asked = conditions_pb2.ListConditionsRequest()
+                request = conditions_pb2.ListConditionsRequest()
                 return await conditions_pb2_grpc.ConditionsServiceStub(channel).ListConditions(
-                    asked, timeout=CONDITIONS_TIMEOUT_S
+                    request, timeout=CONDITIONS_TIMEOUT_S
                 )
         except grpc.aio.AioRpcError as error:
             if error.code() is grpc.StatusCode.UNIMPLEMENTED:  # an older version, which has a warning of its own
@@ -158,10 +158,10 @@ class ClusterHealthReporter:
         if has_served:
             self._problem_ages.observe(parts.view.image, parts.controller(), now_ms)
             self._flapping.observe(parts.view.image, now_ms)
-        own = parts.conditions.progress()
-        unsteady = [*self._flapping.problems(now_ms), *self._flapping.warnings(now_ms)]
+        stalls = parts.conditions.progress()
+        flapping = [*self._flapping.problems(now_ms), *self._flapping.warnings(now_ms)]
         shared = with_links(self._problem_ages.summary, self._of_links())
-        self._lasting.observe([*shared, *unsteady, *own.problems, *own.warnings], now_ms)
+        self._lasting.observe([*shared, *flapping, *stalls.problems, *stalls.warnings], now_ms)
 
     async def report(self) -> pb.GetHealthResponse:
         """Ask the other nodes, and return everything."""
@@ -172,8 +172,10 @@ class ClusterHealthReporter:
         for warning in report.warnings:
             if warning.reason == "RESTORE_UNFINISHED":
                 warning.message += f"; {activity(warning, of_nodes.restores, len(parts.conditions.asked()))}"
-        told = (one for one in of_nodes.problems if one.reason != "TRANSACTION_STUCK")  # `more` has their details
-        report.problems.extend([*told, *more])
+        node_problems = (
+            one for one in of_nodes.problems if one.reason != "TRANSACTION_STUCK"
+        )  # `more` has their details
+        report.problems.extend([*node_problems, *more])
         report.warnings.extend(of_nodes.warnings)
         report.healthy = not report.problems
         report.lines.extend([*_lines(report.problems, is_warning=False), *_lines(report.warnings, is_warning=True)])
@@ -182,11 +184,11 @@ class ClusterHealthReporter:
     def counted_here(self, *, is_serving: bool) -> list[pb.HealthProblem]:
         """Return this node's conditions and the problems of links; on the controller also those of the metadata."""
         own = self._parts.conditions.own()
-        found = [*own.problems, *own.warnings]
+        conditions = [*own.problems, *own.warnings]
         if is_serving and self._parts.controller() == self._parts.node_id:
             report = self._of_metadata()
-            return [*found, *report.problems, *report.warnings]
-        return found + self._of_links()
+            return [*conditions, *report.problems, *report.warnings]
+        return conditions + self._of_links()
 
     def _of_links(self) -> list[pb.HealthProblem]:
         return list(link_problems(self._parts.links, self._parts.view.image, monotonic_ms()))
@@ -194,11 +196,11 @@ class ClusterHealthReporter:
     def _of_metadata(self) -> pb.GetHealthResponse:
         image, controller, now_ms = self._parts.view.image, self._parts.controller(), monotonic_ms()
         self._problem_ages.observe(image, controller, now_ms)
-        found, warned = problems(image, controller), [*warnings(image), *unfinished(image)]
-        self._problem_ages.date([*found, *warned], now_ms)
-        found = [*with_links(found, self._of_links()), *self._flapping.problems(now_ms)]
-        warned += self._flapping.warnings(now_ms)
-        return pb.GetHealthResponse(problems=found, warnings=warned, metadata_version=image.version)
+        all_problems, all_warnings = problems(image, controller), [*warnings(image), *unfinished(image)]
+        self._problem_ages.date([*all_problems, *all_warnings], now_ms)
+        all_problems = [*with_links(all_problems, self._of_links()), *self._flapping.problems(now_ms)]
+        all_warnings += self._flapping.warnings(now_ms)
+        return pb.GetHealthResponse(problems=all_problems, warnings=all_warnings, metadata_version=image.version)
 
 
 def _lines(found: Iterable[pb.HealthProblem], *, is_warning: bool) -> Iterator[pb.HealthLine]:

@@ -43,23 +43,28 @@ class FlappingDetector:
 
     def observe(self, image: MetadataImage, now_ms: int) -> None:
         """Count what has changed, and forget what is calm."""
-        former, self._image = self._image, image
-        new = [(key, now_ms) for key, one in image.nodes.items() if one.start_id != former.nodes.get(key, one).start_id]
-        self._starts = [one for one in self._starts if now_ms - one[1] < STARTS_MS and one[0] in image.nodes] + new
-        kept = () if new else self._rows.items()
+        old_image, self._image = self._image, image
+        new_starts = [
+            (key, now_ms) for key, one in image.nodes.items() if one.start_id != old_image.nodes.get(key, one).start_id
+        ]
+        self._starts = [
+            one for one in self._starts if now_ms - one[1] < STARTS_MS and one[0] in image.nodes
+        ] + new_starts
+        kept = () if new_starts else self._rows.items()
         self._rows = {key: row for key, row in kept if now_ms - row.last_ms < CALM_MS and key[0] in image.topics}
         for topic_id, topic in image.topics.items():
-            self._count(former.topics.get(topic_id, topic), topic, now_ms)
+            self._count(old_image.topics.get(topic_id, topic), topic, now_ms)
 
-    def _count(self, former: TopicInfo, topic: TopicInfo, now_ms: int) -> None:
+    def _count(self, old_topic: TopicInfo, topic: TopicInfo, now_ms: int) -> None:
         """Count a topic's partition changes, except new settings and reassignments: an operator asked for those."""
-        if former is topic or former.config_epoch != topic.config_epoch:
+        if old_topic is topic or old_topic.config_epoch != topic.config_epoch:
             return
         rows = self._rows
-        for old, new in zip(former.partitions, topic.partitions, strict=False):  # there may be more now
+        for old, new in zip(old_topic.partitions, topic.partitions, strict=False):  # there may be more now
             key, more = (topic.topic_id, new.partition), new.partition_epoch - old.partition_epoch
             if more and (key in rows or len(rows) < FOLLOWED) and old.replicas == new.replicas and not old.target:
                 since_ms, _, number, left, deserted = rows.get(key) or _Changes(now_ms, now_ms)
+                # The ISR has just shrunk to the old leader alone.
                 if new.isr == (old.leader,) != old.isr:
                     deserted = old.leader
                 rows[key] = _Changes(since_ms, now_ms, number + more, left | {*old.isr} - {*new.isr}, deserted)
@@ -79,7 +84,7 @@ class FlappingDetector:
             if row.number >= CHANGES and (topic := self._image.topics[topic_id]).partitions[index].isr:
                 node_id = min(row.left) if len(row.left) == 1 else row.deserted or topic.partitions[index].leader
                 by_node.setdefault(node_id, []).append((now_ms - row.since_ms, topic.name, index))
-        for node_id, alike in sorted(by_node.items()):
-            text = f"leader or in-sync replicas keep changing around broker {node_id}, in {partitions_text(alike)}"
+        for node_id, partitions in sorted(by_node.items()):
+            text = f"leader or in-sync replicas keep changing around broker {node_id}, in {partitions_text(partitions)}"
             names = {"node_id": str(node_id)}
-            yield HealthProblem(reason="PARTITION_FLAPPING", message=text, metadata=names, age_ms=max(alike)[0])
+            yield HealthProblem(reason="PARTITION_FLAPPING", message=text, metadata=names, age_ms=max(partitions)[0])

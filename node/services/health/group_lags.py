@@ -107,32 +107,32 @@ class GroupLagMonitor:
             self._round.cancel()
 
     async def _measure(self) -> None:
-        present = [group.group_id for group in self.groups()[:MAX_GROUPS]]
-        former, self._measured = self._measured, {}
-        self._measured = {group_id: former[group_id] for group_id in present if group_id in former}
+        group_ids = [group.group_id for group in self.groups()[:MAX_GROUPS]]
+        old_measured, self._measured = self._measured, {}
+        self._measured = {group_id: old_measured[group_id] for group_id in group_ids if group_id in old_measured}
         self._behind = {group_id: self._behind.get(group_id, {}) for group_id in self._measured}
-        left, pace = ROUND_PARTITIONS, LoopWorkBudget()
-        for group_id in sorted(present, key=lambda group_id: self._measured.get(group_id, (0.0, []))[0]):
-            if left <= 0:
+        partitions_left, pace = ROUND_PARTITIONS, LoopWorkBudget()
+        for group_id in sorted(group_ids, key=lambda group_id: self._measured.get(group_id, (0.0, []))[0]):
+            if partitions_left <= 0:
                 return
             try:
                 rows = await self._rows(group_id)
             except PenstockError as error:  # the coordinator moves or loads
                 _log.debug("the lag of group %r cannot be measured now: %s", group_id, error)
                 continue
-            left -= len(rows)
+            partitions_left -= len(rows)
             await pace.admit(GROUP_ITEMS * (1 + len(rows)))
             self._measured[group_id] = (loop_s(), _by_topic(rows))
             self._note_behind(group_id, rows)
 
     def _note_behind(self, group_id: str, rows: list[pb.GroupPartition]) -> None:
         """Track where a group lags. Only owned partitions count, except in classic groups, which record no owners."""
-        former, self._behind[group_id] = self._behind.get(group_id, {}), {}
+        old_behind, self._behind[group_id] = self._behind.get(group_id, {}), {}
         has_owners = any(row.member_id for row in rows)
         for row in rows:
             if row.lag and (row.member_id or not has_owners):
                 key = row.topic, row.partition, row.committed.offset
-                since_s, lag, _ = former.get(key, (loop_s(), row.lag, False))
+                since_s, lag, _ = old_behind.get(key, (loop_s(), row.lag, False))
                 self._behind[group_id][key] = since_s, lag, row.lag > lag
 
     async def _rows(self, group_id: str) -> list[pb.GroupPartition]:
@@ -145,10 +145,10 @@ class GroupLagMonitor:
 
 def _by_topic(rows: Iterable[pb.GroupPartition]) -> list[TopicLag]:
     """Add up what is known. Partitions without a committed offset, or whose leader did not answer, have no lag."""
-    found: dict[str, TopicLag] = {}
+    lags: dict[str, TopicLag] = {}
     for row in rows:
         if row.HasField("lag") and not row.HasField("error"):
-            before = found.get(row.topic, TopicLag(row.topic, 0, 0.0))
+            before = lags.get(row.topic, TopicLag(row.topic, 0, 0.0))
             seconds = max(before.seconds, row.lag_time.ToMilliseconds() / 1000)
-            found[row.topic] = TopicLag(row.topic, before.records + row.lag, seconds)
-    return list(found.values())
+            lags[row.topic] = TopicLag(row.topic, before.records + row.lag, seconds)
+    return list(lags.values())

@@ -50,20 +50,20 @@ class MirrorHealthMonitor:
 
     def _look(self) -> Iterator[int]:
         """Check all mirrored topics once. Yields the cost of each topic, so that RoundRunner can pause."""
-        found, now_ms = [], self._rounds.now_ms
+        mirrored, now_ms = [], self._rounds.now_ms
         if (describe := self._describer()) is not None:
             for topic in mirrored_topics(self._image()):
-                found.append(describe(topic))
+                mirrored.append(describe(topic))
                 yield TOPIC_ITEMS + len(topic.partitions)
-        keys = [(one.topic_id, one.status) for one in found]
+        keys = [(one.topic_id, one.status) for one in mirrored]
         self._since_ms = {key: self._since_ms.get(key, now_ms) for key in keys}
-        self.topics, self.conditions = found, list(self._conditions(found, now_ms))
+        self.topics, self.conditions = mirrored, list(self._conditions(mirrored, now_ms))
 
     def _conditions(self, topics: Sequence[pb.MirroredTopic], now_ms: int) -> Iterator[HealthCondition]:
         """Make one condition for each status, since one process mirrors many topics."""
         for status, patience_ms in PATIENCE_MS.items():
-            alike = (one for one in topics if one.status == status)
-            if lasting := [one for one in alike if now_ms - self._since_ms[one.topic_id, status] >= patience_ms]:
+            with_status = (one for one in topics if one.status == status)
+            if lasting := [one for one in with_status if now_ms - self._since_ms[one.topic_id, status] >= patience_ms]:
                 yield _condition(status, lasting)._replace(unreported_ms=patience_ms)
 
 

@@ -14,11 +14,11 @@ from penstock.v1 import common_pb2 as common
 
 def problems(image: MetadataImage, controller: int | None) -> list[pb.HealthProblem]:
     """Return all problems. Of those with a partition's leader and ISR, only the most severe one is returned."""
-    found = of_cluster(image, controller)
+    result = of_cluster(image, controller)
     for topic in sorted(image.topics.values(), key=lambda topic: topic.name):
         for info in topic.partitions:
-            found += _partition_problems(image.nodes, topic, info)
-    return found + [one.problem() for one in spread.on_shared_machines(image)]
+            result += _partition_problems(image.nodes, topic, info)
+    return result + [one.problem() for one in spread.on_shared_machines(image)]
 
 
 def of_cluster(image: MetadataImage, controller: int | None) -> list[pb.HealthProblem]:
@@ -78,9 +78,9 @@ def _missing_listeners(image: MetadataImage) -> Iterator[pb.HealthProblem]:
     live = [node for _, node in sorted(image.nodes.items()) if not node.fenced]
     for name in sorted({one.name for node in live for one in node.listeners}):
         for protocol in ("client", "kafka"):
-            without = [node.node_id for node in live if getattr(node.listener(name), protocol) is None]
-            if 0 < len(without) < len(live):
-                message = f"brokers {without} lack {listener_key(name, protocol)}, which others have"
+            lacking_nodes = [node.node_id for node in live if getattr(node.listener(name), protocol) is None]
+            if 0 < len(lacking_nodes) < len(live):
+                message = f"brokers {lacking_nodes} lack {listener_key(name, protocol)}, which others have"
                 yield pb.HealthProblem(reason="LISTENER_MISSING", message=message, metadata={"listener": name})
 
 
@@ -119,9 +119,11 @@ def _node_problems(image: MetadataImage, controller: int | None) -> Iterator[pb.
 def _kafka_problem(image: MetadataImage) -> Iterator[pb.HealthProblem]:
     """Report nodes without a Kafka address: Kafka clients cannot use the partitions that they lead."""
     live = [node for _, node in sorted(image.nodes.items()) if not node.fenced]
-    without = [node.node_id for node in live if node.kafka_address is None]
-    if without and len(without) < len(live):
-        message = f"brokers {without} have no listener for Kafka's clients, others have one: set listen.kafka on all"
+    lacking_nodes = [node.node_id for node in live if node.kafka_address is None]
+    if lacking_nodes and len(lacking_nodes) < len(live):
+        message = (
+            f"brokers {lacking_nodes} have no listener for Kafka's clients, others have one: set listen.kafka on all"
+        )
         yield pb.HealthProblem(reason="NO_KAFKA_LISTENER", message=message)
 
 
@@ -262,20 +264,22 @@ class HealthProblemAgeTracker:
 
     def observe(self, image: MetadataImage, controller: int | None, now_ms: int) -> None:
         """Note what has begun, and forget what is over."""
-        former, is_first = self._image, self._began_ms is None
-        is_alike = image.nodes is former.nodes and image.topics is former.topics and controller == self._controller
-        if is_alike and image.voter_change == former.voter_change and not is_first:
+        old_image, is_first = self._image, self._began_ms is None
+        is_unchanged = (
+            image.nodes is old_image.nodes and image.topics is old_image.topics and controller == self._controller
+        )
+        if is_unchanged and image.voter_change == old_image.voter_change and not is_first:
             return
         self._began_ms = now_ms if is_first else self._began_ms
         self._image, self._controller = image, controller
         self.summary = of_cluster(image, controller)
-        found = [*self.summary, *_cluster_warnings(image), *unfinished(image)]
-        self._of_cluster = _go_on(self._of_cluster, map(_key, found), now_ms)
+        cluster_problems = [*self.summary, *_cluster_warnings(image), *unfinished(image)]
+        self._of_cluster = _go_on(self._of_cluster, map(_key, cluster_problems), now_ms)
         badly_spread = [*spread.on_shared_machines(image), *spread.in_too_few_racks(image)]
         keys = ((one.reason, f"{one.topic}/{one.partition}") for one in badly_spread)
         self._of_spread = _go_on(self._of_spread, keys, now_ms)
         self._of_topics = {
-            topic.name: self._of_topic(topic, former.topics.get(topic_id), now_ms)
+            topic.name: self._of_topic(topic, old_image.topics.get(topic_id), now_ms)
             for topic_id, topic in image.topics.items()
         }
         counts = Counter(reason for known in (*self._of_topics.values(), self._of_spread) for reason, _ in known)
@@ -284,12 +288,12 @@ class HealthProblemAgeTracker:
             text = f"`penstock cluster health` names the partitions, of which there are {count}"
             self.summary.append(pb.HealthProblem(reason=reason, message=text))
 
-    def _of_topic(self, topic: TopicInfo, former: TopicInfo | None, now_ms: int) -> dict[Key, int]:
-        known = {} if former is None else self._of_topics[former.name]
-        if topic is former:
-            return known
+    def _of_topic(self, topic: TopicInfo, old_topic: TopicInfo | None, now_ms: int) -> dict[Key, int]:
+        since_ms = {} if old_topic is None else self._of_topics[old_topic.name]
+        if topic is old_topic:
+            return since_ms
         reasons = ((partition_problem(topic, info), info.partition) for info in topic.partitions)
-        return _go_on(known, ((reason, str(partition)) for reason, partition in reasons if reason), now_ms)
+        return _go_on(since_ms, ((reason, str(partition)) for reason, partition in reasons if reason), now_ms)
 
     def date(self, problems: Iterable[pb.HealthProblem], now_ms: int) -> None:
         """Give an age to the problems of the metadata that was observed last."""
@@ -307,5 +311,6 @@ def _key(problem: pb.HealthProblem) -> Key:
     return problem.reason, names.get("partition") or names.get("node_id") or names.get("backup") or ""
 
 
-def _go_on(known: Mapping[Key, int], present: Iterable[Key], now_ms: int) -> dict[Key, int]:
-    return {key: known.get(key, now_ms) for key in present}
+def _go_on(since_ms: Mapping[Key, int], present: Iterable[Key], now_ms: int) -> dict[Key, int]:
+    """Return when each present problem began: a known one keeps its time, and a new one begins now."""
+    return {key: since_ms.get(key, now_ms) for key in present}

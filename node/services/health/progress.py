@@ -67,10 +67,12 @@ class ProgressMonitor:
         age_ms = 0 if self._served_ms is None else self._rounds.now_ms - self._served_ms
         if age_ms < STALL_MS or self._node.is_serving():
             return self._found
-        node_id, found = self._node.node_id, ListConditionsResponse()
+        node_id, response = self._node.node_id, ListConditionsResponse()
         text = f"broker {node_id} runs, but serves nobody: no controller admits it, or its metadata is behind"
-        found.problems.add(reason="BROKER_NOT_SERVING", message=text, metadata={"node_id": str(node_id)}, age_ms=age_ms)
-        return found
+        response.problems.add(
+            reason="BROKER_NOT_SERVING", message=text, metadata={"node_id": str(node_id)}, age_ms=age_ms
+        )
+        return response
 
     def _look(self) -> Iterator[int]:
         self._present, self._next, self.has_members = {}, ListConditionsResponse(), False
@@ -87,14 +89,17 @@ class ProgressMonitor:
         return self._rounds.now_ms - since_ms
 
     def _report(self, reason: str, text: str, age_ms: int, *, is_problem: bool = False, **names: str) -> None:
-        found = self._next.problems if is_problem else self._next.warnings
-        if sum(one.reason == reason for one in found) < NAMED:
-            found.add(reason=reason, message=text, metadata={"node_id": str(self._node.node_id)} | names, age_ms=age_ms)
+        section = self._next.problems if is_problem else self._next.warnings
+        if sum(one.reason == reason for one in section) < NAMED:
+            section.add(
+                reason=reason, message=text, metadata={"node_id": str(self._node.node_id)} | names, age_ms=age_ms
+            )
 
     # ---- partitions
 
     def _of_partitions(self) -> Iterator[int]:
         """Check the partitions that the metadata lists, so that a leadership that never begins is noticed too."""
+        # `stalled` maps the followers that are waited for to their partitions, as (age in ms, topic, index).
         node_id, stalled = self._node.node_id, dict[tuple[int, ...], list[tuple[int, str, int]]]()
         for topic in self._node.image().topics.values():
             for index in [info.partition for info in topic.partitions if info.leader == node_id]:
@@ -104,11 +109,11 @@ class ProgressMonitor:
                     awaited = leader.lacking(self._present[key][1]) if leader else ()
                     stalled.setdefault(awaited, []).append((ms, topic.name, index))
                 yield 2
-        for awaited, alike in stalled.items():
+        for awaited, partitions in stalled.items():
             why = f"brokers {list(awaited)}" if awaited else "its own disk, or for its leadership to begin"
-            text = f"broker {node_id} acknowledges nothing in {partitions_text(alike)}: it waits for {why}"
+            text = f"broker {node_id} acknowledges nothing in {partitions_text(partitions)}: it waits for {why}"
             names = {"peer_id": str(awaited[0])} if awaited else {}
-            self._report("PARTITION_STALLED", text, max(alike)[0], is_problem=True, **names)
+            self._report("PARTITION_STALLED", text, max(partitions)[0], is_problem=True, **names)
 
     def _stalled_ms(self, key: PartitionKey, replica: Partition | None) -> int:
         """Return how long the oldest append has waited, or 0 if that is below STALL_MS or the ISR is too small."""

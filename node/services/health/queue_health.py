@@ -80,20 +80,20 @@ class QueueHealthMonitor:
 
     def _look(self) -> Iterator[int]:
         """Check all queues once. Yields the cost of each queue, so that RoundRunner can pause."""
-        found: list[HealthCondition] = []
+        conditions: list[HealthCondition] = []
         self._present = _RoundObservations()
         for core, write_error in list(self._coordinators()):
             self._present.cores.add(core)
             queues = list(core.queues.values())
             if write_error is not None and queues and self._has_lasted(core):
-                found.append(_cannot_write(queues, write_error))
+                conditions.append(_cannot_write(queues, write_error))
             for queue in queues:
-                found += self._of_vanished(queue, is_loaded=core not in self._former.cores)
+                conditions += self._of_vanished(queue, is_loaded=core not in self._former.cores)
                 if write_error is None:  # otherwise the coordinator is stuck, and the queue's state is stale
-                    found += (*self._of_room(queue), *self._of_letters(queue), *self._of_reads(queue))
-                    found += (_about(queue, *one) for one in queue.warnings() if self._has_lasted((queue, one[0])))
+                    conditions += (*self._of_room(queue), *self._of_letters(queue), *self._of_reads(queue))
+                    conditions += (_about(queue, *one) for one in queue.warnings() if self._has_lasted((queue, one[0])))
                 yield QUEUE_ITEMS + sum(map(len, queue.partitions.values()))
-        self._former, self.conditions = self._present, list(self._limited(found))
+        self._former, self.conditions = self._present, list(self._limited(conditions))
 
     def _has_lasted(self, key: Hashable) -> bool:
         """Note that a condition holds now, and return whether it has lasted long enough to report."""
@@ -105,11 +105,11 @@ class QueueHealthMonitor:
 
         The node's limit of open jobs stops all its queues, so it is not reported here but once, as a reached limit.
         """
-        context, most = queue.context, queue.info.settings.max_open
+        context, max_open = queue.context, queue.info.settings.max_open
         if context.dying >= MAX_DYING:
             why = f"{context.dying} dead letters are not written yet, and the limit is {MAX_DYING}"
-        elif context.open_jobs >= most:
-            why = f"{context.open_jobs} jobs are open, and its max_open is {most}"
+        elif context.open_jobs >= max_open:
+            why = f"{context.open_jobs} jobs are open, and its max_open is {max_open}"
         else:
             return
         if self._has_lasted((queue, "full")):
@@ -153,15 +153,15 @@ class QueueHealthMonitor:
             text = f"has lost {_counted(seen.recent, 'unsettled job')} to retention, a trim or compaction"
             yield _about(queue, "JOBS_VANISHED", text)
 
-    def _limited(self, found: Sequence[HealthCondition]) -> Iterator[HealthCondition]:
+    def _limited(self, conditions: Sequence[HealthCondition]) -> Iterator[HealthCondition]:
         for reason, things in _OF_THE_REST.items():
-            alike = [condition for condition in found if condition.reason == reason]
+            with_reason = [condition for condition in conditions if condition.reason == reason]
             unreported_ms = 0 if reason == "JOBS_VANISHED" else self._patience_ms
-            for condition in heapq.nsmallest(NAMED_QUEUES, alike, key=attrgetter("queue")):
+            for condition in heapq.nsmallest(NAMED_QUEUES, with_reason, key=attrgetter("queue")):
                 yield condition._replace(unreported_ms=unreported_ms)
-            if len(alike) > NAMED_QUEUES:
-                text = f"further {things} on broker {self._node_id}: {len(alike) - NAMED_QUEUES}"
-                yield HealthCondition(reason, text, is_problem=alike[0].is_problem, unreported_ms=unreported_ms)
+            if len(with_reason) > NAMED_QUEUES:
+                text = f"further {things} on broker {self._node_id}: {len(with_reason) - NAMED_QUEUES}"
+                yield HealthCondition(reason, text, is_problem=with_reason[0].is_problem, unreported_ms=unreported_ms)
 
 
 def _about(queue: Queue, reason: str, text: str) -> HealthCondition:

@@ -29,24 +29,24 @@ class RestoreActivityTracker:
 
     def sights(self, image: MetadataImage, now_ms: int) -> list[pb.RestoreSight]:
         """Return for each unfinished restore whether it has sent records to this node, and how long ago."""
-        found = []
+        reports = []
         for backup in _backups(image):
             topic_id, at_ms = self._latest.get(backup, (b"", self._began_ms))
             topic = image.topics.get(topic_id)  # an earlier restore of this backup may have sent the request
             has_sent = topic is not None and topic.config.restoring == backup
-            found.append(pb.RestoreSight(backup=backup, quiet_ms=now_ms - at_ms, has_sent=has_sent))
-        return found
+            reports.append(pb.RestoreSight(backup=backup, quiet_ms=now_ms - at_ms, has_sent=has_sent))
+        return reports
 
 
 def activity(warning: v1.HealthProblem, sights: Sequence[pb.RestoreSight], nodes: int) -> str:
     """Say whether a warning's restore runs. `sights` are from the nodes that answered, of `nodes` that were asked."""
-    own = [sight for sight in sights if sight.backup == warning.metadata["backup"]]
-    sent_ms = min((sight.quiet_ms for sight in own if sight.has_sent), default=QUIET_MS)
+    of_backup = [sight for sight in sights if sight.backup == warning.metadata["backup"]]
+    sent_ms = min((sight.quiet_ms for sight in of_backup if sight.has_sent), default=QUIET_MS)
     if sent_ms < QUIET_MS:
         return f"it last sent records {sent_ms // 1000} s ago, so it still runs or has just stopped"
-    if len(own) < nodes:
+    if len(of_backup) < nodes:
         return "whether it still runs is not known, because not all brokers tell"
-    quiet_ms = min([warning.age_ms, *(sight.quiet_ms for sight in own)])
+    quiet_ms = min([warning.age_ms, *(sight.quiet_ms for sight in of_backup)])
     if quiet_ms < QUIET_MS:
         return "whether it still runs is not known yet"
     return f"it has sent nothing for at least {quiet_ms // 60_000} min, so it was interrupted, or --rate holds it back"

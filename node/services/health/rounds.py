@@ -26,9 +26,9 @@ class RoundRunner:
             return
         if self._round is None:
             self._round, self._due_ms = self._look(), now_ms + self._every_ms
-        left = TURN_ITEMS
+        items_left = TURN_ITEMS
         for items in self._round:
-            left -= items
-            if left <= 0:
+            items_left -= items
+            if items_left <= 0:
                 return
         self._round = None

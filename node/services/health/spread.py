@@ -54,6 +54,7 @@ def in_too_few_racks(image: MetadataImage) -> Iterator[BadlySpreadPartition]:
     @cache
     def fault(replicas: tuple[int, ...]) -> str:
         machines, racks = topology.spread(replicas)
+        # Report only if each replica has its own machine, some share a rack, and a better placement exists.
         if not racks < machines == len(replicas) or not any(topology.better_spreads(replicas, usable)):
             return ""
         return f"has {len(replicas)} replicas in {racks} rack{'s' * (racks != 1)}, and could use more"
@@ -73,7 +74,7 @@ def voters_on_shared_machines(image: MetadataImage) -> Iterator[pb.HealthProblem
 
 def unnamed_machines(image: MetadataImage) -> Iterator[pb.HealthProblem]:
     """Yield a warning if only some nodes name their machine."""
-    without = sorted(node_id for node_id, node in image.nodes.items() if not node.machine)
-    if 0 < len(without) < len(image.nodes):
-        message = f"brokers {without} name no machine, though others do: each counts as a machine of its own"
+    unnamed_nodes = sorted(node_id for node_id, node in image.nodes.items() if not node.machine)
+    if 0 < len(unnamed_nodes) < len(image.nodes):
+        message = f"brokers {unnamed_nodes} name no machine, though others do: each counts as a machine of its own"
         yield pb.HealthProblem(reason="MACHINE_NOT_NAMED", message=message)

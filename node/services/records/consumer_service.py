@@ -47,6 +47,7 @@ from penstock.v1.common_pb2 import TIMESTAMP_TYPE_CREATE
 
 CACHED_BATCH_PREFIXES = 4_096
 """Cache size. The same few batches go to everyone who reads the end of the log."""
+# A Protobuf tag is the field's number << 3, plus its wire type: 2 for bytes and messages, 0 for integers.
 _PAYLOAD = bytes([5 << 3 | 2])  # StoredBatch.batch
 _KAFKA_PAYLOAD = bytes([7 << 3 | 2])  # StoredBatch.kafka_batch
 
@@ -61,8 +62,8 @@ def client_prefix_of(batch: LogBatch) -> bytes:
     prefix = _batch_prefix(base_offset, last_offset, leader_epoch, append_time_ms, len(payload), timestamp_type)
     if not is_kafka(batch.payload):
         return prefix
-    tag = len(prefix) - len(varint(len(batch.payload))) - 1
-    return prefix[:tag] + _KAFKA_PAYLOAD + prefix[tag + 1 :]
+    tag_position = len(prefix) - len(varint(len(batch.payload))) - 1
+    return prefix[:tag_position] + _KAFKA_PAYLOAD + prefix[tag_position + 1 :]
 
 
 @lru_cache(maxsize=CACHED_BATCH_PREFIXES)
@@ -136,7 +137,7 @@ class ConsumePartitionCursor:
         # Leader epoch of the record before fetch_offset, as the client read it. It is compared with this log (KIP-320).
         self.last_epoch = position.last_fetched_epoch if position.HasField("last_fetched_epoch") else None
         self.paused = False
-        self.answered = False
+        self.answered = False  # whether the client has had a first response, which is sent even without batches
         self.unsubscribe: Callable[[], None] = lambda: None
 
 
@@ -241,9 +242,9 @@ class ConsumeStreamHandler:
             raise PenstockError(Reason.INVALID_ARGUMENT, text)
         if len(self._assignments) >= MAX_ASSIGNMENTS:
             raise PenstockError(Reason.OVERLOADED, f"more than {MAX_ASSIGNMENTS} assignments in one stream")
-        former = self._by_partition.get(key)
-        if former is not None:
-            self._end(former)
+        old_assignment_id = self._by_partition.get(key)
+        if old_assignment_id is not None:
+            self._end(old_assignment_id)
         if position.fetch_offset < 0:
             text = f"fetch_offset {position.fetch_offset} is negative"
             refused = twin.ConsumedPartition(assignment_id=position.assignment_id)
@@ -346,31 +347,31 @@ class ConsumeStreamHandler:
         parts, self._refused = self._refused, []
         if parts:
             self._refusals_taken.set()
-        room, size = self._meter.at_once(CONSUMED, self._response_bytes), 0
-        while room > 0 and self._records > 0 and self._bytes > 0 and self._ready:
+        bytes_left, size = self._meter.at_once(CONSUMED, self._response_bytes), 0
+        while bytes_left > 0 and self._records > 0 and self._bytes > 0 and self._ready:
             assignment_id, _ = self._ready.popitem(last=False)
             assignment = self._assignments[assignment_id]
-            batches = await self._read(assignment, min(room, self._bytes, MAX_READ_BYTES))
+            batches = await self._read(assignment, min(bytes_left, self._bytes, MAX_READ_BYTES))
             if batches is None:
                 continue
-            if size and batches and len(batches[0].payload) > room:
+            if size and batches and len(batches[0].payload) > bytes_left:
                 if not assignment.paused:
                     self._ready[assignment_id] = None
                     self._ready.move_to_end(assignment_id, last=False)
                 break
             self._advance(assignment, batches)
             parts += partition_parts(self._head(assignment), batches)
-            sent = sum(len(batch.payload) for batch in batches)
-            room, size = room - max(sent, 1), size + sent
-            self._bytes -= sent
+            batch_bytes = sum(len(batch.payload) for batch in batches)
+            bytes_left, size = bytes_left - max(batch_bytes, 1), size + batch_bytes
+            self._bytes -= batch_bytes
             records = sum(batch.header.record_count for batch in batches)
             self._records -= records
             assignment.partition.traffic.sent_records += records
-            assignment.partition.traffic.sent_bytes += sent
-            self._locator.counters.sent_bytes[self._locality] += sent
+            assignment.partition.traffic.sent_bytes += batch_bytes
+            self._locator.counters.sent_bytes[self._locality] += batch_bytes
             if batches and not records:  # empty batches also take time to read, so report the position now
                 break
-            if batches and room < len(batches[-1].payload):  # a further batch like it would be read in vain
+            if batches and bytes_left < len(batches[-1].payload):  # a further batch like it would be read in vain
                 break
             if size > SMALL_RESPONSE_BYTES and not is_reserved:
                 break

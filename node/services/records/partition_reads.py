@@ -54,7 +54,7 @@ class ForwardingPartitionReader:
         partition = self._locator.leader_of(request.topic_id, request.partition)
         committed = common_pb2.ISOLATION_READ_COMMITTED
         size = min(request.max_bytes, MAX_READ_BYTES)
-        found = await partition.read(PartitionReadRequest(request.offset, max(1, size), committed))
+        batches = await partition.read(PartitionReadRequest(request.offset, max(1, size), committed))
         return [
             data_pb2.StoredBatch(
                 base_offset=batch.base_offset,
@@ -64,5 +64,5 @@ class ForwardingPartitionReader:
                 batch=batch.payload,
                 timestamp_type=batch.timestamp_type,  # type: ignore[arg-type]  # a plain int of the enum
             )
-            for batch in await self._converted.record_batches(partition.key, found)
+            for batch in await self._converted.record_batches(partition.key, batches)
         ]

@@ -288,11 +288,11 @@ class ProduceStreamHandler:
     async def _take(self, request: ProduceStreamRequest) -> None:
         """Append the batches of a request. What they share is checked once."""
         is_answered = request.acks != common_pb2.ACKS_NONE
-        shared: _ProduceRequestOptions | PenstockError
+        options: _ProduceRequestOptions | PenstockError
         try:
-            shared = self._check(request)
+            options = self._check(request)
         except PenstockError as error:
-            shared = error.with_traceback(None)  # a traceback would form a cycle and keep the request
+            options = error.with_traceback(None)  # a traceback would form a cycle and keep the request
         for item in request.batches:
             if self._refusals > MAX_REFUSALS:
                 await self._wait_for_client()
@@ -301,13 +301,13 @@ class ProduceStreamHandler:
             self._reserved -= size
             self._unanswered_bytes += size
             done = partial(self._done, item.batch_number, size, self._is_small, is_answered)
-            if isinstance(shared, PenstockError):
-                done(self._locator.explain(shared, item.topic_id, item.partition))
+            if isinstance(options, PenstockError):
+                done(self._locator.explain(options, item.topic_id, item.partition))
                 continue
             try:
-                self._append(shared, item, done)
+                self._append(options, item, done)
             except UnknownProducerIdOwnerError as error:
-                await self._append_later(partial(self._append, shared, item, done), error.header, item, done)
+                await self._append_later(partial(self._append, options, item, done), error.header, item, done)
             except PenstockError as error:
                 done(self._locator.explain(error, item.topic_id, item.partition))
 
@@ -343,14 +343,14 @@ class ProduceStreamHandler:
         timeout_ms = self._limits.produce_timeout_max_ms
         if request.timeout is not None:
             seconds, nanos = request.timeout
-            asked = 1000 * seconds + int(nanos / 1_000_000)
-            if asked <= 0:
-                raise PenstockError(Reason.INVALID_ARGUMENT, f"timeout is {asked} ms; it must be above 0")
-            timeout_ms = min(timeout_ms, asked)
+            requested_ms = 1000 * seconds + int(nanos / 1_000_000)
+            if requested_ms <= 0:
+                raise PenstockError(Reason.INVALID_ARGUMENT, f"timeout is {requested_ms} ms; it must be above 0")
+            timeout_ms = min(timeout_ms, requested_ms)
         return _ProduceRequestOptions(request.acks, wall_ms(), monotonic_ms() + timeout_ms, request.names_partitions)
 
-    def _append(self, shared: _ProduceRequestOptions, item: ProduceRequestBatch, done: Done) -> None:
-        acks, now_ms, deadline_ms, is_named = shared
+    def _append(self, options: _ProduceRequestOptions, item: ProduceRequestBatch, done: Done) -> None:
+        acks, now_ms, deadline_ms, is_named = options
         _, topic_id, index, expected_offset, leader_epoch, payload = item
         permissions, is_guarded = self._permissions, self._is_guarded
         topic = self._locator.topic_of(topic_id)

@@ -106,8 +106,8 @@ def new_records(records: Records, now_ms: int) -> list[NewRecord]:
 
 def response_of(request: pb.PublishRequest, published: Published) -> pb.PublishResponse:
     """Return the response to a request for one partition."""
-    (first, duplicate), partition, response = published, request.partition, pb.PublishResponse()
-    for offset in range(first, first + len(request.records)):
+    (base_offset, duplicate), partition, response = published, request.partition, pb.PublishResponse()
+    for offset in range(base_offset, base_offset + len(request.records)):
         response.records.add(partition=partition, offset=offset, duplicate=duplicate)
     return response
 
@@ -203,14 +203,14 @@ class PublishHandler:
                 ]
                 return merged(groups.values(), await asyncio.gather(*parts, return_exceptions=True))
             (request.partition,) = groups
-            own = PublishBatch(request, records, size, topic, deadline)
-            return response_of(request, await self._share(own))
+            batch = PublishBatch(request, records, size, topic, deadline)
+            return response_of(request, await self._share(batch))
         finally:
             self.unanswered.remove(size, is_small=is_small)
 
     async def _publish_part(self, part: pb.PublishRequest, topic: TopicInfo, deadline: float) -> pb.PublishResponse:
-        own = PublishBatch(part, part.records[:], part.ByteSize(), topic, deadline)
-        return response_of(part, await self._share(own))
+        batch = PublishBatch(part, part.records[:], part.ByteSize(), topic, deadline)
+        return response_of(part, await self._share(batch))
 
     def _passes(self, topic: TopicInfo, records: Records) -> bool:
         """Check the records. Return False if a schema is unknown, which may just not have arrived yet."""
@@ -262,11 +262,11 @@ class PublishHandler:
         self._turn_bytes += size
         return self._turn % count
 
-    def _share(self, own: PublishBatch) -> Awaitable[Published]:
+    def _share(self, batch: PublishBatch) -> Awaitable[Published]:
         """Append the records, which are for one partition, sharing a batch with other calls if that is allowed."""
-        if own.topic.partitions[own.partition].leader == self._node_id:
-            return self._to_leader(own)
-        return self._forwarded.publish(own)
+        if batch.topic.partitions[batch.partition].leader == self._node_id:
+            return self._to_leader(batch)
+        return self._forwarded.publish(batch)
 
     def _to_leader(self, batch: PublishBatch) -> Awaitable[Published]:
         """Append on the leader. After an unknown outcome, only a call with a request_id is repeated."""
@@ -287,7 +287,7 @@ class PublishHandler:
         owner = leader_of(batch.topic, info, self._image)
         send = self._send_multiplexed if self._may_multiplex(batch, info.leader) else self._send_unary
         try:
-            first = await self._forwarder.call(owner, partial(send, batch), batch.deadline, effect)
+            first_record = await self._forwarder.call(owner, partial(send, batch), batch.deadline, effect)
         except PenstockError as error:
             if error.reason is Reason.UNSUPPORTED:  # the leader was downgraded, and has not registered yet
                 raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"node {info.leader} is starting") from error
@@ -296,7 +296,7 @@ class PublishHandler:
             # One of the two nodes has old metadata. If it is this one, the next attempt finds nothing here either.
             text = f"node {info.leader} does not know partition {info.partition} of {batch.topic.name!r} yet"
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text) from error
-        return new(Published, (first.offset, first.duplicate))
+        return new(Published, (first_record.offset, first_record.duplicate))
 
     def _may_multiplex(self, batch: PublishBatch, leader: int) -> bool:
         """Whether a batch travels on the stream to its leader. A large one would hold up the others there."""
@@ -329,8 +329,8 @@ class PublishHandler:
         await self.passed_on.hold(size)
         try:
             topic, _ = self._locator.known(topic_id, request.partition)
-            own = PublishBatch(request, request.records[:], size, topic, min(deadline, loop_s() + self.limit_s))
-            return await self._led.publish(own)
+            batch = PublishBatch(request, request.records[:], size, topic, min(deadline, loop_s() + self.limit_s))
+            return await self._led.publish(batch)
         finally:
             self.passed_on.remove(size, is_small=size <= SMALL_BYTES)
 

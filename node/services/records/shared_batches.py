@@ -82,6 +82,7 @@ class _PendingPublishCall(asyncio.Future[Published]):
     def __init__(self, own: PublishBatch, queue: "_PartitionPublishQueue", deadlines: "_CallDeadlines") -> None:
         super().__init__()
         self.own = own
+        """The call's own records, as a batch that is not shared."""
         self.queue = queue
         self.batch: _SharedPublishBatch | None = None
         self.deadlines = deadlines
@@ -206,10 +207,10 @@ class PublishBatchAccumulator:
 
     async def _go_first(self, key: _Key, queue: _PartitionPublishQueue, own: PublishBatch) -> Published:
         """Send the records of a call that need not wait, in its own task."""
-        former = self._queues.get(key)
+        old_queue = self._queues.get(key)
         self._queues[key] = queue
-        if former is not None:  # its leader may never answer
-            self._send_waiting(key, queue, former.waiting)
+        if old_queue is not None:  # it is of an earlier leader epoch, whose leader may never answer
+            self._send_waiting(key, queue, old_queue.waiting)
         queue.under_way.append(own)
         try:
             return await self._append(own)
@@ -261,9 +262,9 @@ class PublishBatchAccumulator:
                 else:
                     call.fail(PenstockError(error.reason, error.message, error.metadata))
             return
-        present = batch.release()
+        remaining_calls = batch.release()
         for call in batch.sent:
-            if call in present:
+            if call in remaining_calls:
                 call.set_result(new(Published, (offset, duplicate)))
                 self._deadlines.forget(call)
             offset += len(call.own.records)
@@ -322,5 +323,8 @@ def _error_at_deadline(call: _PendingPublishCall) -> PenstockError:
         return PenstockError(Reason.OUTCOME_UNKNOWN, "the replicas did not acknowledge the records in time")
     ahead = call.queue.under_way if call.batch is None else [call.batch]
     refusals = [batch.refusal for batch in ahead if batch.refusal]
-    late = Reason.OVERLOADED, "the partition did not take earlier records in time, and these were not sent; try again"
-    return PenstockError(*(refusals[0] if refusals else late))
+    overloaded = (
+        Reason.OVERLOADED,
+        "the partition did not take earlier records in time, and these were not sent; try again",
+    )
+    return PenstockError(*(refusals[0] if refusals else overloaded))

@@ -108,8 +108,8 @@ def client_refusal(own: NodeAddressee, named: Mapping[str, Any]) -> PenstockErro
     # If the caller names a UUID that this node lacks, the node may lag or be in another cluster of that name: refuse.
     if cluster_id != own_id or (own.cluster_uuid != UNKNOWN and not _is_named(own.cluster_uuid, cluster_uuid)):
         text = other_cluster(cluster_id.decode(errors="replace"), cluster_uuid)
-        told = {SUCCESSOR: own.cluster_uuid} if succeeds(own.cluster_uuid, cluster_uuid) else {}
-        return PenstockError(Reason.NOT_SERVING, text, {WRONG_ADDRESSEE: OTHER_CLUSTER, **told})
+        successor = {SUCCESSOR: own.cluster_uuid} if succeeds(own.cluster_uuid, cluster_uuid) else {}
+        return PenstockError(Reason.NOT_SERVING, text, {WRONG_ADDRESSEE: OTHER_CLUSTER, **successor})
     node_id = named.get(NODE_ID_KEY)
     if node_id is not None and node_id != str(own.node_id):
         text = f"this is node {own.node_id}, but the call is for node {node_id[:SHOWN_CHARACTERS]}"
@@ -147,14 +147,14 @@ class ClientTargetCheckInterceptor(grpc.aio.ServerInterceptor):
 
     async def _check(self, method: str, context: Context, *, tells: bool) -> None:
         """Check a call's target. With `tells`, a successful call's trailers name the cluster if the caller asks."""
-        own, named = self._own(), dict(iter(context.invocation_metadata() or ()))
-        if forwarded_to(method, named) is not None:
-            del named[NODE_ID_KEY]
-        refused = client_refusal(own, named)
+        own, call_metadata = self._own(), dict(iter(context.invocation_metadata() or ()))
+        if forwarded_to(method, call_metadata) is not None:
+            del call_metadata[NODE_ID_KEY]
+        refused = client_refusal(own, call_metadata)
         if refused is not None:
             if WRONG_ADDRESSEE in refused.metadata:
                 self._complaints.say(f"refused a call from {host_of(context.peer())}: {refused.message}")
             raise refused
-        if tells and named.get(CLUSTER_UUID_KEY) in {ASKING, UPGRADED}:
+        if tells and call_metadata.get(CLUSTER_UUID_KEY) in {ASKING, UPGRADED}:
             uuid = ((CLUSTER_UUID_KEY, own.cluster_uuid),) if own.cluster_uuid != UNKNOWN else ()
             context.set_trailing_metadata(((CLUSTER_ID_KEY, own.cluster_id.encode()), *uuid))

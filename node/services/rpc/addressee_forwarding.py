@@ -77,12 +77,12 @@ class AddresseeForwardingInterceptor(grpc.aio.ServerInterceptor):
         return changed(handler, lambda behavior: partial(self._serve, method, behavior))
 
     async def _serve(self, method: str, behavior: Behavior, request: Message, context: Context) -> Message:
-        named = forwarded_to(method, dict(iter(context.invocation_metadata() or ())))
-        if named is None or named == str(self._node_id):
+        target_id = forwarded_to(method, dict(iter(context.invocation_metadata() or ())))
+        if target_id is None or target_id == str(self._node_id):
             return await behavior(request, context)
-        node_id = next((known for known in self._locator.image.nodes if str(known) == named), None)
+        node_id = next((known for known in self._locator.image.nodes if str(known) == target_id), None)
         if node_id is None:
-            raise PenstockError(Reason.NOT_SERVING, f"node {self._node_id} knows no node {named[:20]!r}")
+            raise PenstockError(Reason.NOT_SERVING, f"node {self._node_id} knows no node {target_id[:20]!r}")
         node = self._locator.image.nodes[node_id]
         if node.fenced and not self._runs(node_id):
             raise PenstockError(Reason.NOT_SERVING, f"node {node_id} is down")
@@ -136,5 +136,7 @@ def forwarded_calls(behavior_of: Callable[[str], Behavior]) -> grpc.GenericRpcHa
 
 
 def _message_types(method: str) -> tuple[type[Message], type[Message]]:
-    described = descriptor_pool.Default().FindMethodByName(method[1:].replace("/", "."))
-    return message_factory.GetMessageClass(described.input_type), message_factory.GetMessageClass(described.output_type)
+    descriptor = descriptor_pool.Default().FindMethodByName(method[1:].replace("/", "."))
+    return message_factory.GetMessageClass(descriptor.input_type), message_factory.GetMessageClass(
+        descriptor.output_type
+    )
