@@ -11,7 +11,7 @@ from penstock.v1 import common_pb2
 
 T = TypeVar("T")
 NEVER_MS = 1 << 62
-_THRESHOLD: Final = 0
+_THRESHOLD: Final = 0  # its index in an entry of OffsetWaitQueue
 
 
 class AppendRequest(NamedTuple):
@@ -29,7 +29,8 @@ class AppendRequest(NamedTuple):
     leader_epoch: int | None = None
     timestamp_type: int = common_pb2.TIMESTAMP_TYPE_CREATE
     is_named: bool = False
-    """Whether the producer will list this partition in its request to end the batch's transaction (rule 33)."""
+    """Whether the producer will list this partition in its request to end the batch's transaction (rule 33 of
+    docs/replication-rules.md)."""
     continues_sequence: bool = False
     """Whether the producer keeps its sequence in a new epoch (node/listeners/kafka/records/sequences.py)."""
 
@@ -118,27 +119,27 @@ class OffsetWaitQueue(deque[tuple[int, int, int, T]]):
         """Remove and return the items whose deadline has passed."""
         if now_ms < self._earliest_ms:
             return []
-        late = []
+        expired_items = []
         for threshold, end_offset, deadline_ms, item in self._take_all():
             if deadline_ms <= now_ms:
-                late.append(item)
+                expired_items.append(item)
             else:
                 self.append((threshold, end_offset, deadline_ms, item))
                 self._earliest_ms = min(self._earliest_ms, deadline_ms)
-        return late
+        return expired_items
 
     def above(self, offset: int) -> list[T]:
         """Remove and return the items that need more than `offset`, because it will not be reached.
 
         The others keep waiting.
         """
-        taken = []
+        unreachable = []
         for _, end_offset, deadline_ms, item in self._take_all():
             if end_offset > offset:
-                taken.append(item)
+                unreachable.append(item)
             else:
                 self.add_waiter(end_offset, deadline_ms, item)
-        return taken
+        return unreachable
 
     def drain(self, offset: int) -> tuple[list[T], list[T]]:
         """Remove all items. Return those that `offset` satisfies, and those that it does not."""

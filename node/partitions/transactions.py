@@ -12,6 +12,8 @@ A transaction is undecided until its marker is below the high watermark (rule 38
 
 The last stable offset is reliable only once the high watermark has reached the start of this leader epoch (rule 12).
 Until then, markers from earlier epochs may still be above the high watermark.
+
+`local` is always a PartitionTransaction: this partition's part of a transaction. Rules: docs/replication-rules.md.
 """
 
 from bisect import bisect_right
@@ -62,11 +64,12 @@ class PartitionTransaction:
         self.transaction = transaction
         self.first_offset = first_offset
         self.standing = TransactionRegistrationStatus.UNKNOWN
-        """What a coordinator has said in this leadership."""
+        """The transaction's status, as a coordinator has reported it in this leadership."""
         self.marker_offset: int | None = None
         self.ask_ms = ask_ms
+        """When to query the coordinator next."""
         self.is_asked = False
-        """An answer is on its way."""
+        """Whether a query was sent and is not answered yet."""
         self.is_named = False
         """Whether the producer will list this partition in its request to end the transaction."""
 
@@ -84,18 +87,18 @@ class PartitionTransactionTracker:
 
     def __init__(self, found: Iterable[OpenTransaction] = (), now_ms: int = 0) -> None:
         """`found` has the transactions that are open in the log when the leadership begins."""
-        first = [
+        open_transactions = [
             PartitionTransaction(TransactionKey(row.producer_id, row.producer_epoch), row.first_offset, now_ms)
             for row in sorted(found, key=lambda row: row.first_offset)
         ]
-        self._open = {local.transaction.producer_id: local for local in first}
-        self._undecided = OrderedDict((local.transaction, local) for local in first)
+        self._open = {local.transaction.producer_id: local for local in open_transactions}
+        self._undecided = OrderedDict((local.transaction, local) for local in open_transactions)
         """The undecided transactions, ordered by first offset."""
         self._marked: deque[PartitionTransaction] = deque()
         """The transactions whose markers are appended but not committed, by offset."""
         self._unwritten: dict[int, PartitionTransaction] = {}
         """The decided transactions that have no marker yet, by producer id."""
-        self._ask_ms = min((local.ask_ms for local in first), default=NEVER_MS)
+        self._ask_ms = min((local.ask_ms for local in open_transactions), default=NEVER_MS)
 
     def __len__(self) -> int:
         """Return the number of open transactions."""
@@ -135,7 +138,7 @@ class PartitionTransactionTracker:
         local.is_named |= is_named
         return local
 
-    # ---- questions to coordinators (rule 34)
+    # ---- queries to coordinators (rule 34)
 
     def must_ask(self, local: PartitionTransaction, now_ms: int, *, is_urgent: bool = False) -> bool:
         """Whether to ask about a transaction now. After True the caller asks.
@@ -154,9 +157,9 @@ class PartitionTransactionTracker:
         if now_ms < self._ask_ms:
             return []
         self._ask_ms = NEVER_MS
-        found = [local for local in self._open.values() if self.must_ask(local, now_ms)]
+        due_transactions = [local for local in self._open.values() if self.must_ask(local, now_ms)]
         self._ask_ms = min((local.ask_ms for local in self._open.values() if not local.is_decided), default=NEVER_MS)
-        return found
+        return due_transactions
 
     def _ask_at(self, local: PartitionTransaction, ask_ms: int) -> None:
         local.ask_ms = ask_ms
@@ -304,18 +307,18 @@ def has_transactions(batches: Iterable[LogBatch]) -> bool:
 
 def visible(batches: Sequence[LogBatch], aborted: frozenset[int]) -> list[LogBatch]:
     """Replace markers and aborted batches by empty ones. Neighbours of one leader epoch become one."""
-    shown: list[LogBatch] = []
+    result: list[LogBatch] = []
     was_hidden = False
     for batch in batches:
         is_hidden = batch.header.control or batch.base_offset in aborted
         if not is_hidden:
-            shown.append(batch)
-        elif was_hidden and shown[-1].leader_epoch == batch.leader_epoch:
-            shown[-1] = shown[-1]._replace(last_offset=batch.last_offset)
+            result.append(batch)
+        elif was_hidden and result[-1].leader_epoch == batch.leader_epoch:
+            result[-1] = result[-1]._replace(last_offset=batch.last_offset)
         else:
-            shown.append(_emptied(batch))
+            result.append(_emptied(batch))
         was_hidden = is_hidden
-    return shown
+    return result
 
 
 def _emptied(batch: LogBatch) -> LogBatch:

@@ -55,10 +55,10 @@ class AccessControlSubsystem:
         self._view = view
         self._wall, wall_ms = wall, wall.now_ms
         self._data_dir = config.data_dir
-        writes = self.is_on or bool(settings.audit_log)
+        has_audit_log = self.is_on or bool(settings.audit_log)
         path = config.data_dir / (settings.audit_log or "audit.log")
         self.audit: AuditLog | NoAuditLog = NoAuditLog()
-        if writes:
+        if has_audit_log:
             self.audit = (AuditLog if self.is_on else ChangesOnlyAuditLog)(path, wall_ms)
         self.authorizer = Authorizer(
             lambda: view.image.access, settings.administrators, self.audit, enforces=settings.mode == "on"
@@ -67,7 +67,7 @@ class AccessControlSubsystem:
         self.authenticator = Authenticator(
             lambda: view.image.access, names_by(settings.certificate_names), wall_ms, web_tokens
         )
-        self.guard = AccessGuard(self.authenticator, self.authorizer, self.audit) if writes else None
+        self.guard = AccessGuard(self.authenticator, self.authorizer, self.audit) if has_audit_log else None
         """The guard in front of the APIs, or None if everything is allowed and nothing is audited."""
         self.changes = AccessChangeSubmitter(view, controller, others)
 
@@ -90,8 +90,10 @@ class AccessControlSubsystem:
                 _log.warning("the cluster does not know its first administrator %r yet: %s", change.name, error)
                 await asyncio.sleep(RETRY_S)
                 continue
-            told = "is the first administrator" if created else "is not the first administrator: there are users"
-            _log.info("%r %s", change.name, told)
+            outcome_text = (
+                "is the first administrator" if created else "is not the first administrator: there are users"
+            )
+            _log.info("%r %s", change.name, outcome_text)
             forget_administrator(self._data_dir)
             return
 

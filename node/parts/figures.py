@@ -59,16 +59,16 @@ class FiguresService(services.FiguresServiceServicer):
             return error
 
     def _own(self, request: pb.GetFiguresRequest) -> pb.GetFiguresResponse:
-        answer = pb.GetFiguresResponse(serving=self._parts.is_serving(), usage=self._usage())
+        response = pb.GetFiguresResponse(serving=self._parts.is_serving(), usage=self._usage())
         if request.traffic_of or request.traffic_of_all:
-            answer.traffic.extend(self._traffic(request))
+            response.traffic.extend(self._traffic(request))
         if request.sizes_of:
-            answer.sizes.extend(self._sizes(request.sizes_of))
+            response.sizes.extend(self._sizes(request.sizes_of))
         for coordinator in self._parts.groups.coordinators.all() if request.groups_of else ():
             if coordinator.state is CoordinatorState.ACTIVE:
-                answer.groups.extend(coordinator.groups_in(request.groups_of))
-                answer.coordinators += 1
-        return answer
+                response.groups.extend(coordinator.groups_in(request.groups_of))
+                response.coordinators += 1
+        return response
 
     def _traffic(self, request: pb.GetFiguresRequest) -> list[pb.TrafficStep]:
         topics, history = self._parts.view.image.topics, self._parts.node_health.traffic
@@ -79,12 +79,12 @@ class FiguresService(services.FiguresServiceServicer):
         return [pb.TrafficStep(missed=True) if step is None else pb.TrafficStep(**step._asdict()) for step in steps]
 
     def _sizes(self, topic_ids: Iterable[bytes]) -> list[pb.LogSizes]:
-        found: dict[bytes, dict[int, int]] = {topic_id: {} for topic_id in topic_ids}
+        sizes_by_topic: dict[bytes, dict[int, int]] = {topic_id: {} for topic_id in topic_ids}
         for log in self._parts.store.logs():
-            if (sizes := found.get(log.key.topic_id)) is not None:
+            if (sizes := sizes_by_topic.get(log.key.topic_id)) is not None:
                 sizes[log.key.partition] = log.state.size_bytes
         return [
             pb.LogSizes(topic_id=topic_id, partitions=sizes.keys(), size_bytes=sizes.values())
-            for topic_id, sizes in found.items()
+            for topic_id, sizes in sizes_by_topic.items()
             if sizes
         ]

@@ -112,12 +112,12 @@ class ConsumerGroupSubsystem:
             differences=self._differences,
             pace=self._pace,
         )
-        bounds = GroupLimits(
+        group_limits = GroupLimits(
             limits.group_session_timeout_min_ms,
             limits.group_session_timeout_max_ms,
             takeover_grace_ms=2 * limits.session_timeout_ms,
         )
-        return GroupMembershipManager(members_dependencies, coordinator, bounds)
+        return GroupMembershipManager(members_dependencies, coordinator, group_limits)
 
     async def _propose(self, changes: Sequence[metadata_pb2.GroupChange]) -> Sequence[metadata_pb2.ChangeResult]:
         """Send changes of groups to the controller, and wait until this node's metadata shows them."""
@@ -129,18 +129,20 @@ class ConsumerGroupSubsystem:
     def counts(self) -> list[Count]:
         """Return how much of each count limit is used by the groups that this node coordinates."""
         node = self._dependencies
-        found = of_groups(node.view.image.groups_led_by(node.config.node_id))
-        return [*found, *(count for coordinator in self.coordinators.all() for count in coordinator.counts())]
+        metadata_counts = of_groups(node.view.image.groups_led_by(node.config.node_id))
+        return [*metadata_counts, *(count for coordinator in self.coordinators.all() for count in coordinator.counts())]
 
     def service(self, reader: MetadataReader) -> GroupService:
         """Return the service for callers at any node."""
-        calls = GroupRequestRouter(self.coordinators, self._forwarder)
-        return GroupService(self.coordinators, calls, reader, self.leaders, self._dependencies.locator.owners)
+        router = GroupRequestRouter(self.coordinators, self._forwarder)
+        return GroupService(self.coordinators, router, reader, self.leaders, self._dependencies.locator.owners)
 
     def handlers(self, reader: MetadataReader) -> tuple[grpc.GenericRpcHandler, grpc.GenericRpcHandler]:
         """Return the service for the client listener, and the calls that other nodes forward to the peer listener."""
-        peers = GroupService(self.coordinators, GroupRequestRouter(self.coordinators, None), reader, self.leaders)
-        return self.service(reader).handler(), peers.peer_handler()
+        peer_service = GroupService(
+            self.coordinators, GroupRequestRouter(self.coordinators, None), reader, self.leaders
+        )
+        return self.service(reader).handler(), peer_service.peer_handler()
 
     def mirror_service(self, reader: MetadataReader, *, forwards: bool = True) -> MirrorService:
         """Return the service for mirrors, whose offsets and states these coordinators keep."""

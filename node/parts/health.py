@@ -95,8 +95,8 @@ class HealthSubsystem:
         self._parts = parts
         self._counted = [self._own_counts, *parts.counted]
         # With grpcio, the clients of named listeners are passed on to the main port, and count there.
-        named = {} if parts.config.grpc_library == "grpcio" else parts.config.named_addresses("client")
-        ports = [address.port for address in (parts.config.client_listen, *named.values())]
+        named_listeners = {} if parts.config.grpc_library == "grpcio" else parts.config.named_addresses("client")
+        ports = [address.port for address in (parts.config.client_listen, *named_listeners.values())]
         self._grpc = PortConnectionCounter(ports, lambda: 2 * parts.platform.open_files()[0] >= MAX_CONNECTIONS)
         self._queues = QueueHealthMonitor(node_id, self._serving_coordinators, limits.session_timeout_ms)
         self.mirrors = MirrorHealthMonitor(lambda: parts.view.image, self._mirror_describer)
@@ -111,7 +111,7 @@ class HealthSubsystem:
             )
         )
         identities = NodeIdentityMonitor(parts.raft)
-        measured = HealthMonitorDependencies(
+        monitor_dependencies = HealthMonitorDependencies(
             node_id,
             parts.clock,
             parts.writer.slow_commits,
@@ -127,7 +127,7 @@ class HealthSubsystem:
             ),
             self._of_store,
         )
-        self.vitals = NodeHealthMonitor(measured, EventLoopLagDetector(TICK_MS, limits.slow_loop_ms))
+        self.vitals = NodeHealthMonitor(monitor_dependencies, EventLoopLagDetector(TICK_MS, limits.slow_loop_ms))
         self.group_lags = GroupLagMonitor(node_id, lambda: parts.view.image, parts.group_coordinators, parts.leaders)
         self.traffic = TrafficHistory(parts.replicas.counters, monotonic_ms())
         self._progress = self._watch_progress()
@@ -145,13 +145,13 @@ class HealthSubsystem:
 
     def _watch_progress(self) -> ProgressMonitor:
         parts = self._parts
-        kinds = (parts.group_coordinators.all, parts.transaction_coordinators, parts.queue_coordinators)
+        listers = (parts.group_coordinators.all, parts.transaction_coordinators, parts.queue_coordinators)
         sources = ProgressSources(
             parts.config.node_id,
             lambda: parts.view.image,
             parts.is_serving,
             parts.replicas.find,
-            lambda: [coordinator for kind in kinds for coordinator in kind()],
+            lambda: [coordinator for lister in listers for coordinator in lister()],
             self.group_lags.uncommitted,
             parts.unacknowledged,
         )
@@ -170,23 +170,28 @@ class HealthSubsystem:
 
     def counts(self) -> list[Count]:
         """Return the highest count of each limit on this node. Only the controller reports those of the metadata."""
-        found = sorted((count for counts in self._counted for count in counts()), key=lambda count: count.used)
-        return list({count.limit: count for count in found}.values())
+        ascending = sorted((count for counts in self._counted for count in counts()), key=lambda count: count.used)
+        # Of several counts of one limit, the dict keeps the last, which is the highest.
+        return list({count.limit: count for count in ascending}.values())
 
     def _own_counts(self) -> Iterator[Count]:
         parts, node_id = self._parts, self._parts.config.node_id
         if self._has_served() and parts.controller() == node_id:
             yield from of_metadata(parts.view.image)
-        opened = ((count, one.name) for one in parts.replicas.partitions() if (count := one.open_transaction_count))
-        yield highest(CountLimit.OPEN_TRANSACTIONS, OPEN_TRANSACTIONS, "partition", opened)
+        open_counts = (
+            (count, one.name) for one in parts.replicas.partitions() if (count := one.open_transaction_count)
+        )
+        yield highest(CountLimit.OPEN_TRANSACTIONS, OPEN_TRANSACTIONS, "partition", open_counts)
         if (connections := self._grpc.last_count()) is not None:
             yield Count(CountLimit.GRPC_CONNECTIONS, connections, MAX_CONNECTIONS, f"broker {node_id}")
         jobs = sum(one.core.context.open_jobs for one in self._serving_coordinators())
         yield Count(CountLimit.QUEUE_OPEN_JOBS, jobs, parts.config.limits.queue_open_jobs, f"broker {node_id}")
 
     def _serving_coordinators(self) -> list[WatchedCoordinator]:
-        found = self._parts.queue_coordinators()
-        return [WatchedCoordinator(one.core, one.refusal) for one in found if one.state is CoordinatorState.ACTIVE]
+        coordinators = self._parts.queue_coordinators()
+        return [
+            WatchedCoordinator(one.core, one.refusal) for one in coordinators if one.state is CoordinatorState.ACTIVE
+        ]
 
     def _mirror_describer(self) -> Describe | None:
         """Return a function that describes a mirrored topic, or None if another node reports on mirrors.

@@ -17,10 +17,11 @@ def page_listener(
     pages: Routes, address: Endpoint, tls: ClientListenerTls | None, budget: NodeBudget | None = None
 ) -> HttpListener:
     """Return a listener for these pages. Health pages need no client certificate, since probes cannot present one."""
+    # `must_show` means that clients must present a certificate. `certified` has the paths that require one.
     certified = [path for path in pages if not path.startswith(HEALTH)] if tls is not None and tls.must_show else []
-    admitting = None if tls is None else tls.admitting_all()
+    tls_for_all = None if tls is None else tls.admitting_all()
     connect = partial(HttpPageConnection, pages, certified=certified)
-    return HttpListener(connect, address, admitting, HttpLimits(MAX_CONNECTIONS, budget))
+    return HttpListener(connect, address, tls_for_all, HttpLimits(MAX_CONNECTIONS, budget))
 
 
 def compacting_listener(address: Endpoint, tls: ClientListenerTls | None) -> HttpListener:

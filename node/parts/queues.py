@@ -40,6 +40,7 @@ from penstock.raft.metadata.view import MetadataCache
 from penstock.v1.access_service_pb2 import OPERATION_READ, OPERATION_WRITE, RESOURCE_TYPE_TOPIC
 
 LETTER_TIMEOUT_S = 10.0
+"""The timeout for publishing dead letters."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +53,9 @@ class QueueSubsystemDependencies:
     locator: PartitionLocator
     controller: ControllerClient
     others: MetadataPropagationWaiter
+    """Waits until the other nodes have applied a change of the metadata."""
     leaders: LeaderOffsetFetcher
+    """Looks up offsets at the partitions' leaders."""
     publisher: PublishHandler
     wall: RetentionClock
     authorizer: Callable[[], Authorizer | None]

@@ -104,33 +104,33 @@ class StoreCompactionHandler:
         Return the store's current sizes. Raises NOT_SERVING, NOT_ENOUGH_REPLICAS or STORE_FULL, each with the sizes
         in its metadata.
         """
-        found = figures(self._store.environment, self._store.segments)
+        sizes = figures(self._store.environment, self._store.segments)
         try:
-            self._check(found)
+            self._check(sizes)
         except PenstockError as error:
-            known = {"used_bytes": str(found.used_bytes), "disk_bytes": str(found.disk_bytes)}
-            raise PenstockError(error.reason, error.message, {**error.metadata, **known}) from None
+            size_metadata = {"used_bytes": str(sizes.used_bytes), "disk_bytes": str(sizes.disk_bytes)}
+            raise PenstockError(error.reason, error.message, {**error.metadata, **size_metadata}) from None
         if not validate_only:
             self._warn()
             self._begin()
-        return found
+        return sizes
 
-    def _check(self, found: Figures) -> None:
+    def _check(self, sizes: Figures) -> None:
         self._check_serving()
-        against = [*objections(self._image(), self._node_id), *self._reserved()]
-        if against:
-            text = f"node {self._node_id} cannot go offline now: {'; '.join(against)}"
+        obstacles = [*objections(self._image(), self._node_id), *self._reserved()]
+        if obstacles:
+            text = f"node {self._node_id} cannot go offline now: {'; '.join(obstacles)}"
             raise PenstockError(Reason.NOT_ENOUGH_REPLICAS, text, {"node_id": str(self._node_id)})
         try:
-            check_room(found, self._store.environment.path)
+            check_room(sizes, self._store.environment.path)
         except StoreFullError as error:
-            raise PenstockError(Reason.STORE_FULL, str(error), {"free_bytes": str(found.free_bytes)}) from error
+            raise PenstockError(Reason.STORE_FULL, str(error), {"free_bytes": str(sizes.free_bytes)}) from error
 
     def _warn(self) -> None:
-        alone = single_replica_partitions(self._image(), self._node_id)
-        if alone:
-            names = ", ".join(alone[:10])
-            _log.warning("%d partitions are unavailable until the store is compacted: %s", len(alone), names)
+        unavailable = single_replica_partitions(self._image(), self._node_id)
+        if unavailable:
+            names = ", ".join(unavailable[:10])
+            _log.warning("%d partitions are unavailable until the store is compacted: %s", len(unavailable), names)
 
 
 async def compact_now(config: NodeConfig, platform: HostPlatform, probe_responder: CompactionProbeResponder) -> None:

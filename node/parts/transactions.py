@@ -147,10 +147,10 @@ class TransactionSubsystem:
     def add_services(self, clients: grpc.aio.Server, peers: grpc.aio.Server) -> None:
         """Add the public service to the client listener, and the calls of other nodes to the peer listener."""
         for server, forwarder in ((clients, self._forwarder), (peers, None)):
-            calls = CoordinatorRequestRouter(
+            router = CoordinatorRequestRouter(
                 self.coordinators, lambda request: request.transactional_id, TransactionServiceStub, forwarder
             )
-            service = TransactionService(calls, self._list(forwarder))
+            service = TransactionService(router, self._list(forwarder))
             server.add_generic_rpc_handlers((service.handler(),))
         transactions_pb2_grpc.add_TransactionPeerServiceServicer_to_server(self._peers, peers)
 
@@ -166,7 +166,9 @@ class TransactionSubsystem:
         return await stuck_transactions(self._list(self._forwarder))
 
     async def find_present(self, transactional_id: str, kept: TransactionKey) -> CurrentTransaction:
-        """Return the present transaction of a producer that keeps its epoch, from the coordinator.
+        """Return the current transaction of a producer that keeps its epoch, from the coordinator.
+
+        `kept` is the producer id and epoch that the producer keeps using.
 
         Raises the errors of TransactionCoordinator.present, and LEADER_NOT_AVAILABLE.
         """
@@ -175,8 +177,10 @@ class TransactionSubsystem:
             return await owner.find_present(transactional_id, kept)
         request = transactions_pb2.FindTransactionRequest(transactional_id=transactional_id)
         request.producer_id, request.producer_epoch = kept
-        found = await self._read(owner, "FindTransaction", request, FIND_TIMEOUT_S)
-        return CurrentTransaction(TransactionKey(found.producer_id, found.producer_epoch), found.committed_since)
+        response = await self._read(owner, "FindTransaction", request, FIND_TIMEOUT_S)
+        return CurrentTransaction(
+            TransactionKey(response.producer_id, response.producer_epoch), response.committed_since
+        )
 
     async def _owner(self, producer_id: int) -> str:
         """Return the transactional id that has a producer id, from the coordinator. Raises LEADER_NOT_AVAILABLE."""
@@ -189,12 +193,12 @@ class TransactionSubsystem:
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the producer id has no coordinator now; try again")
         request = transactions_pb2.FindOwnerRequest(producer_id=producer_id)
         try:
-            found = await self._read(Owner(node_id, "the coordinator"), "FindOwner", request, OWNER_TIMEOUT_S)
+            response = await self._read(Owner(node_id, "the coordinator"), "FindOwner", request, OWNER_TIMEOUT_S)
         except PenstockError as error:
             if error.reason is Reason.UNSUPPORTED:  # a node of an older version cannot say
                 return NOBODY
             raise
-        return str(found.transactional_id)
+        return str(response.transactional_id)
 
     async def _read(self, owner: Owner, method: str, request: Message, timeout_s: float) -> Any:
         def send(channel: grpc.aio.Channel, left_s: float) -> Any:
@@ -221,14 +225,14 @@ class TransactionSubsystem:
     def _owner_here(self, producer_id: int) -> str:
         return self.coordinators.of_transaction(TransactionKey(producer_id, 0)).owner(producer_id) or NOBODY
 
-    async def _ask(self, question: TransactionStatusQuery) -> TransactionRegistrationStatus:
+    async def _ask(self, query: TransactionStatusQuery) -> TransactionRegistrationStatus:
         """Ask the coordinator, which is on this node."""
-        transaction, participant, abort_cause = question
+        transaction, participant, abort_cause = query
         return await self.coordinators.of_transaction(transaction).ask(transaction, participant, abort_cause)
 
-    async def _end(self, end: TransactionMarkerRequest) -> bool:
+    async def _end(self, marker_request: TransactionMarkerRequest) -> bool:
         """End a transaction in a partition or group of this node. Return once its committed log shows the end."""
-        transaction, participant, committed = end
+        transaction, participant, committed = marker_request
         if isinstance(participant, TransactionGroupParticipant):
             await self._parts.groups.end_transaction(participant.group_id, transaction, committed=committed)
             return True

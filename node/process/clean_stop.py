@@ -2,6 +2,7 @@
 
 At durability `commit` that is always so. At `interval` and `os`, a clean stop writes a mark file, which the next start
 removes. A node that starts without the mark may have lost appends, and therefore is removed from the ISRs.
+Rule 9 is in docs/replication-rules.md.
 """
 
 import logging
@@ -20,10 +21,11 @@ class CleanShutdownFile:
     def __init__(self, data_dir: Path, durability: str, start_ids: tuple[bytes, ...]) -> None:
         self._path = data_dir / MARK
         self._always = durability == "commit"
-        marked = self._path.read_text() if self._path.exists() else ""
+        marked_start_id = self._path.read_text() if self._path.exists() else ""
         self._path.unlink(missing_ok=True)
         never_started = not start_ids
-        self.all_clean = self._always or never_started or marked == start_ids[-1].hex()
+        # Each run has a start id. The mark counts only if the latest run wrote it.
+        self.all_clean = self._always or never_started or marked_start_id == start_ids[-1].hex()
 
     def registered(self) -> None:
         """Note that the controller has accepted the registration.

@@ -22,9 +22,10 @@ def machine_ms() -> int:
 
 
 def wall_ms() -> int:
-    """Return milliseconds since the Unix epoch, for times that are stored or shown (rule 30).
+    """Return milliseconds since the Unix epoch, for times that are stored or shown.
 
-    On a node's loop this is the cluster's time while the machine's clock is behind it.
+    On a node's loop this is the cluster's time while the machine's clock is behind it (rule 30 of
+    docs/replication-rules.md).
     """
     correction = _corrections.get(asyncio._get_running_loop())  # noqa: SLF001  public, and None in other threads
     return machine_ms() if correction is None else correction(machine_ms(), monotonic_ms())

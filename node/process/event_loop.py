@@ -61,8 +61,8 @@ def _is_grpc_callback(callback: Callable[..., object]) -> bool:
     return isinstance(getattr(function, "__self__", None), cygrpc.PollerCompletionQueue)
 
 
-def _read_most(events: socket.socket, handle: Callable[[], object]) -> None:
-    waiting = len(events.recv(MOST_BYTES, socket.MSG_PEEK))
-    if waiting > 1:
-        events.recv(waiting - 1)
+def _read_most(wakeup_socket: socket.socket, handle: Callable[[], object]) -> None:
+    pending_bytes = len(wakeup_socket.recv(MOST_BYTES, socket.MSG_PEEK))
+    if pending_bytes > 1:
+        wakeup_socket.recv(pending_bytes - 1)
     handle()

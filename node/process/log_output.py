@@ -154,7 +154,7 @@ class RateLimitedLogger:
         self._log = log
         self._silent_s = silent_s
         self._silent_until_s = 0.0
-        self._unsaid = 0
+        self._unsaid = 0  # the number of messages left out since the last one
 
     def say(self, text: str) -> None:
         """Log what is wrong with a client, or only count it."""

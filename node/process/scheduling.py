@@ -14,6 +14,7 @@ class PeriodicTaskRunner:
     def __init__(self, steps: Mapping[str, Callable[[int], object]]) -> None:
         self._steps = steps
         self._told: set[tuple[str, type[Exception]]] = set()
+        """The steps and error types that were already reported."""
 
     async def run(self, every_ms: int, now_ms: Callable[[], int]) -> None:
         """Tick until cancelled."""

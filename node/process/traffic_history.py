@@ -40,24 +40,25 @@ class TrafficHistory:
         steps, took_ms = now_ms // STEP_MS - self._counted_ms // STEP_MS, now_ms - self._counted_ms
         if not steps:
             return
-        former, self._counted_ms = self._counts, now_ms
+        old_counts, self._counted_ms = self._counts, now_ms
         self._counts = {
-            one: Traffic(one.received_records, one.received_bytes, one.sent_records, one.sent_bytes)
-            for one in self._counters.topics.values()
-            if one.received_bytes or one.sent_bytes
+            topic: Traffic(topic.received_records, topic.received_bytes, topic.sent_records, topic.sent_bytes)
+            for topic in self._counters.topics.values()
+            if topic.received_bytes or topic.sent_bytes
         }
+        # A tick was missed, so the traffic cannot be attributed to single steps.
         if steps > 1:
             self._steps.extend([None] * min(steps, STEPS))
             return
-        changed = ((one, now, former.get(one, Traffic())) for one, now in self._counts.items())
-        self._steps.append({one: _rates(before, now, took_ms) for one, now, before in changed if now != before})
+        changed = ((topic, now, old_counts.get(topic, Traffic())) for topic, now in self._counts.items())
+        self._steps.append({topic: _rates(before, now, took_ms) for topic, now, before in changed if now != before})
 
     def of(self, names: Collection[str]) -> list[Traffic | None]:
         """Return the combined rates of these topics, latest last. Empty if one of them is not counted by name."""
-        counted = self._counters.topics
-        if OTHER_TOPICS in counted and any(name not in counted for name in names):
+        counters_by_name = self._counters.topics
+        if OTHER_TOPICS in counters_by_name and any(name not in counters_by_name for name in names):
             return []
-        chosen = {counted[name] for name in names if name in counted}
+        chosen = {counters_by_name[name] for name in names if name in counters_by_name}
         return [None if step is None else _total(step[one] for one in step.keys() & chosen) for step in self._steps]
 
     def of_all(self, without: Collection[str]) -> list[Traffic | None]:

@@ -55,7 +55,8 @@ class StoreUsage:
     """Free space on the store's file system."""
     state: "common_pb2.StoreState.ValueType"
     retention_paused: bool
-    """Whether retention by time is paused, because the node's clock may be wrong (rule 30)."""
+    """Whether retention by time is paused, because the node's clock may be wrong (rule 30 of
+    docs/replication-rules.md)."""
     checked_ms: int = 0
 
 
@@ -85,8 +86,8 @@ class PortConnectionCounter:
     def last_count(self) -> int | None:
         """Return what was counted last, or None, and begin to count again."""
         if self._counting is not None and self._counting.done():
-            found = None if self._counting.exception() else self._counting.result()  # there may be no file to spare
-            self._count = self._count if found is None else sum(found[port] for port in self._ports)
+            by_port = None if self._counting.exception() else self._counting.result()  # fails at the file limit
+            self._count = self._count if by_port is None else sum(by_port[port] for port in self._ports)
             self._counting = None
         if not self._may_be_many():
             self._count = None

@@ -28,11 +28,11 @@ def eligible(info: PartitionInfo, node_id: int, lost: Collection[int], *, has_lo
 
     Without its log, as after `replace-store`, this node counts as no replica, whatever the metadata says.
     """
-    left = [one for one in info.replicas if one not in lost and (has_log or one != node_id)]
-    best = [one for one in left if one in info.isr or one in info.elr]
-    if node_id in (best or left or [node_id]):
+    survivors = [one for one in info.replicas if one not in lost and (has_log or one != node_id)]
+    complete_survivors = [one for one in survivors if one in info.isr or one in info.elr]
+    if node_id in (complete_survivors or survivors or [node_id]):
         return (node_id,)
-    return tuple(sorted(best or left[:1]))
+    return tuple(sorted(complete_survivors or survivors[:1]))
 
 
 def forced(
@@ -53,7 +53,8 @@ def forced(
         return _partition(info, own.node_id, eligible(info, own.node_id, lost, has_log=has_log))
 
     nodes = {
-        # With this durability a survivor stays eligible after an unclean stop too: no replica is better (rule 9).
+        # Below durability `commit`, an unclean stop removes a node from the ELR (rule 9 of docs/replication-rules.md).
+        # A survivor must stay eligible, since no better replica is left.
         node_id: replace(node, fenced=True, voter=node is own, may_vote=node is own, durability=DURABILITY_COMMIT)
         for node_id, node in {**image.nodes, own.node_id: own}.items()
     }

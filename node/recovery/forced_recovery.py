@@ -46,16 +46,18 @@ def recover(config: NodeConfig, lost: Collection[int], confirm: Callable[[Iterat
         cluster_id, node_id, journal_id = journal.identity
         store = Store.open(config.store_dir, store_options(config), cluster_id=cluster_id, node_id=node_id)
         stack.callback(store.close)
-        before, start_id = read_metadata(journal), secrets.token_bytes(16)
-        _check(before, config, lost)
+        old_image, start_id = read_metadata(journal), secrets.token_bytes(16)
+        _check(old_image, config, lost)
         unfinished = config.data_dir / UNFINISHED  # it has the report, since the changed metadata would give another
         report = unfinished.read_text().splitlines() if unfinished.exists() else []
-        report = report or list(_report(before, store, lost, findings.load(config.data_dir / findings.FILE).damaged))
+        report = report or list(_report(old_image, store, lost, findings.load(config.data_dir / findings.FILE).damaged))
         if not confirm(iter(report)):
             return False
-        own = replace(before.nodes[node_id], store_id=store.identity.store_id, start_id=start_id, journal_id=journal_id)
-        cluster_uuid = successor_of(before.cluster_uuid, secrets.token_bytes(16))
-        image = forced(before, own, lost, {log.key for log in store.logs()}, cluster_uuid, wall_ms())
+        own_node = replace(
+            old_image.nodes[node_id], store_id=store.identity.store_id, start_id=start_id, journal_id=journal_id
+        )
+        cluster_uuid = successor_of(old_image.cluster_uuid, secrets.token_bytes(16))
+        image = forced(old_image, own_node, lost, {log.key for log in store.logs()}, cluster_uuid, wall_ms())
         writes = [RecordStart(start_id), *_commit_logs(image, store, lost)]
         with unfinished.with_suffix(".new").open("w") as file:
             print(*report, sep="\n", file=file, flush=True)
@@ -78,17 +80,21 @@ def recover(config: NodeConfig, lost: Collection[int], confirm: Callable[[Iterat
 
 def _check(image: MetadataImage, config: NodeConfig, lost: Collection[int]) -> None:
     if config.node_id not in image.nodes:
-        former = sorted(config.raft_dir.parent.glob(f"{config.raft_dir.name}.replaced-*"))
-        way = (
-            f"put {former[0]} back in its place, or recover from another one" if former else "recover from another one"
+        old_journals = sorted(config.raft_dir.parent.glob(f"{config.raft_dir.name}.replaced-*"))
+        advice = (
+            f"put {old_journals[0]} back in its place, or recover from another one"
+            if old_journals
+            else "recover from another one"
         )
-        raise ConfigError(f"{config.raft_dir} does not have node {config.node_id} as a member of its cluster: {way}")
-    others = {*image.nodes, *config.voters} - {config.node_id}
-    if not others.issuperset(lost):
-        raise ConfigError(f"--lost may name only the other nodes of the cluster: {sorted(others)}")
+        raise ConfigError(f"{config.raft_dir} does not have node {config.node_id} as a member of its cluster: {advice}")
+    other_nodes = {*image.nodes, *config.voters} - {config.node_id}
+    if not other_nodes.issuperset(lost):
+        raise ConfigError(f"--lost may name only the other nodes of the cluster: {sorted(other_nodes)}")
     voters = {node_id for node_id, node in image.nodes.items() if node.voter}
-    if voters != {config.node_id} and 2 * len(left := voters.difference(lost)) > len(voters):
-        raise ConfigError(f"voters {sorted(left)} are a majority: start them, and the cluster goes on by itself")
+    if voters != {config.node_id} and 2 * len(surviving_voters := voters.difference(lost)) > len(voters):
+        raise ConfigError(
+            f"voters {sorted(surviving_voters)} are a majority: start them, and the cluster goes on by itself"
+        )
 
 
 def _report(image: MetadataImage, store: Store, lost: Collection[int], damage: Iterable[DamagedRange]) -> Iterator[str]:
@@ -98,15 +104,21 @@ def _report(image: MetadataImage, store: Store, lost: Collection[int], damage: I
             roles = {"in sync": info.isr, "eligible": info.elr, "behind": info.replicas, "no replica": (node_id,)}
             role = next(name for name, members in roles.items() if node_id in members)
             log = store.log(PartitionKey(topic.topic_id, info.partition))
-            held = "no log" if log is None else f"offsets {log.state.log_start_offset} to {log.state.log_end_offset}"
+            offsets_text = (
+                "no log" if log is None else f"offsets {log.state.log_start_offset} to {log.state.log_end_offset}"
+            )
             leader = eligible(info, node_id, lost, has_log=log is not None)[0]
             fate = "complete" if leader in (*info.isr, *info.elr) else "MAY LACK RECORDS"
             if leader == node_id and (topic.topic_id, info.partition) in damaged:
                 fate = f"{fate}, DAMAGED".removeprefix("complete, ")
             fate = "EMPTY" if leader == node_id and log is None else fate
-            rivals = [one for one in info.replicas if one != leader and one not in lost and fate != "complete"]
-            rival = f"; node {rivals[0]} may have more" if rivals and (rivals[0] != node_id or log is not None) else ""
-            yield f"{f'{topic.name}/{info.partition}':<30} {role:<10}  {held:<28} {fate} on node {leader}{rival}"
+            other_survivors = [one for one in info.replicas if one != leader and one not in lost and fate != "complete"]
+            hint = (
+                f"; node {other_survivors[0]} may have more"
+                if other_survivors and (other_survivors[0] != node_id or log is not None)
+                else ""
+            )
+            yield f"{f'{topic.name}/{info.partition}':<30} {role:<10}  {offsets_text:<28} {fate} on node {leader}{hint}"
     yield f"This holds for metadata version {image.version}, the last that node {node_id} has. If the cluster went on"
     yield "without it, later records, topics, schemas and changes of users are missing too."
     if image.version >= WIDE_GAP:
@@ -117,7 +129,8 @@ def _report(image: MetadataImage, store: Store, lost: Collection[int], damage: I
 def _commit_logs(image: MetadataImage, store: Store, lost: Collection[int]) -> Iterator[Write]:
     """Yield the writes that move the high watermark to the log end in each log that this node will lead.
 
-    As a leader with fewer than min_insync_replicas, the node could not advance it (rule 8).
+    As a leader with fewer than min_insync_replicas, the node could not advance it (rule 8 of
+    docs/replication-rules.md).
     """
     for log in store.logs():
         info = image.partition(*log.key)
@@ -125,8 +138,8 @@ def _commit_logs(image: MetadataImage, store: Store, lost: Collection[int]) -> I
             topic, end = image.topics[log.key.topic_id], log.state.log_end_offset
             if topic.name == TRANSACTIONS_TOPIC:
                 step = len(topic.partitions)  # see `transactions_index`
-                unused = producer_id_base(image) + image.next_producer_id - PRODUCER_GAP
-                first_id = unused // step * step + info.partition
+                first_unused_id = producer_id_base(image) + image.next_producer_id - PRODUCER_GAP
+                first_id = first_unused_id // step * step + info.partition
                 has_peer = bool(set(info.replicas) - {*lost, *info.elr})
                 for key, value in _with_new_producer_ids(log, first_id, step, has_peer=has_peer):
                     header, payload, *_ = append_request([key], [value], now_ms := wall_ms())
@@ -148,11 +161,11 @@ def _with_new_producer_ids(
     latest: Latest = {}
     offset = log.state.log_start_offset
     while offset < log.state.log_end_offset:  # skip damaged ranges, and read the records after them
-        found = read_range(log, offset, log.state.log_end_offset)
-        collect_latest(latest, [each.batch for each in found.batches])
-        if found.damage and has_peer:
+        portion = read_range(log, offset, log.state.log_end_offset)
+        collect_latest(latest, [each.batch for each in portion.batches])
+        if portion.damage and has_peer:
             latest.clear()
-        offset = found.damage.end if found.damage else found.end
+        offset = portion.damage.end if portion.damage else portion.end
     for number, (name, state) in enumerate(build_table(latest)):
         aborted = state._replace(state=TransactionPhase.ABORTING, cause="the cluster was recovered")
         decided = state if state.is_decided else aborted._replace(kept=None, unnoticed=state.kept or state.unnoticed)

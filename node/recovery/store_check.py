@@ -18,16 +18,20 @@ from penstock.v1.cluster_service_pb2 import CheckStoreResponse
 def check_store(config: NodeConfig) -> list[str]:
     """Return a line for each damaged range, and save them for the next start. Raises JournalError,
     StorageError."""
-    journal, found = RaftJournal.open(config.raft_dir, config.node_id), list[Damage]()
+    journal, damages = RaftJournal.open(config.raft_dir, config.node_id), list[Damage]()
     try:
         image = read_metadata(journal)
         with closing(HostPlatform().open_store(config)[0]) as store:
             check_state(store)
             for error in (error for _, _, error in portions(store, store.logs()) if error):
                 new = Damage(error.key, error.start, error.end, file_of(error.segment), "", "it was not tried yet")
-                is_joined = found and (found[-1].key, found[-1].end, found[-1].file) == (new.key, new.start, new.file)
-                found.append(new._replace(start=found.pop().start) if is_joined else new)
-        ranges = [described(one, image) for one in found]
+                continues_previous = damages and (damages[-1].key, damages[-1].end, damages[-1].file) == (
+                    new.key,
+                    new.start,
+                    new.file,
+                )
+                damages.append(new._replace(start=damages.pop().start) if continues_previous else new)
+        ranges = [described(one, image) for one in damages]
         save(config.data_dir / FILE, CheckStoreResponse(checked_ms=wall_ms(), damaged=ranges))
     finally:
         journal.abandon()

@@ -2,7 +2,7 @@
 
 Invariants: the former store is never deleted. A crash leaves the former store, no store, or the new one in place, and
 the replacement can be repeated in each case. The new store has a new id, so the node is removed from all ISRs and ELRs
-(rule 27).
+(rule 27 of docs/replication-rules.md).
 """
 
 import contextlib
@@ -39,11 +39,11 @@ def replace_store(config: NodeConfig) -> StoreReplacement:
     try:
         only_here = led_only_by(read_metadata(journal), config.node_id)
         directory = config.store_dir.resolve()  # keeps a symlink to another disk intact
-        former = _move_aside(directory)
+        moved_to = _move_aside(directory)
         identity = Store.format(directory, cluster_id=journal.identity.cluster_id, node_id=config.node_id)
     finally:
         journal.abandon()
-    return StoreReplacement(identity.store_id, former, only_here)
+    return StoreReplacement(identity.store_id, moved_to, only_here)
 
 
 def replace_journal(config: NodeConfig) -> Path | None:
@@ -53,10 +53,10 @@ def replace_journal(config: NodeConfig) -> Path | None:
     """
     with contextlib.closing(Store.open(config.store_dir, store_options(config), node_id=config.node_id)) as store:
         _check_same_store(config, store.identity.store_id)
-        former = _move_aside(directory := config.raft_dir.resolve())
+        moved_to = _move_aside(directory := config.raft_dir.resolve())
         (config.data_dir / OUTDATED_FILE).unlink(missing_ok=True)
         RaftJournal.format(directory, store.identity.cluster_id, config.node_id, founding=False)
-    return former
+    return moved_to
 
 
 def _check_same_store(config: NodeConfig, store_id: bytes) -> None:
@@ -98,6 +98,6 @@ def _move_aside(directory: Path) -> Path | None:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
             raise StoreLockedError(f"{directory} is in use by another process; stop that one first") from error
-        former = directory.rename(next(name for name in names if not name.exists()))
+        moved_to = directory.rename(next(name for name in names if not name.exists()))
     sync_directory(directory.parent)
-    return former
+    return moved_to

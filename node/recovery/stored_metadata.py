@@ -20,6 +20,7 @@ def read_metadata(journal: RaftJournal) -> MetadataImage:
         if journal.snapshot is not None:
             image, applied = decode_image(SnapshotFrame.decode(journal.snapshot).state), journal.snapshot.index
         for entry in journal[:]:
+            # An entry's first byte is its type. Only those of type COMMAND change the metadata.
             if entry.index > applied and entry.command[:1] == COMMAND:
                 image = state.apply(image, entry.index, entry.command[1:]).image
     except (SnapshotError, UnknownCommandError) as error:

@@ -5,6 +5,8 @@ topic's settings, fences former mirror processes.
 
 Invariant: there is no await between a check of the token and the append or the move that it allows (rule 63). Long
 requests are spread over turns of the event loop, so the token is checked for each step. Loop thread only.
+
+`twin` has the public messages, with batches as bytes. Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -48,46 +50,46 @@ class CopiedBatchWriter:
             return [await self._result(partitions[0], deadline_s)]
         tasks = []
         async with asyncio.TaskGroup() as group:
-            for asked in partitions:
+            for request in partitions:
                 await self._pace.admit(PARTITION_ITEMS)
-                tasks.append(group.create_task(self._result(asked, deadline_s)))
+                tasks.append(group.create_task(self._result(request, deadline_s)))
         return [task.result() for task in tasks]
 
-    async def _result(self, asked: twin.CopiedBatches, deadline_s: float) -> pb.CopiedBatchesResult:
+    async def _result(self, request: twin.CopiedBatches, deadline_s: float) -> pb.CopiedBatchesResult:
         try:
-            if asked.batches:
-                return await self._append_and_trim(asked, deadline_s)
-            return await self._certain_end(asked, min(deadline_s, loop_s() + END_WAIT_S))
+            if request.batches:
+                return await self._append_and_trim(request, deadline_s)
+            return await self._certain_end(request, min(deadline_s, loop_s() + END_WAIT_S))
         except PenstockError as error:
-            explained = self._locator.explain(error, asked.topic_id, asked.partition)
+            explained = self._locator.explain(error, request.topic_id, request.partition)
             return pb.CopiedBatchesResult(error=to_status(explained))
 
-    def _writable(self, asked: twin.CopiedBatches) -> Partition:
+    def _writable(self, request: twin.CopiedBatches) -> Partition:
         """Return the partition, if this node leads it and the token holds at this moment."""
-        partition = self._locator.leader_of(asked.topic_id, asked.partition)
-        check_token(self._locator.topic_of(asked.topic_id), asked.token)
+        partition = self._locator.leader_of(request.topic_id, request.partition)
+        check_token(self._locator.topic_of(request.topic_id), request.token)
         return partition
 
-    async def _append_and_trim(self, asked: twin.CopiedBatches, deadline_s: float) -> pb.CopiedBatchesResult:
-        runs = await self._admit(asked, self._writable(asked))
+    async def _append_and_trim(self, request: twin.CopiedBatches, deadline_s: float) -> pb.CopiedBatchesResult:
+        runs = await self._admit(request, self._writable(request))
         outcomes: asyncio.Queue[AppendResult | PenstockError] = asyncio.Queue()
         deadline_ms = monotonic_ms() + int(1000 * (deadline_s - loop_s()))
         for run in runs:
             await self._pace.admit(PARTITION_ITEMS + BATCH_ITEMS * len(run))
-            self._writable(asked).copy_batches(run, deadline_ms, outcomes.put_nowait)
+            self._writable(request).copy_batches(run, deadline_ms, outcomes.put_nowait)
         for _ in runs:
             if isinstance(outcome := await outcomes.get(), PenstockError):
                 raise outcome
         await self._pace.admit(PARTITION_ITEMS)
         with after_write(may_have_written=True):
-            start = await self._trim(asked, deadline_s)
+            start = await self._trim(request, deadline_s)
         return pb.CopiedBatchesResult(end_offset=runs[-1][-1].last_offset + 1, log_start_offset=start)
 
-    async def _admit(self, asked: twin.CopiedBatches, partition: Partition) -> list[list[LogBatch]]:
+    async def _admit(self, request: twin.CopiedBatches, partition: Partition) -> list[list[LogBatch]]:
         """Check all batches before any is appended, and return them in runs."""
         runs: list[list[LogBatch]] = [[]]
-        size, end = 0, asked.batches[0].base_offset
-        for stored in asked.batches:
+        size, end = 0, request.batches[0].base_offset
+        for stored in request.batches:
             if size >= RUN_BYTES or len(runs[-1]) >= RUN_BATCHES:
                 await self._pace.admit(BATCH_ITEMS * len(runs[-1]) + size // ITEM_BYTES)
                 runs.append([])
@@ -104,25 +106,25 @@ class CopiedBatchWriter:
         await self._pace.admit(BATCH_ITEMS * len(runs[-1]) + size // ITEM_BYTES)
         return runs
 
-    async def _trim(self, asked: twin.CopiedBatches, deadline_s: float) -> int:
+    async def _trim(self, request: twin.CopiedBatches, deadline_s: float) -> int:
         """Move the log start as asked, at most to the high watermark. Return it once the whole ISR has confirmed it."""
-        partition = self._writable(asked)
-        start = max(0, min(asked.log_start_offset, partition.high_watermark))
+        partition = self._writable(request)
+        start = max(0, min(request.log_start_offset, partition.high_watermark))
         return await partition.trim(start, None, deadline_s - loop_s())
 
-    async def _certain_end(self, asked: twin.CopiedBatches, deadline_s: float) -> pb.CopiedBatchesResult:
+    async def _certain_end(self, request: twin.CopiedBatches, deadline_s: float) -> pb.CopiedBatchesResult:
         """Answer at a moment when all of the log is committed, and no in-sync replica has more (rule 64).
 
         A replica confirms the start only in this leadership, and only when its log is a prefix of the leader's.
         """
         await self._pace.admit(PARTITION_ITEMS)
-        partition, changed = self._writable(asked), asyncio.Event()
+        partition, changed = self._writable(request), asyncio.Event()
         unsubscribe = partition.on_progress(changed.set)
         try:
             async with asyncio.timeout_at(deadline_s):
                 while True:
-                    if self._writable(asked).is_all_committed:
-                        if (result := await self._confirmed(asked, deadline_s + END_WAIT_S)) is not None:
+                    if self._writable(request).is_all_committed:
+                        if (result := await self._confirmed(request, deadline_s + END_WAIT_S)) is not None:
                             return result
                     else:
                         changed.clear()
@@ -133,12 +135,12 @@ class CopiedBatchWriter:
         finally:
             unsubscribe()
 
-    async def _confirmed(self, asked: twin.CopiedBatches, deadline_s: float) -> pb.CopiedBatchesResult | None:
+    async def _confirmed(self, request: twin.CopiedBatches, deadline_s: float) -> pb.CopiedBatchesResult | None:
         """Return end and start when the replicas have confirmed the start. None: the log has changed meanwhile."""
-        before = self._writable(asked)
-        seen = before.leader_epoch, before.log_end_offset
-        start = await self._trim(asked, deadline_s)
-        partition = self._writable(asked)
-        if (partition.leader_epoch, partition.log_end_offset) != seen or not partition.is_all_committed:
+        before = self._writable(request)
+        epoch_and_end = before.leader_epoch, before.log_end_offset
+        start = await self._trim(request, deadline_s)
+        partition = self._writable(request)
+        if (partition.leader_epoch, partition.log_end_offset) != epoch_and_end or not partition.is_all_committed:
             return None
         return pb.CopiedBatchesResult(end_offset=partition.log_end_offset, log_start_offset=start)

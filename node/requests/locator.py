@@ -115,19 +115,19 @@ class PartitionLocator:
 
     def _not_leader(self, topic: TopicInfo, info: PartitionInfo) -> PenstockError:
         """Return NOT_LEADER with the leader's address, or LEADER_NOT_AVAILABLE if there is none yet."""
-        where = {"topic": topic.name, "partition": str(info.partition), "leader_epoch": str(info.leader_epoch)}
+        details = {"topic": topic.name, "partition": str(info.partition), "leader_epoch": str(info.leader_epoch)}
         name = f"partition {info.partition} of {topic.name!r}"
         if info.leader == NO_LEADER:
             text = f"{name} has no leader now; ISR {list(info.isr)}, ELR {list(info.elr)}"
-            return PenstockError(Reason.LEADER_NOT_AVAILABLE, text, where)
+            return PenstockError(Reason.LEADER_NOT_AVAILABLE, text, details)
         if info.leader == self._node_id:
-            return PenstockError(Reason.LEADER_NOT_AVAILABLE, f"this node will soon lead {name}; try again", where)
+            return PenstockError(Reason.LEADER_NOT_AVAILABLE, f"this node will soon lead {name}; try again", details)
         node = self.image.nodes.get(info.leader)
-        where["leader"] = str(info.leader)
+        details["leader"] = str(info.leader)
         if node is not None:
-            where |= {"host": node.client_address.host, "port": str(node.client_address.port)}
+            details |= {"host": node.client_address.host, "port": str(node.client_address.port)}
         text = f"this node does not lead {name}; node {info.leader} does"
-        return PenstockError(Reason.NOT_LEADER, text, where)
+        return PenstockError(Reason.NOT_LEADER, text, details)
 
     def is_serving(self) -> bool:
         """Return whether this node may serve requests now."""
@@ -200,10 +200,10 @@ class NewPartitionWaiter:
 
         Gives up without an error after half the caller's timeout at the latest, since the partitions do exist.
         """
-        most_s = min(USABLE_S, timeout_s / 2)
+        wait_s = min(USABLE_S, timeout_s / 2)
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(most_s):
-                await self._view.wait_for(version, most_s)
+            async with asyncio.timeout(wait_s):
+                await self._view.wait_for(version, wait_s)
                 await asyncio.gather(
-                    self._locator.leads(topic_id), self._others.apply(version, most_s, topic_id=topic_id)
+                    self._locator.leads(topic_id), self._others.apply(version, wait_s, topic_id=topic_id)
                 )

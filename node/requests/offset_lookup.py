@@ -48,7 +48,7 @@ class LocalOffsetLookup:
         return response
 
     async def _find(self, query: pb.OffsetQuery, isolation: int, deadline: float) -> TimestampAndOffset:
-        """Find one offset. Waits until a new leader knows its log end (rule 12)."""
+        """Find one offset. Waits until a new leader knows its log end (rule 12 of docs/replication-rules.md)."""
         while True:
             partition = self._locator.leader_of(query.topic_id, query.partition)
             progress = asyncio.Event()
@@ -103,11 +103,11 @@ class LeaderOffsetFetcher:
         answers: list[OffsetOrError] = [PenstockError(Reason.LEADER_NOT_AVAILABLE, "not asked")] * len(queries)
 
         async def once(_: bool) -> None:
-            again = [at for at, answer in enumerate(answers) if _may_succeed(answer)]
-            found = await self.ask([queries[at] for at in again], deadline - loop_s(), isolation)
-            for at, answer in zip(again, found, strict=True):
-                answers[at] = answer
-            if any(map(_may_succeed, found)):
+            retry_indexes = [index for index, answer in enumerate(answers) if _may_succeed(answer)]
+            new_answers = await self.ask([queries[index] for index in retry_indexes], deadline - loop_s(), isolation)
+            for index, answer in zip(retry_indexes, new_answers, strict=True):
+                answers[index] = answer
+            if any(map(_may_succeed, new_answers)):
                 raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "some queries are left")
 
         with contextlib.suppress(PenstockError):  # each query has its own error
@@ -123,25 +123,25 @@ class LeaderOffsetFetcher:
         """Do the same as `find`, with one attempt for each query."""
         answers: list[OffsetOrError] = [PenstockError(Reason.LEADER_NOT_AVAILABLE, "not asked")] * len(queries)
         by_leader: dict[int, list[int]] = {}
-        for at, query in enumerate(queries):
+        for index, query in enumerate(queries):
             try:
-                by_leader.setdefault(self._leader_of(query).node_id, []).append(at)
+                by_leader.setdefault(self._leader_of(query).node_id, []).append(index)
             except PenstockError as error:
-                answers[at] = error
+                answers[index] = error
         calls = [
-            (leader, indexes[at : at + QUERIES])
+            (leader, indexes[index : index + QUERIES])
             for leader, indexes in by_leader.items()
-            for at in range(0, len(indexes), QUERIES)
+            for index in range(0, len(indexes), QUERIES)
         ]
         results = await asyncio.gather(
             *(
-                self._ask_node(leader, [queries[at] for at in indexes], timeout_s, isolation)
+                self._ask_node(leader, [queries[index] for index in indexes], timeout_s, isolation)
                 for leader, indexes in calls
             )
         )
-        for (_, indexes), found in zip(calls, results, strict=True):
-            for at, answer in zip(indexes, found, strict=True):
-                answers[at] = answer
+        for (_, indexes), leader_answers in zip(calls, results, strict=True):
+            for index, answer in zip(indexes, leader_answers, strict=True):
+                answers[index] = answer
         return answers
 
     def _leader_of(self, query: pb.OffsetQuery) -> Owner:

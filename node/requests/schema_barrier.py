@@ -29,7 +29,9 @@ class UnknownSchemaBarrier:
     def __init__(self, barrier: Callable[[float], Awaitable[int]]) -> None:
         self._barrier = barrier
         self._certain: dict[_Schema, float] = {}
+        """The schemas that are confirmed to be unknown, and until when that counts."""
         self._asked: set[_Schema] = set()
+        """The schemas that wait for the next barrier."""
         self._running: asyncio.Task[None] | None = None
 
     def answer(self, error: PenstockError) -> PenstockError:
@@ -56,11 +58,11 @@ class UnknownSchemaBarrier:
     async def _ask(self) -> None:
         try:
             while self._asked:
-                asked, self._asked = self._asked, set()
+                schemas, self._asked = self._asked, set()
                 await self._barrier(BARRIER_S)
-                if len(self._certain) + len(asked) > MAX_CERTAIN:
+                if len(self._certain) + len(schemas) > MAX_CERTAIN:
                     self._certain.clear()
-                self._certain.update(dict.fromkeys(asked, asyncio.get_running_loop().time() + CERTAIN_S))
+                self._certain.update(dict.fromkeys(schemas, asyncio.get_running_loop().time() + CERTAIN_S))
         except _UNREACHABLE:
             self._asked.clear()  # the producers try again
         finally:

@@ -10,6 +10,6 @@ def log_trimmed(topic: str, starts: Sequence[tuple[int, int]]) -> None:
     """Log one line for a request. `starts` has each partition and its new log start. `topic` is the first one's."""
     if starts:
         partition, start = starts[0]
-        others = len(starts) - 1
-        more = f", and {others} more partition{'s' * (others != 1)}" if others else ""
+        more_count = len(starts) - 1
+        more = f", and {more_count} more partition{'s' * (more_count != 1)}" if more_count else ""
         _log.info("a client has trimmed partition %d of %r to begin at offset %d%s", partition, topic, start, more)

@@ -283,8 +283,8 @@ def check_times(topic: TopicInfo, first_ms: int, largest_ms: int, now_ms: int) -
 
 
 def _check_past(topic: TopicInfo, limit: int, first_ms: int, now_ms: int) -> None:
-    is_late = first_ms != NO_TIMESTAMP and first_ms < now_ms - limit
-    if is_late and topic.config.timestamp_type == common.TIMESTAMP_TYPE_CREATE:
+    is_too_old = first_ms != NO_TIMESTAMP and first_ms < now_ms - limit
+    if is_too_old and topic.config.timestamp_type == common.TIMESTAMP_TYPE_CREATE:
         text = f"the first timestamp, {first_ms}, is more than {limit} ms ago, the limit of topic {topic.name!r}"
         raise PenstockError(Reason.INVALID_TIMESTAMP, text, {"timestamp_before_max_ms": str(limit)})
 
@@ -340,12 +340,14 @@ def _check_content(topic: TopicInfo, header: BatchHeader, batch: record_pb2.Reco
             check_batch_schemas(topic, header, batch, schemas())
 
 
-def _check_kafka_content(topic: TopicInfo, header: BatchHeader, payload: bytes, schemas: Schemas, most: int) -> None:
+def _check_kafka_content(
+    topic: TopicInfo, header: BatchHeader, payload: bytes, schemas: Schemas, max_unpacked_bytes: int
+) -> None:
     if topic.config.compacts:
-        _check_kafka_keys(topic, header, payload, most)
+        _check_kafka_keys(topic, header, payload, max_unpacked_bytes)
     if topic.config.key_schema_validation or topic.config.value_schema_validation:
         with _named():
-            check_kafka_batch_schemas(topic, header, payload, schemas(), most)
+            check_kafka_batch_schemas(topic, header, payload, schemas(), max_unpacked_bytes)
 
 
 def _check_keys(topic: TopicInfo, header: BatchHeader, batch: record_pb2.RecordBatch) -> None:
@@ -365,10 +367,10 @@ def _check_keys(topic: TopicInfo, header: BatchHeader, batch: record_pb2.RecordB
         _check_each_record(topic, header, batch)
 
 
-def _check_kafka_keys(topic: TopicInfo, header: BatchHeader, payload: bytes, most: int) -> None:
+def _check_kafka_keys(topic: TopicInfo, header: BatchHeader, payload: bytes, max_unpacked_bytes: int) -> None:
     """Refuse a Kafka batch for a compacted topic if a record has no key, or if the records do not match the header."""
     with _named():
-        keyless = first_keyless(kafka_data(payload, most), header.record_count)
+        keyless = first_keyless(kafka_data(payload, max_unpacked_bytes), header.record_count)
     if keyless is not None:
         raise _keyless(topic, keyless)
 
@@ -430,14 +432,14 @@ def admit_restored(stored: twin.StoredBatch) -> LogBatch:
         header = check_payload(payload)
     except (InvalidBatchError, DecodeError) as error:
         raise PenstockError(Reason.INVALID_BATCH, f"{where}: {error}") from error
-    kind = stored.timestamp_type or common_pb2.TIMESTAMP_TYPE_CREATE
-    problem = _restore_problem(stored, header, len(payload), kind)
+    timestamp_type = stored.timestamp_type or common_pb2.TIMESTAMP_TYPE_CREATE
+    problem = _restore_problem(stored, header, len(payload), timestamp_type)
     if problem:
         raise PenstockError(Reason.INVALID_BATCH, f"{where}: {problem}")
-    return LogBatch(stored.base_offset, stored.last_offset, 0, stored.append_time_ms, header, payload, kind)
+    return LogBatch(stored.base_offset, stored.last_offset, 0, stored.append_time_ms, header, payload, timestamp_type)
 
 
-def _restore_problem(stored: twin.StoredBatch, header: BatchHeader, size: int, kind: int) -> str:
+def _restore_problem(stored: twin.StoredBatch, header: BatchHeader, size: int, timestamp_type: int) -> str:
     """Return what is wrong, or an empty text."""
     span = stored.last_offset + 1 - stored.base_offset
     if stored.base_offset < 0 or not 0 < span <= MAX_SPAN:
@@ -446,6 +448,7 @@ def _restore_problem(stored: twin.StoredBatch, header: BatchHeader, size: int, k
         return f"it has {header.record_count} records for {span} offsets, in {size} bytes"
     if header.producer_id != NO_PRODUCER or header.transactional or header.control:
         return "it belongs to a producer, or to a transaction"
-    if header.compression not in record_pb2.Compression.values()[1:] or kind not in _TIMES:
+    # The first value of Compression is "unspecified".
+    if header.compression not in record_pb2.Compression.values()[1:] or timestamp_type not in _TIMES:
         return "its compression or its timestamp type is unknown"
     return ""

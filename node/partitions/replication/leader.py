@@ -77,7 +77,7 @@ class FollowerProgress:
     unreachable: bool = False
     """The follower's address refuses connections."""
     is_late: bool = False
-    """The lag window had run out at the last tick."""
+    """Whether the follower was lagging at the last tick: its lag window had run out."""
     relapses: Relapses | None = None
     """How often the follower has left the ISR soon after joining. None until it first joins in this leadership."""
     steady_ms: int | None = None
@@ -224,7 +224,9 @@ class LeaderCore:
         self._repairing_below = 0
         """Like `_removing_below`, for a repair in progress (rule 74)."""
         self._pushed_end = log.log_end_offset
+        """The highest end offset that was sent to any follower."""
         self._lost: set[int] = set()
+        """Members that lost their store or must be copied anew. They leave the ISR without entering the ELR."""
         self.unfit: frozenset[int] = frozenset()
         """Other nodes that report that they cannot work. They are in the ISR only while it needs them (rule 72)."""
         self._change = _PendingIsrChange()
@@ -295,8 +297,8 @@ class LeaderCore:
         """
         if self._below_min_insync():
             return False
-        others = [self._progress.get(node) for node in self._counted() if node != self.node_id]
-        starts = [-1 if progress is None else progress.log_start_offset for progress in others]
+        followers = [self._progress.get(node) for node in self._counted() if node != self.node_id]
+        starts = [-1 if progress is None else progress.log_start_offset for progress in followers]
         if min([self._log.log_start_offset, *starts]) < offset:
             return False
         self._start.trimmed = max(self._start.trimmed, offset)
@@ -393,8 +395,8 @@ class LeaderCore:
         """
         if self._start.is_settled:
             return []
-        others = [self._progress.get(node) for node in self._members() if node != self.node_id]
-        accepted = (-1 if progress is None else progress.accepted_start for progress in others)
+        followers = [self._progress.get(node) for node in self._members() if node != self.node_id]
+        accepted = (-1 if progress is None else progress.accepted_start for progress in followers)
         outputs: Outputs = [WatermarkAdvanced(self._log.high_watermark)] if self._start.agree(accepted) else []
         start = self._start.next_move()
         return outputs if start is None else [*outputs, WriteLogStart(self.leader_epoch, start)]
@@ -412,10 +414,10 @@ class LeaderCore:
     def on_start_moved(self) -> Outputs:
         """The start of this log has moved, or could not be moved."""
         self._start.on_moved()
-        first = self._log.first_offset
+        first_offset = self._log.first_offset
         outputs: Outputs = [WatermarkAdvanced(self._log.high_watermark)]
         for node, progress in self._progress.items():
-            if progress.aligned and progress.next_offset < first:  # it needs records that were deleted
+            if progress.aligned and progress.next_offset < first_offset:  # it needs records that were deleted
                 outputs += self._end_session(node, progress)
         return outputs
 
@@ -489,13 +491,13 @@ class LeaderCore:
             outputs += self._shrink(set())
         if position.fetch_offset < max(self._removing_below, self._repairing_below):
             return outputs + self._end_session(follower, progress)
-        answer = self._start_again(follower, position) or self._agreement(position)
-        if answer is None:
+        cut_point = self._start_again(follower, position) or self._agreement(position)
+        if cut_point is None:
             progress.align(position.fetch_offset)
             outputs.append(StartReplicating(follower, progress.session, position.fetch_offset))
             return outputs + self._count(progress, position)
-        if not self._relies_on(follower, answer.end_offset):
-            outputs.append(_order(follower, progress.session, answer))
+        if not self._relies_on(follower, cut_point.end_offset):
+            outputs.append(_order(follower, progress.session, cut_point))
         return outputs + self._end_session(follower, progress)
 
     def _release(self, follower: int, progress: FollowerProgress) -> Outputs:
@@ -594,13 +596,13 @@ class LeaderCore:
             raise InvariantViolationError("the leader received metadata of another leader epoch")
         if view.partition_epoch < self._view.partition_epoch:
             return []
-        former, self._view = self._view, view
+        old_view, self._view = self._view, view
         pending = self._change.pending
         if pending is not None and view.partition_epoch > pending.partition_epoch:
             self._change.pending = None  # rule 5: the metadata shows a higher partition_epoch, so the change is decided
         self._lost &= view.isr
         refusals = self._meet_replicas(now_ms)
-        self._count_relapses(former.isr, now_ms)
+        self._count_relapses(old_view.isr, now_ms)
         self._review()
         return refusals + self.advance_watermark() + self._settle_start() + (self._shrink(set()) or self._expand())
 
@@ -621,12 +623,12 @@ class LeaderCore:
         session.
         """
         end = self._log.log_end_offset
-        known = self._progress
-        others = [node for node in self._view.replicas if node != self.node_id]
-        self._progress = {node: known.get(node) or FollowerProgress(now_ms, end) for node in others}
+        old_progress = self._progress
+        follower_ids = [node for node in self._view.replicas if node != self.node_id]
+        self._progress = {node: old_progress.get(node) or FollowerProgress(now_ms, end) for node in follower_ids}
         return [
             RefuseReplicaSession(node, progress.session, ReplicaSessionRefusal.NOT_REPLICA)
-            for node, progress in known.items()
+            for node, progress in old_progress.items()
             if node not in self._progress and progress.session != NO_SESSION
         ]
 
@@ -661,8 +663,8 @@ class LeaderCore:
             lagging |= self.unfit & self._view.isr
         if not lagging and self._is_complete():
             return []
-        starts = self._remind() + self._take_over_start() + self._settle_start()
-        return starts + (self._shrink(lagging) or self._expand())
+        start_outputs = self._remind() + self._take_over_start() + self._settle_start()
+        return start_outputs + (self._shrink(lagging) or self._expand())
 
     def _remind(self) -> Outputs:
         """Resend the log start to followers that could have moved theirs but have not: a write may have failed."""
@@ -693,11 +695,11 @@ class LeaderCore:
         return True
 
     def _shrink(self, lagging: set[int]) -> Outputs:
-        out = (lagging | self._lost) & self._view.isr
-        if not out or self._change.pending is not None:
+        leaving = (lagging | self._lost) & self._view.isr
+        if not leaving or self._change.pending is not None:
             return []
-        lost = tuple(sorted(self._lost & out))
-        return self._propose(self._view.isr - out, (), lost)
+        lost = tuple(sorted(self._lost & leaving))
+        return self._propose(self._view.isr - leaving, (), lost)
 
     def _expand(self) -> Outputs:
         if self._is_isr_full or self._change.pending is not None:
@@ -719,10 +721,10 @@ class LeaderCore:
             progress.is_on_trial and not self._is_frozen
         ):
             return False
-        needed = max(self.start_offset, self._log.high_watermark)
+        needed_offset = max(self.start_offset, self._log.high_watermark)
         if not progress.aligned or progress.unreachable or progress.log_start_offset < self._start.trimmed:
             return False
-        return progress.acked >= needed
+        return progress.acked >= needed_offset
 
     def _node_epoch_counted(self, progress: FollowerProgress) -> int:
         """Return the node epoch of the fetch that qualified the replica, never the one in the metadata (rule 7)."""

@@ -19,7 +19,7 @@ RETRY_PAUSE_MS = 200
 CHANGES_PER_REQUEST = 1_000
 
 Alter = Callable[[controller_pb2.AlterPartitionsRequest], Awaitable[controller_pb2.AlterPartitionsResponse]]
-"""Raises PenstockError if the outcome is unknown or there is no controller."""
+"""Calls the controller's AlterPartitions. Raises PenstockError if the outcome is unknown or there is no controller."""
 
 _BY_VIEW = {
     metadata_pb2.REFUSAL_UNSPECIFIED,

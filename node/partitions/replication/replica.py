@@ -10,6 +10,8 @@ leader epoch than the last one it acted in. A node leads only in an epoch that w
     ENTERING    LEADING         that is durable, and this node leads the epoch
     ENTERING    FOLLOWING       that is durable, and another node leads the epoch
     any         IDLE            there is no leader, or it is this node in an epoch granted to another registration
+
+A node_epoch numbers a node's registration, like Kafka's broker epoch. Rule numbers refer to docs/replication-rules.md.
 """
 
 from enum import Enum
@@ -65,7 +67,9 @@ class ReplicaCore:
         """Highest leader epoch in which the replica acted, as recorded durably."""
         self._lag_max_ms = lag_max_ms
         self._appends = 0
+        """The number of this leader's appends that are still being written."""
         self._recovering = False
+        """Whether an append has failed, and the appends queued behind it have not all finished yet."""
         self._checkpointed = log.high_watermark
         self._act_again = False
         self._early_opens: dict[int, tuple[ReplicaSessionKey, FollowerPosition]] = {}
@@ -76,11 +80,11 @@ class ReplicaCore:
         """The metadata changed. The caller must wait until it includes the registration of `node_epoch` (rule 26)."""
         if self._is_stale(view):
             return []
-        same = self.view is not None and self.view.leader_epoch == view.leader_epoch
+        is_same_epoch = self.view is not None and self.view.leader_epoch == view.leader_epoch
         self.view = view
-        if same and self.role is ReplicaRole.LEADING and self.leader is not None:
+        if is_same_epoch and self.role is ReplicaRole.LEADING and self.leader is not None:
             return self.leader.on_view(view, now_ms)
-        if same and self.role in {ReplicaRole.FOLLOWING, ReplicaRole.ENTERING}:
+        if is_same_epoch and self.role in {ReplicaRole.FOLLOWING, ReplicaRole.ENTERING}:
             return []
         outputs = self._end_role()
         if view.leader == NO_LEADER or (view.leader == self.node_id and not self._is_granted(view, node_epoch)):

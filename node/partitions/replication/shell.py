@@ -256,6 +256,7 @@ class RetentionPause:
             yield
         finally:
             self._seeds -= 1
+        # The pause lasts from now for as long as the seed took.
         until_ms = 2 * self._now_ms() - began_ms
         self._until_ms = until_ms if self._until_ms is None else max(self._until_ms, until_ms)
 
@@ -297,6 +298,7 @@ class ReplicaShell:
         """For each follower its newest slot, and the leader epoch for which that was opened."""
         self._link: FetchSender | None = None
         self._credits: deque[tuple[FetchSender, int, bool]] = deque()
+        """For each fetched append that is being written: its stream, its size, and whether it used cold credit."""
         self._seed: tuple[ReplicaSeed, ReplicaSessionKey, int] | None = None
         """The seed that the core is being asked about, its session, and the number of its portions."""
         self._portions = 0
@@ -510,8 +512,8 @@ class ReplicaShell:
     def _on_failures(self, core: ReplicaCore, done: int, errors: list[StorageError], durable_end: int) -> None:
         self.run(lambda core: core.on_commits(done, len(errors), durable_end))
         error = errors[0]  # it has the cause; the later ones only follow from it
-        only_follows = isinstance(error, AppendFailedError) and self._logged_failure is not None
-        if type(error) is not self._logged_failure and not only_follows:
+        is_consequence = isinstance(error, AppendFailedError) and self._logged_failure is not None
+        if type(error) is not self._logged_failure and not is_consequence:
             self._logged_failure = type(error)
             LOG.warning("partition %s: append failed: %s", self.name, error)
         self.tail.truncate(core.log.log_end_offset)
@@ -562,15 +564,15 @@ class ReplicaShell:
 
     def on_open(self, slot: FollowerSessionSender, position: FollowerPosition) -> None:
         """A follower opens a session."""
-        known = self._slots.get(slot.follower)
-        if known is None or known[0].session < slot.session:
+        slot_and_epoch = self._slots.get(slot.follower)
+        if slot_and_epoch is None or slot_and_epoch[0].session < slot.session:
             self._slots[slot.follower] = (slot, position.leader_epoch)
         self.run(lambda core: core.on_open(slot.follower, slot.session, position))
 
     def on_closed(self, slot: FollowerSessionSender) -> None:
         """The slot was closed and nothing more is sent to it. What the follower acknowledged remains valid."""
-        known = self._slots.get(slot.follower)
-        if known is not None and known[0] is slot:
+        slot_and_epoch = self._slots.get(slot.follower)
+        if slot_and_epoch is not None and slot_and_epoch[0] is slot:
             del self._slots[slot.follower]
 
     def on_proposal_refused(self, proposal: IsrProposal) -> None:
@@ -597,13 +599,13 @@ class ReplicaShell:
         out: StartReplicating | SendDivergingEpoch | SendLogStartState | ResendLogStart | RefuseReplicaSession,
         act: Callable[[FollowerSessionSender], None],
     ) -> None:
-        known = self._slots.get(out.follower)
-        if known is not None and known[0].session == out.session:
-            act(known[0])
+        slot_and_epoch = self._slots.get(out.follower)
+        if slot_and_epoch is not None and slot_and_epoch[0].session == out.session:
+            act(slot_and_epoch[0])
 
     def _advance(self, _: WatermarkAdvanced) -> None:
-        for known in self._slots.values():
-            known[0].advanced()
+        for slot_and_epoch in self._slots.values():
+            slot_and_epoch[0].advanced()
         self._owner.advanced()
 
     # ---- consumers of this follower

@@ -7,6 +7,7 @@ of bytes that the follower allows the leader to send; hot and cold credit are se
 
 This module owns the streams and their slots, one for each partition. The replicas' state machines (`leader`,
 `follower`) implement the protocol. A seed is the state at the log start, from which a follower starts its log anew.
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -227,6 +228,7 @@ class FollowerSession:
         self.replica = replica
         self.core = replica.leading()
         self.reading = False
+        """Whether a read from the store is running. Its batches wait in `cold` until they are sent."""
         self.cold: list[LogBatch] = []
         self.reported: Reported | None = None
         """What was last sent to the follower."""
@@ -302,6 +304,7 @@ class FollowerStream:
         self.progress_timer: asyncio.TimerHandle | None = None
         self._progress_is_due = False
         self._credit = {False: 0, True: 0}
+        """The bytes that may still be sent, keyed by "is cold": False is the hot credit, True the cold credit."""
         self._debt_bytes = 0
         """How far the hot credit may be exceeded."""
         self.changed = Wakeup()
@@ -322,13 +325,13 @@ class FollowerStream:
 
         The call ends when this returns. Cancelling the handler would not end it.
         """
-        parts = [asyncio.create_task(part) for part in (self._write(), self._read(), self._closing.wait())]
+        tasks = [asyncio.create_task(part) for part in (self._write(), self._read(), self._closing.wait())]
         try:
-            done, _ = await asyncio.wait(parts, return_when=asyncio.FIRST_COMPLETED)
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for part in done:
                 self._note_end(part)
         finally:
-            for task in (*parts, *self._reads):
+            for task in (*tasks, *self._reads):
                 task.cancel()
             if self.progress_timer is not None:
                 self.progress_timer.cancel()
@@ -356,20 +359,20 @@ class FollowerStream:
         request = await self._context.read()
         if request is grpc.aio.EOF:
             return False
-        first, whole = request
-        hello = pb.Hello() if whole is None else whole.hello
+        fields, full_message = request
+        hello = pb.Hello() if full_message is None else full_message.hello
         if hello.cluster_id != self._dependencies.cluster_id or hello.leader_node_id != self._dependencies.node_id:
             text = (
                 f"this is node {self._dependencies.node_id} of cluster {self._dependencies.cluster_id!r}, "
                 f"but the caller wants node {hello.leader_node_id} of cluster {hello.cluster_id!r}"
             )
             await self._context.abort(grpc.StatusCode.FAILED_PRECONDITION, text)
-        self.node_id, self.node_epoch, self.stream_number = hello.node_id, first.node_epoch, hello.stream_number
+        self.node_id, self.node_epoch, self.stream_number = hello.node_id, fields.node_epoch, hello.stream_number
         self.serves_consumers = hello.serves_consumers
-        self._debt_bytes = first.hot_credit_bytes // DEBT_SHARE
+        self._debt_bytes = fields.hot_credit_bytes // DEBT_SHARE
         self.outbox.welcome.cluster_id = self._dependencies.cluster_id
         self.outbox.welcome.node_id = self._dependencies.node_id
-        self._take(first, whole)
+        self._take(fields, full_message)
         self.changed.set()
         return True
 
@@ -385,18 +388,18 @@ class FollowerStream:
 
     # ---- from the follower
 
-    def _take(self, request: ReplicateRequestFields, whole: pb.ReplicateRequest | None) -> None:
+    def _take(self, request: ReplicateRequestFields, full_message: pb.ReplicateRequest | None) -> None:
         if request.node_epoch != self.node_epoch:  # rule 7: a follower with a new node_epoch must open a new stream
             LOG.warning("ignoring a request of node %d: its node_epoch changed within a stream", self.node_id)
             return
-        if whole is not None:
+        if full_message is not None:
             if self._seeding is None:
-                self._seeding = LogStartStateSender(self, self._dependencies, whole.seed_credit)
+                self._seeding = LogStartStateSender(self, self._dependencies, full_message.seed_credit)
             else:
-                self._seeding.grant(whole.seed_credit)
-            for number in whole.closes:
+                self._seeding.grant(full_message.seed_credit)
+            for number in full_message.closes:
                 self.close_slot(number)
-            for message in whole.opens:  # before the fetches, which may be of the same sessions
+            for message in full_message.opens:  # before the fetches, which may be of the same sessions
                 self._open(message)
         self._count(request.fetches)
         if request.hot_credit_bytes or request.cold_credit_bytes:
@@ -475,7 +478,7 @@ class FollowerStream:
         appends: list[Appended] = []
         waiting: dict[FollowerSession, None] = {}
         served: dict[FollowerSession, None] = {}
-        slots, credit, follower, room = self._slots, self._credit, self.node_id, MESSAGE_BYTES
+        slots, credit, follower, bytes_left = self._slots, self._credit, self.node_id, MESSAGE_BYTES
         for slot in self.ready:
             session, leader = slot.session, slot.core.leader
             if session.slot not in slots:
@@ -486,13 +489,13 @@ class FollowerStream:
             start = None if leader is None else leader.next_push(follower, session)
             if leader is None or start is None or start >= (log_end := slot.core.log.epochs.log_end_offset):
                 continue
-            allowed, cold = room if room < credit[False] else credit[False], False
-            batches = slot.replica.tail.read(start, log_end, allowed) if allowed > 0 else None
-            if not batches and room > 0:
+            max_bytes, cold = bytes_left if bytes_left < credit[False] else credit[False], False
+            batches = slot.replica.tail.read(start, log_end, max_bytes) if max_bytes > 0 else None
+            if not batches and bytes_left > 0:
                 batches, cold = self._other_batches(slot, start, log_end)
             if batches:
                 size = size_of(batches)
-                room -= size
+                bytes_left -= size
                 credit[cold] -= size
                 appends.append((session.slot, cold, batches))
                 start = batches[-1].last_offset + 1
@@ -501,7 +504,7 @@ class FollowerStream:
                 (served if batches else waiting)[slot] = None
         # Slots that got nothing go first, or one with much to send would take all credit for ever.
         self.ready = waiting | served
-        if self.ready and room <= 0:
+        if self.ready and bytes_left <= 0:
             self.changed.set()
         return appends
 
@@ -594,9 +597,9 @@ class ReplicationServer:
         stream = FollowerStream(self._dependencies, context)
         try:
             if await stream.welcome() and self._is_newest(stream):
-                former = self._streams.get(stream.node_id)
-                if former is not None:
-                    former.close()
+                old_stream = self._streams.get(stream.node_id)
+                if old_stream is not None:
+                    old_stream.close()
                 self._streams[stream.node_id] = stream
                 self._dependencies.follower_connected(stream.node_id)
                 await stream.run()

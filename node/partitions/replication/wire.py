@@ -38,7 +38,7 @@ REFUSALS = {
 }
 
 Stored = tuple[int, int, int, int, object, bytes, int]
-"""A batch in a message: a LogBatch, whose header is not sent."""
+"""A batch in a message, with the fields of a LogBatch: see `_STORED`. The fifth, the parsed header, is not sent."""
 Appended = tuple[int, bool, Sequence[Stored]]
 """The slot, whether the batches use cold credit, and the batches."""
 Reported = tuple[int, int, int, int, int, int | None]
@@ -83,12 +83,12 @@ def batches_of(received: Iterable[Stored]) -> tuple[tuple[LogBatch, ...], list[B
     Raises InvalidBatchError.
     """
     batches, spans, size = [], [], 0
-    for base_offset, last_offset, epoch, time_ms, _, payload, kind in received:
+    for base_offset, last_offset, epoch, time_ms, _, payload, timestamp_type in received:
         try:
             header = check_payload(payload)
         except CorruptBatchError as error:
             raise CorruptBatchError(f"replicated batch at offset {base_offset} is damaged: {error}") from error
-        fields = (base_offset, last_offset, epoch, time_ms, header, payload, kind or TIMESTAMP_TYPE_CREATE)
+        fields = (base_offset, last_offset, epoch, time_ms, header, payload, timestamp_type or TIMESTAMP_TYPE_CREATE)
         batches.append(new(LogBatch, fields))
         spans.append((base_offset, last_offset + 1, epoch))
         size += len(payload)

@@ -16,6 +16,7 @@ FILE = "store-check"
 
 def load(path: Path) -> CheckStoreResponse:
     """Read the file. One that is missing or damaged counts as empty."""
+    # The file is a CRC-32 of 4 bytes, then the message. The CRC starts from 1, so a file of zeros is not valid.
     with suppress(OSError):
         if (content := path.read_bytes())[:4] == zlib.crc32(content[4:], 1).to_bytes(4):
             return CheckStoreResponse.FromString(content[4:])
@@ -37,7 +38,7 @@ def save(path: Path, findings: CheckStoreResponse) -> None:
 def described(damage: Damage, image: MetadataImage) -> DamagedRange:
     """Convert a damaged range to its API message. A topic that is not known is named by its id."""
     (topic_id, index), topic = damage.key, image.topics.get(damage.key.topic_id)
-    found = DamagedRange(topic_id=topic_id, topic=topic.name if topic else topic_id.hex(), partition=index)
-    found.start_offset, found.end_offset, found.file = damage.start, damage.end, damage.file
-    found.why_unrepaired, found.lost = damage.why_unrepaired, damage.is_lost
-    return found
+    message = DamagedRange(topic_id=topic_id, topic=topic.name if topic else topic_id.hex(), partition=index)
+    message.start_offset, message.end_offset, message.file = damage.start, damage.end, damage.file
+    message.why_unrepaired, message.lost = damage.why_unrepaired, damage.is_lost
+    return message

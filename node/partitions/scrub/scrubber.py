@@ -25,6 +25,7 @@ QUIET_S, QUIET_REST = 10.0, 0.5
 STEP_S, PAUSE_S, SAVE_S, POLL_S = 1.0, 60.0, 300.0, 0.05
 """A step's length, the longest pause between steps, and the intervals for saving progress and polling repairs."""
 MAX_RANGES = 10_000
+# A page token is "" at the start of a pass, or "topic id/partition" and two numbers for a place in that log.
 _POSITION = re.compile(r"|~|[0-9a-f]{32}/[0-9]+( [0-9]{1,19}){2}")  # "~" comes after all logs
 
 
@@ -38,14 +39,15 @@ class Scrubber:
         """The store's count of appended bytes when it was last read, and the time when it last changed."""
         saved = load(file) if file else CheckStoreResponse()
         self.checked_ms, self.started_ms, self._position = saved.checked_ms, wall_ms(), saved.next_page_token
-        self._earlier = [(PartitionKey(one.topic_id, one.partition), one) for one in saved.damaged]
-        for key, one in self._earlier:
-            repairer.on_damage(DamagedBlockError(key, one.start_offset, one.end_offset, 0, "as before the start"))
+        self._earlier = [(PartitionKey(damage.topic_id, damage.partition), damage) for damage in saved.damaged]
+        """The damaged ranges that were saved before the restart, each with its partition, until they are retried."""
+        for key, damage in self._earlier:
+            repairer.on_damage(DamagedBlockError(key, damage.start_offset, damage.end_offset, 0, "as before the start"))
 
     def damages(self) -> list[DamagedRange]:
         """Return the ranges that this node cannot read. Those found before a restart count until they are retried."""
-        known = [described(one, self._view.image) for one in self.repairer.damages()[:MAX_RANGES]]
-        return [*(one for _, one in self._earlier), *known][:MAX_RANGES]
+        current = [described(one, self._view.image) for one in self.repairer.damages()[:MAX_RANGES]]
+        return [*(one for _, one in self._earlier), *current][:MAX_RANGES]
 
     def under_way(self) -> list[DamagedRange]:
         """Return a range of each log that is being repaired, and has been for a while."""
@@ -59,8 +61,10 @@ class Scrubber:
         saved, saved_s, due_s = self._findings(), loop_s(), 0.0
         try:
             while True:
-                tried = {one.key for one in self.repairer.damages() if one.why_unrepaired}
-                self._earlier = [one for one in self._earlier if one[0] not in tried and self.repairer.is_busy]
+                unrepaired_keys = {one.key for one in self.repairer.damages() if one.why_unrepaired}
+                self._earlier = [
+                    one for one in self._earlier if one[0] not in unrepaired_keys and self.repairer.is_busy
+                ]
                 is_recent = 0 <= wall_ms() - self.checked_ms < self.every_ms / 2  # one in the future does not count
                 if self.every_ms and loop_s() >= due_s and (self._position or not is_recent):
                     due_s = loop_s() + await self._go_on()
@@ -79,6 +83,7 @@ class Scrubber:
             LOG.warning("%s; will retry", error)
             return PAUSE_S
         self._position = step.next_page_token
+        # Half of `every_ms`, in seconds, times the share of the store that this step has read.
         return min(PAUSE_S, self.every_ms / 2000 * step.read_bytes / max(1, step.size_bytes))
 
     async def step(self, topic_id: bytes, position: str) -> CheckStoreResponse:
@@ -91,26 +96,26 @@ class Scrubber:
         image, node_id, until_s = self._view.image, self._store.identity.node_id, loop_s() + STEP_S
         placed = ((log, image.partition(*log.key)) for log in self._store.logs() if topic_id in {b"", log.key.topic_id})
         logs = [log for log, info in placed if info is not None and node_id in info.replicas]
-        answer = CheckStoreResponse(size_bytes=sum(log.state.size_bytes for log in logs))
-        reading, answer.repaired_before = portions(self._store, logs, position), self.repairer.counts.repaired
-        while not answer.next_page_token or loop_s() < until_s:
+        response = CheckStoreResponse(size_bytes=sum(log.state.size_bytes for log in logs))
+        portion_reader, response.repaired_before = portions(self._store, logs, position), self.repairer.counts.repaired
+        while not response.next_page_token or loop_s() < until_s:
             async with self._turn:
                 try:
-                    began_s, portion = loop_s(), await asyncio.to_thread(next, reading, None)
+                    began_s, portion = loop_s(), await asyncio.to_thread(next, portion_reader, None)
                 except StorageError as error:
                     raise PenstockError(Reason.NOT_SERVING, f"cannot check the store: {error}") from error
                 await asyncio.sleep(min(STEP_S, self._rest() * (loop_s() - began_s)))
             if portion is None:
-                return await self._end(answer, until_s + STEP_S, topic_id)
-            answer.next_page_token, answer.read_bytes = portion[0], answer.read_bytes + portion[1]
-        return answer
+                return await self._end(response, until_s + STEP_S, topic_id)
+            response.next_page_token, response.read_bytes = portion[0], response.read_bytes + portion[1]
+        return response
 
     def _rest(self) -> float:
         if self._store.appended != self._appended[0]:
             self._appended = (self._store.appended, loop_s() if self._store.appended else -QUIET_S)
         return REST if loop_s() < self._appended[1] + QUIET_S else QUIET_REST
 
-    async def _end(self, answer: CheckStoreResponse, until_s: float, topic_id: bytes) -> CheckStoreResponse:
+    async def _end(self, response: CheckStoreResponse, until_s: float, topic_id: bytes) -> CheckStoreResponse:
         """Finish a pass: wait for the repairer until `until_s`, and add the remaining damage to the answer.
 
         While repairs still run, the page token is "~", so the caller asks again. That is not so if some damage is known
@@ -118,8 +123,8 @@ class Scrubber:
         """
         while (is_busy := self.repairer.is_busy or bool(self._earlier)) and loop_s() < until_s:  # noqa: ASYNC110  it has no event
             await asyncio.sleep(POLL_S)
-        self.checked_ms = answer.checked_ms = self.checked_ms if topic_id else wall_ms()
-        answer.damaged.extend(one for one in self.damages() if topic_id in {b"", one.topic_id})
-        is_open = is_busy and not any(one.why_unrepaired for one in self.repairer.damages())
-        answer.next_page_token, answer.repaired = "~" * is_open, self.repairer.counts.repaired
-        return answer
+        self.checked_ms = response.checked_ms = self.checked_ms if topic_id else wall_ms()
+        response.damaged.extend(one for one in self.damages() if topic_id in {b"", one.topic_id})
+        must_ask_again = is_busy and not any(one.why_unrepaired for one in self.repairer.damages())
+        response.next_page_token, response.repaired = "~" * must_ask_again, self.repairer.counts.repaired
+        return response

@@ -3,7 +3,8 @@
 A range is a block of batches, a segment's table of its blocks, or a partition's index of segments. A block is "held" if
 it is pinned for a reader that has not taken it yet. Loop thread only.
 
-Invariants (rule 99): `get` never waits. What is loaded or being loaded fits into the limit, unless that is too small
+Invariants (rule 99 of docs/replication-rules.md):
+`get` never waits. What is loaded or being loaded fits into the limit, unless that is too small
 for two blocks. A reader pins at most WINDOW blocks against eviction, so a reader of many partitions does not evict its
 own blocks. Indexes and tables have a separate budget, since a reader needs them to find the block that is pinned for
 it.
@@ -89,6 +90,7 @@ class TierCache:
         self._store = store
         self._blocks, self._directories = _Pool(limit_bytes), _Pool(DIRECTORY_BYTES)
         self._held: Counter[Hashable] = Counter()
+        """The number of held blocks of each reader."""
         self._held_bytes = 0
         self._waiting: dict[Hashable, dict[Wake, None]] = {}
         """The callbacks of requests that found the cache full, by reader."""

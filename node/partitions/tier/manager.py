@@ -5,7 +5,7 @@ pointer is the entry in the cluster's metadata that names this index and the par
 
 Invariant (rule 94): in a tiered partition, records are deleted by raising the start offset in its pointer, and the
 local log's start follows. Only local retention moves the log's start alone. So the records between the two starts are
-never deleted: the tier still has them.
+never deleted: the tier still has them. Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -141,8 +141,8 @@ class TierManager:
             raise PenstockError(Reason.INVALID_ARGUMENT, "index is not the name of a later index of this partition")
         if not 0 < request.index_size_bytes <= MAX_INDEX_BYTES:
             raise PenstockError(Reason.INVALID_ARGUMENT, f"index_size_bytes is not in 1..{MAX_INDEX_BYTES}")
-        known = _tier(partition).loaded_index() if _tier(partition).pointer.index == request.index else None
-        index = known or await self._read_index(request)
+        loaded_index = _tier(partition).loaded_index() if _tier(partition).pointer.index == request.index else None
+        index = loaded_index or await self._read_index(request)
         await self._change(partition, lambda: self._with_index(partition, request, name.sequence, index), deadline_s)
         _tier(partition).keep_index(index)
         if request.HasField("restored_start_offset"):
@@ -160,10 +160,10 @@ class TierManager:
         self, partition: Partition, request: pb.AttachTierRequest, sequence: int, index: TierIndex
     ) -> pb.TierPointer | None:
         """Return the new pointer that attaches an index, or None if the metadata has it already."""
-        former = _tier(partition).pointer
-        if former.index == request.index:
-            pointer = _with_findings(former, request)
-            return None if pointer == former else pointer
+        old_pointer = _tier(partition).pointer
+        if old_pointer.index == request.index:
+            pointer = _with_findings(old_pointer, request)
+            return None if pointer == old_pointer else pointer
         partition.latest(None, ISOLATION_READ_COMMITTED)  # raises until a new leader knows its followers' log starts
         if request.HasField("restored_start_offset") and not self._topic(partition).config.restoring:
             raise PenstockError(Reason.INVALID_ARGUMENT, f"topic {partition.topic_name!r} is not being restored")
@@ -207,8 +207,8 @@ class TierManager:
         request = controller_pb2.ChangeTiersRequest(change=SetTiers(changes=changes))
         try:
             async with asyncio.timeout_at(deadline_s):
-                answer = await self._node.change(request, timeout_s)
-            await self._node.view.wait_for(answer.metadata_version, deadline_s - loop_s())
+                response = await self._node.change(request, timeout_s)
+            await self._node.view.wait_for(response.metadata_version, deadline_s - loop_s())
         except TimeoutError:
             raise PenstockError(Reason.OUTCOME_UNKNOWN, "there was no answer in time") from None
 
@@ -292,8 +292,9 @@ def _tier(partition: Partition) -> PartitionTier:
     return partition.tier
 
 
-def _with_findings(former: pb.TierPointer, request: pb.AttachTierRequest) -> pb.TierPointer:
-    pointer = copy(former)
+def _with_findings(old_pointer: pb.TierPointer, request: pb.AttachTierRequest) -> pb.TierPointer:
+    """Return a copy of a pointer with what the backup reports: lost segments, and whether backups fail."""
+    pointer = copy(old_pointer)
     pointer.missing_end_offset, pointer.is_backup_failing = request.missing_end_offset, request.is_backup_failing
     return pointer
 

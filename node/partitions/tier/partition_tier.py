@@ -4,7 +4,8 @@ The tier's pointer in the metadata names an index, which lists segments. A segme
 a table of these blocks. The location is the bucket or folder that holds them all.
 
 Invariants: a record is returned only if the log and the tier have the same leader epochs up to it (rule 102). A record
-that cannot be read causes an error that clients retry; it is never skipped (rule 101).
+that cannot be read causes an error that clients retry; it is never skipped (rule 101). The rules are in
+docs/replication-rules.md.
 """
 
 import asyncio
@@ -88,8 +89,8 @@ class PartitionTier:
 
     def epoch_end(self, leader_epoch: int) -> int | None:
         """Return the log's end offset for a leader epoch, or None if it has no record of that epoch. See EpochEnd."""
-        found = self._shell.leading().log.epochs.end_for_consumer(leader_epoch)
-        return found.end_offset if found is not None and found.leader_epoch == leader_epoch else None
+        epoch_end = self._shell.leading().log.epochs.end_for_consumer(leader_epoch)
+        return epoch_end.end_offset if epoch_end is not None and epoch_end.leader_epoch == leader_epoch else None
 
     def saved_end(self) -> int:
         """Return the offset below which the leader may delete records from the disks (rule 93)."""
@@ -131,14 +132,14 @@ class PartitionTier:
     def _get_index(self, wake: Wake | None) -> TierIndex | None:
         pointer = self.pointer
         if pointer.index != self._index.path:
-            found = (
+            index = (
                 self._cache.get(index_part(pointer.index, pointer.index_size_bytes), wake)
                 if pointer.index
                 else NO_INDEX
             )
-            if found is None:
+            if index is None:
                 return None
-            self._index = found
+            self._index = index
         return self._index
 
     # ---- reads
@@ -159,30 +160,30 @@ class PartitionTier:
         batches = None if found is None else self._cache.get(found.part, wake, request.reader)
         if found is None or batches is None:
             return None
-        end, room, taken = min(end, found.common_end), request.max_bytes, list[LogBatch]()
+        end, bytes_left, result = min(end, found.common_end), request.max_bytes, list[LogBatch]()
         for batch in batches[bisect_left(batches, request.offset, key=lambda one: one.last_offset) :]:
-            room -= len(batch.payload)
-            if batch.base_offset >= end or (taken and room < 0):
+            bytes_left -= len(batch.payload)
+            if batch.base_offset >= end or (result and bytes_left < 0):
                 break
             if batch.leader_epoch == found.leader_epoch and batch.last_offset < found.common_end:
-                taken.append(batch)
+                result.append(batch)
             else:  # rule 104; only an empty batch can reach beyond the common history
                 last_offset = min(batch.last_offset, found.common_end - 1)
-                taken.append(batch._replace(last_offset=last_offset, leader_epoch=found.leader_epoch))
-        if taken[-1].last_offset + 1 >= min(end, found.end):
+                result.append(batch._replace(last_offset=last_offset, leader_epoch=found.leader_epoch))
+        if result[-1].last_offset + 1 >= min(end, found.end):
             self._cache.release(found.part)
             if request.reader is not None:
                 self._read_ahead(found.end, end, request.reader)
-        return taken
+        return result
 
     def _read_ahead(self, offset: int, end: int, reader: Hashable) -> None:
         try:
             for _ in range(WINDOW):
-                found = self._block_at(offset, None) if offset < end and self._cache.may_read_ahead(reader) else None
-                if found is None:
+                block = self._block_at(offset, None) if offset < end and self._cache.may_read_ahead(reader) else None
+                if block is None:
                     return
-                self._cache.get(found.part, None, reader)
-                offset = found.end
+                self._cache.get(block.part, None, reader)
+                offset = block.end
         except BackupError:  # the reader gets the error when it reaches this block
             return
 
@@ -228,20 +229,20 @@ class PartitionTier:
         if start >= end or (timestamp_ms > self.pointer.max_timestamp_ms and end <= self.pointer.end_offset):
             return None
         try:
-            index, found = await self._until(partial(self._index_with, start)), None
+            index, offset_and_time = await self._until(partial(self._index_with, start)), None
             for count, entry in enumerate(takewhile(lambda one: one.start < end, index.entries(start)), 1):
                 if entry.max_time_ms >= timestamp_ms and (
-                    found := await self._find_in(entry, start, end, timestamp_ms)
+                    offset_and_time := await self._find_in(entry, start, end, timestamp_ms)
                 ):
                     break
                 if count % SEARCH_ENTRIES == 0:
                     await asyncio.sleep(0)
-            last_offset = end - 1 if found is None else found[0]
+            last_offset = end - 1 if offset_and_time is None else offset_and_time[0]
             # checks that no record before the answer is missing
             await self._until(partial(self._index_with, last_offset))
         except BackupError as error:
             raise self._failed(start, error) from None
-        return found
+        return offset_and_time
 
     async def _find_in(self, entry: IndexEntry, start: int, end: int, timestamp_ms: int) -> tuple[int, int] | None:
         for block in await self._until(partial(self._cache.get, self._table_part(entry))):
@@ -262,7 +263,7 @@ class PartitionTier:
         It checks the index, the oldest segment, which a bucket's lifecycle rules delete first, and the offset that has
         failed.
         """
-        failed = None if self.failure is None or not start <= self.failure.offset < end else self.failure.offset
+        failed_offset = None if self.failure is None or not start <= self.failure.offset < end else self.failure.offset
         offset = start
         try:
             if start < end:
@@ -270,8 +271,8 @@ class PartitionTier:
                 await self._cache.fetch(entry.path(self._shell.key.partition), entry.size_bytes - 1, 1)
                 await self._cache.fetch(self.pointer.index, self.pointer.index_size_bytes - 1, 1)
                 await self._until(partial(self._index_with, offset := end - 1))
-            if failed is not None:
-                await self._until(partial(self._read, PartitionReadRequest(offset := failed, 1, 0), end))
+            if failed_offset is not None:
+                await self._until(partial(self._read, PartitionReadRequest(offset := failed_offset, 1, 0), end))
         except BackupError as error:
             self.failure = TierFailure(
                 offset, str(error), monotonic_ms() if self.failure is None else self.failure.since_ms
@@ -290,8 +291,8 @@ class PartitionTier:
         while True:
             if self._shell.core is None or self._shell.core.leader is None:
                 raise PenstockError(Reason.NOT_LEADER, f"this node does not lead partition {self._shell.name}")
-            if (found := attempt(woken.set)) is not None:
-                return found
+            if (result := attempt(woken.set)) is not None:
+                return result
             if loop_s() >= deadline_s:
                 self._cache.is_silent = True
                 raise BackupError("the location does not answer in time")
@@ -325,7 +326,7 @@ async def _parse_table(path: str, data: bytes) -> tuple[list[Block], int]:
 async def _parse_block(path: str, block: Block, data: bytes) -> tuple[list[LogBatch], int]:
     batches = []
     for one in batches_of(path, block, data):
-        payload, kind = one.kafka_batch or one.batch, one.timestamp_type or TIMESTAMP_TYPE_CREATE
+        payload, timestamp_type = one.kafka_batch or one.batch, one.timestamp_type or TIMESTAMP_TYPE_CREATE
         position = one.base_offset, one.last_offset, one.leader_epoch, one.append_time_ms
-        batches.append(LogBatch(*position, check_payload(payload), payload, kind))
+        batches.append(LogBatch(*position, check_payload(payload), payload, timestamp_type))
     return batches, block.size + BATCH_BYTES * len(batches)

@@ -37,9 +37,9 @@ Change = Callable[[QueueSettings], QueueSettings]
 
 def _note(old: QueueSettings | None, new: QueueSettings) -> None:
     """Add the changes to the audit log, except the settings kept for Kafka without effect, which may be any text."""
-    former = {} if old is None else old._asdict()
-    changed = {key: value for key, value in new._asdict().items() if key != "kept" and value != former.get(key)}
-    note_settings(former, changed)
+    old_settings = {} if old is None else old._asdict()
+    changed = {key: value for key, value in new._asdict().items() if key != "kept" and value != old_settings.get(key)}
+    note_settings(old_settings, changed)
 
 
 class QueueChanges:
@@ -91,7 +91,7 @@ class QueueChanges:
         settings = self._checked(settings, QueueSettings(ordered=settings.ordered), caller)
         _note(None, settings)
         is_attempted = False
-        while (present := self._view.image.queues.get(name)) is None:
+        while (existing := self._view.image.queues.get(name)) is None:
             if validate_only:
                 check_level(self._view.image, QUEUE_LEVEL)
                 return settings
@@ -99,7 +99,7 @@ class QueueChanges:
                 await self.prepare(name, deadline_s - loop_s())
                 await self._submit(metadata.AlterQueue(name=name, settings=settings_record(settings)), deadline_s)
             is_attempted = True
-        if not is_attempted or present.settings != settings:  # equal settings: a retry may have been refused
+        if not is_attempted or existing.settings != settings:  # equal settings: a retry may have been refused
             raise PenstockError(Reason.QUEUE_EXISTS, f"queue {name!r} already exists", {"queue": name})
         return settings
 
@@ -123,8 +123,8 @@ class QueueChanges:
 
     async def _check_target(self, info: QueueInfo, target: str, deadline_s: float) -> None:
         if target and target != info.settings.dead_letter_topic:
-            described = await self._router.describe(info.name, deadline_s - loop_s())
-            if target in described.summary.topics:
+            description = await self._router.describe(info.name, deadline_s - loop_s())
+            if target in description.summary.topics:
                 text = f"queue {info.name!r} takes jobs from topic {target!r}, so that cannot be its dead-letter topic"
                 raise PenstockError(Reason.INVALID_ARGUMENT, text)
 
@@ -136,18 +136,20 @@ class QueueChanges:
         while not validate_only and (info := self._view.image.queues.get(name)) and info.queue_id == queue_id:
             await self._submit(metadata.AlterQueue(name=name, queue_epoch=info.queue_epoch, delete=True), deadline_s)
 
-    def _checked(self, settings: QueueSettings, former: QueueSettings, caller: CallerPermissions) -> QueueSettings:
+    def _checked(
+        self, settings: QueueSettings, old_settings: QueueSettings, caller: CallerPermissions
+    ) -> QueueSettings:
         """Validate settings, and return them as they are stored.
 
         The caller becomes the user who writes dead letters if it changes their topic, or if no user is recorded yet.
         """
-        if settings.ordered != former.ordered:
+        if settings.ordered != old_settings.ordered:
             raise PenstockError(Reason.INVALID_ARGUMENT, "whether a queue is ordered cannot be changed: create another")
         if problem := settings_problem(settings):
             raise PenstockError(Reason.INVALID_ARGUMENT, problem)
         if not settings.dead_letter_topic:
             return settings._replace(dead_letter_user="", dead_letter_host="")
-        if settings.dead_letter_topic == former.dead_letter_topic and settings.dead_letter_user:
+        if settings.dead_letter_topic == old_settings.dead_letter_topic and settings.dead_letter_user:
             return settings
         caller.check(OPERATION_WRITE, RESOURCE_TYPE_TOPIC, settings.dead_letter_topic)
         check_dead_letter_topic(self._view.image, settings.dead_letter_topic)

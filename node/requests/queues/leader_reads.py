@@ -1,4 +1,7 @@
-"""Fetches records for a queue's coordinator from a partition's leader, on this node or another. Loop thread only."""
+"""Fetches records for a queue's coordinator from a partition's leader, on this node or another. Loop thread only.
+
+A queue is Kafka's share group. Rule numbers refer to docs/replication-rules.md.
+"""
 
 import asyncio
 from functools import partial
@@ -40,8 +43,10 @@ class LeaderReads:
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"topic {topic.name!r} is being restored")
         owner = leader_of(topic, info, lambda: self._locator.image)
         send = partial(self._peers.call, METHOD, request.SerializeToString())
-        answer = await self._forwarder.call(owner, send, loop_s() + request.wait_ms / 1000 + ANSWER_S, Effect.NONE)
-        return pb.QueueReadResponse.FromString(answer)
+        response_bytes = await self._forwarder.call(
+            owner, send, loop_s() + request.wait_ms / 1000 + ANSWER_S, Effect.NONE
+        )
+        return pb.QueueReadResponse.FromString(response_bytes)
 
     async def answer(self, request: bytes, timeout_s: float) -> bytes:
         """Read for another node."""

@@ -132,15 +132,15 @@ class QueueRouter:
         deadline_s = began_s + timeout_s
 
         async def once(is_repeated: bool) -> WorkerResponse:
-            passed_ms = int(1000 * (loop_s() - began_s))
-            own = request._replace(wait_ms=max(0, request.wait_ms - passed_ms)) if passed_ms else request
-            if (owner := self._elsewhere(own.queue)) is None:
-                response = await self._coordinators.find(own.queue).work(own, deadline_s - loop_s())
+            elapsed_ms = int(1000 * (loop_s() - began_s))
+            attempt = request._replace(wait_ms=max(0, request.wait_ms - elapsed_ms)) if elapsed_ms else request
+            if (owner := self._elsewhere(attempt.queue)) is None:
+                response = await self._coordinators.find(attempt.queue).work(attempt, deadline_s - loop_s())
             else:
-                send = self._sender(WORK, encode_request(own), partial(self._put_back, own))
+                send = self._sender(WORK, encode_request(attempt), partial(self._put_back, attempt))
                 response = decode_response(await self._forwarder.call(owner, send, deadline_s, Effect.IDEMPOTENT))
-            if passed_ms or is_repeated:
-                return response._replace(waited_ms=response.waited_ms + passed_ms, is_repeated=is_repeated)
+            if elapsed_ms or is_repeated:
+                return response._replace(waited_ms=response.waited_ms + elapsed_ms, is_repeated=is_repeated)
             return response
 
         until_s = began_s + min(MOVING_S + request.wait_ms / 1000, 0.9 * timeout_s)
@@ -181,14 +181,14 @@ class QueueRouter:
         """Handle a call on this node.
 
         If the call can turn finished records into jobs again, read from each partition afterwards: a read stops a trim
-        that is about to delete those records (rule 82).
+        that is about to delete those records (rule 82 of docs/replication-rules.md).
         """
-        at, until_s = self._coordinators.find(request.queue), loop_s() + 0.9 * timeout_s
-        response, ask = await method.handler(at, request, timeout_s), at.dependencies.reader.ask
+        coordinator, until_s = self._coordinators.find(request.queue), loop_s() + 0.9 * timeout_s
+        response, ask = await method.handler(coordinator, request, timeout_s), coordinator.dependencies.reader.ask
         if method in {RESET, RESTORE_STATE, ATTACH} and not getattr(request, "validate_only", False):
-            for one in at.core.view(self.info(request.queue)).all_partitions():
-                if (topic := self._view.image.topics.get(one.topic_id)) and topic.config.deletes_finished:
-                    read = pb.QueueReadRequest(topic_id=one.topic_id, partition=one.index)
+            for partition in coordinator.core.view(self.info(request.queue)).all_partitions():
+                if (topic := self._view.image.topics.get(partition.topic_id)) and topic.config.deletes_finished:
+                    read = pb.QueueReadRequest(topic_id=partition.topic_id, partition=partition.index)
                     with after_write(may_have_written=True):
                         await self._forwarder.retry(lambda _: ask(read), until_s, _MOVING, Effect.NONE)  # noqa: B023  awaited here
         return response
@@ -209,11 +209,13 @@ class QueueRouter:
         by_node: dict[int, list[str]] = {}
         for info in queues:
             by_node.setdefault(self.coordinator_of(info.name), []).append(info.name)
-        answers = await asyncio.gather(*(self._summaries_at(*asked, timeout_s) for asked in by_node.items()))
-        found = {summary.queue: summary for answer in answers for summary in answer}
+        answers = await asyncio.gather(
+            *(self._summaries_at(*node_and_names, timeout_s) for node_and_names in by_node.items())
+        )
+        by_name = {summary.queue: summary for answer in answers for summary in answer}
         for info in queues:
-            self._complete(found[info.name], info)
-        return [found[info.name] for info in queues]
+            self._complete(by_name[info.name], info)
+        return [by_name[info.name] for info in queues]
 
     async def _summaries_at(self, node_id: int, names: list[str], timeout_s: float) -> Sequence[v1.QueueSummary]:
         request = pb.SummarizeQueuesRequest(queues=names).SerializeToString()
@@ -251,9 +253,9 @@ class QueueRouter:
 
     def handlers(self) -> dict[str, MultiplexedHandler]:
         """Return the methods for MultiplexService."""
-        plain: dict[str, MultiplexedHandler] = {WORK: self._work_here, SUMMARIZE: self._summarize}
-        plain |= {method.name: partial(self._call_here, method) for method in _METHODS}
-        return {name: partial(self._forwarded, handler) for name, handler in plain.items()}
+        by_method: dict[str, MultiplexedHandler] = {WORK: self._work_here, SUMMARIZE: self._summarize}
+        by_method |= {method.name: partial(self._call_here, method) for method in _METHODS}
+        return {name: partial(self._forwarded, handler) for name, handler in by_method.items()}
 
     async def _forwarded(self, handler: MultiplexedHandler, data: bytes, timeout_s: float) -> bytes:
         call = pb.QueueCall.FromString(data)

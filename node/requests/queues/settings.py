@@ -9,6 +9,7 @@ from penstock.raft.metadata.queues import QueueSettings, name_of_group, name_pro
 from penstock.v1 import queue_service_pb2 as v1
 
 _PLAIN = ("max_deliveries", "dead_letter_topic", "ordered", "start", "max_open")
+"""The settings that have the same name and type in both forms."""
 
 
 def ms_of(duration: Duration) -> int:

@@ -1,7 +1,8 @@
 """Deletes the records that all queues (share groups) have finished, in the logs that this node leads (rule 82).
 
 Each round asks every queue for its holds: for each partition, the first offset that the queue still needs. The log
-start then moves to the lowest hold. Loop thread only.
+start then moves to the lowest hold. A partition's `kept_for` is a text that says why its records are still kept.
+Loop thread only. Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -66,7 +67,7 @@ class FinishedRecordTrimmer:
             self._due_ms = monotonic_ms() + PAUSE_MS + PAUSE_FOR_EACH_MS * work
 
     async def _find_logs(self, topics: list[TopicInfo]) -> None:
-        former, self._logs = self._logs, {}
+        old_logs, self._logs = self._logs, {}
         for topic, index in [(each, one.partition) for each in topics for one in each.partitions]:
             with contextlib.suppress(PenstockError, StorageError):  # another node leads, or the repairer reports it
                 partition, age_ms = self.locator.leader_of(topic.topic_id, index), topic.config.finished_retention_ms
@@ -75,17 +76,19 @@ class FinishedRecordTrimmer:
                     end = await partition.find_timestamp((self.wall.trusted_ms() or 0) - age_ms, None, COMMITTED)
                 if end.offset > partition.log_start_offset:
                     self._logs[partition], partition.finished_limit = (topic, end.leader_epoch), end.offset
-        for partition in former.keys() - self._logs.keys():
+        for partition in old_logs.keys() - self._logs.keys():
             partition.kept_for = ""
 
     async def _ask(self, *, committed: bool) -> dict[Partition, int]:
         """Ask all queues, and return where the log starts can move. With `committed` holds, also move the starts."""
         holds: dict[tuple[bytes, int], list[tuple[str, RecordHold]]] = {partition.key: [] for partition in self._logs}
         topic_ids, starts = sorted({topic_id for topic_id, _ in holds}), {}
-        asked = (QueueHolds(queue=name, topic_ids=topic_ids, committed=committed) for name in self.locator.image.queues)
-        for answer in await asyncio.gather(*(self.router.call(FIND_HOLDS, one, TIMEOUT_S) for one in asked)):
-            for hold in answer.holds:
-                holds.get((hold.topic_id, hold.partition), []).append((answer.queue, hold))
+        requests = (
+            QueueHolds(queue=name, topic_ids=topic_ids, committed=committed) for name in self.locator.image.queues
+        )
+        for response in await asyncio.gather(*(self.router.call(FIND_HOLDS, one, TIMEOUT_S) for one in requests)):
+            for hold in response.holds:
+                holds.get((hold.topic_id, hold.partition), []).append((response.queue, hold))
         for partition, (topic, epoch) in self._logs.items():
             await asyncio.sleep(0)  # any time can pass, so check the session and the settings again (rule 22)
             self.locator.check_serving()
