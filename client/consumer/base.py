@@ -94,14 +94,20 @@ class ConsumerBase(Generic[V, K]):
             "lease_ms": lease_ms,
             "rack": rack,
         }
-        others, self.queue_config = split_queue(options, ConsumerConfig())
-        plain, self.group_config = split(others)
-        self.config = ConsumerConfig(**plain)
-        names = subscribed(topics, None).topics
-        waits = request_timeout_ms is not None
+        non_queue_options, self.queue_config = split_queue(options, ConsumerConfig())
+        common_options, self.group_config = split(non_queue_options)
+        self.config = ConsumerConfig(**common_options)
+        topic_names = subscribed(topics, None).topics
+        has_explicit_timeout = request_timeout_ms is not None
         schemas = DeserializerSettings(key_schema, value_schema, on_undecodable)
         self._settings = ConsumerRuntimeSettings(
-            parse_bootstrap(bootstrap), self.config, self.group_config, names, waits, schemas or None, self.queue_config
+            parse_bootstrap(bootstrap),
+            self.config,
+            self.group_config,
+            topic_names,
+            has_explicit_timeout,
+            schemas or None,
+            self.queue_config,
         )
         self._dependencies = ClientDependencies()
         self._opened: ConsumerRuntime | None = None

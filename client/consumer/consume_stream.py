@@ -37,7 +37,8 @@ RECORDS_CREDIT = 1 << 62
 LISTEN_MS = 200
 """After gRPC has lost a status during a write, the next call waits this long for a refusal before it writes."""
 _RESPONSE: Nesting = {1: {6: {5: {}}}}
-"""A response nests partitions, their stored batches, and each one's RecordBatch as its producer encoded it."""
+"""A response nests partitions, their stored batches, and each one's RecordBatch as its producer encoded it.
+The keys are the numbers of those protobuf fields."""
 
 
 class ConsumeCursor(Protocol):
@@ -72,7 +73,10 @@ class ConsumeStreamListener(Protocol[C_contra]):
 
 
 class _ConsumeCall:
-    """One gRPC call. Batches refer to it, so that their credit goes back only to the call that they came by."""
+    """The state of one gRPC call, named `session` below.
+
+    Batches refer to it, so that their credit goes back only to the call that they came by.
+    """
 
     def __init__(self, call: Any) -> None:
         self.call = call
@@ -122,9 +126,9 @@ class LeaderConsumeStream(Generic[C]):
     def unassign(self, cursor: C) -> None:
         """Stop reading this partition."""
         self._to_assign.pop(cursor, None)
-        number = self._forget(cursor)
-        if number is not None:
-            self._to_unassign.append(number)
+        assignment_id = self._forget(cursor)
+        if assignment_id is not None:
+            self._to_unassign.append(assignment_id)
             self._wake.set()
 
     def give_back(self, source: object, size: int) -> None:
@@ -148,24 +152,26 @@ class LeaderConsumeStream(Generic[C]):
             while not self._to_assign:
                 self._wake.clear()
                 await self._wake.wait()
-            fault, hit = None, []
+            fault, affected_cursors = None, []
             try:
                 connection = await connections.ready(self.address)
             except UnavailableError as error:
                 self.last_break = error.message
             else:
                 session = _ConsumeCall(_open_call(connection.channel, self._parse))
-                hit = await self._serve(session)
-                fault = self._explained(session)
+                affected_cursors = await self._serve(session)
+                fault = self._effective_fault(session)
                 if session.received and fault is None:
                     backoff.reset()
-            self._reader.broken(self.address, hit, fault)
+            self._reader.broken(self.address, affected_cursors, fault)
             await self._clock.sleep_ms(backoff.next_ms())
 
-    def _explained(self, session: _ConsumeCall) -> PenstockError | None:
+    def _effective_fault(self, session: _ConsumeCall) -> PenstockError | None:
         """Return the fault of a call, or the previous call's fault if gRPC has lost the server's status."""
-        fault, former = session.fault, None if session.received else self._last_fault
-        self._last_fault = former if fault is not None and former is not None and hides_status(fault) else fault
+        fault, previous_fault = session.fault, None if session.received else self._last_fault
+        self._last_fault = (
+            previous_fault if fault is not None and previous_fault is not None and hides_status(fault) else fault
+        )
         return self._last_fault
 
     async def _serve(self, session: _ConsumeCall) -> list[C]:
@@ -205,8 +211,8 @@ class LeaderConsumeStream(Generic[C]):
         while True:
             self._wake.clear()
             if self._to_unassign:
-                gone, self._to_unassign = self._to_unassign, []
-                await session.call.write(pb.ConsumeRequest(unassign=pb.ConsumeUnassign(assignment_ids=gone)))
+                unassigned_ids, self._to_unassign = self._to_unassign, []
+                await session.call.write(pb.ConsumeRequest(unassign=pb.ConsumeUnassign(assignment_ids=unassigned_ids)))
             if self._to_assign:
                 await session.call.write(pb.ConsumeRequest(assign=self._assignments()))
             if session.credit_bytes > 0:
@@ -243,8 +249,11 @@ class LeaderConsumeStream(Generic[C]):
                 for consumed in response.partitions:
                     self._take(session, consumed)
         except grpc.aio.AioRpcError as failure:
-            said = await status.of(failure)
-            session.fault, self.last_break = fault_of_stream(said), error_of_call(said, write=False).message
+            rpc_error = await status.of(failure)
+            session.fault, self.last_break = (
+                fault_of_stream(rpc_error),
+                error_of_call(rpc_error, write=False).message,
+            )
 
     def _take(self, session: _ConsumeCall, consumed: pb.ConsumedPartition) -> None:
         cursor = self._cursors.get(consumed.assignment_id)
@@ -257,10 +266,10 @@ class LeaderConsumeStream(Generic[C]):
             self._reader.received(cursor, consumed, session)
 
     def _forget(self, cursor: C) -> int | None:
-        number = self._ids.pop(cursor, None)
-        if number is not None:
-            del self._cursors[number]
-        return number
+        assignment_id = self._ids.pop(cursor, None)
+        if assignment_id is not None:
+            del self._cursors[assignment_id]
+        return assignment_id
 
 
 def _open_call(channel: grpc.aio.Channel, parse: Callable[[bytes], Any]) -> Any:

@@ -241,9 +241,11 @@ class Consumer(ConsumerBase[V, K]):
         """Return how many offsets each partition's position is behind the end of its log."""
         self._runtime.check_no_queue("lag()")
         ends = await self.end_offsets(self.assignment())
-        present = self.assignment()  # a group may have taken some away meanwhile
+        still_assigned = self.assignment()  # a group may have taken some away meanwhile
         return {
-            partition: max(0, end - self.position(partition)) for partition, end in ends.items() if partition in present
+            partition: max(0, end - self.position(partition))
+            for partition, end in ends.items()
+            if partition in still_assigned
         }
 
     # -- in a group
@@ -392,8 +394,8 @@ class Consumer(ConsumerBase[V, K]):
         return self.processor.statistics
 
     async def _poll_for_process(self, max_records: int, timeout_s: float) -> list[Record]:
-        found: list[Record[Any, Any]] = await self.poll(max_records, timeout_s)
-        return found  # a subclass may have extended `poll`
+        records: list[Record[Any, Any]] = await self.poll(max_records, timeout_s)
+        return records  # a subclass may have extended `poll`
 
     async def _commit_for_process(self, points: Mapping[TopicPartition, CommitPoint]) -> None:
         await self.commit(points)  # a subclass may have extended `commit`

@@ -61,11 +61,11 @@ class PartitionCursor:
     @property
     def position(self) -> int:
         """The offset of the next record for the application."""
-        left = length_hint(self.left)
-        if not left:
+        remaining_count = length_hint(self.left)
+        if not remaining_count:
             return self._end
-        given = len(self._records) - left
-        return self._records[given - 1].offset + 1 if given else self._begin
+        given_count = len(self._records) - remaining_count
+        return self._records[given_count - 1].offset + 1 if given_count else self._begin
 
     @property
     def given_epoch(self) -> int | None:
@@ -93,26 +93,29 @@ class PartitionCursor:
         return bool(self._fetched) or length_hint(self.left) > 0
 
     def is_stale(self, consumed: consumer_service_pb2.ConsumedPartition) -> bool:
-        """Return whether this response comes from a leader with a lower epoch than one already seen (rule 12)."""
+        """Return whether this response comes from a leader with a lower epoch than one already seen.
+
+        See rule 12 of docs/replication-rules.md.
+        """
         return consumed.leader_epoch < self.leader_epoch
 
     def accept(self, consumed: consumer_service_pb2.ConsumedPartition, source: object, *, check_crc: bool) -> None:
         """Take the batches that a leader sent. If they break an invariant, raise LogDamagedError and take none."""
         batches = []
-        expected, epoch = self.fetch_offset, self.last_epoch
+        expected_offset, epoch = self.fetch_offset, self.last_epoch
         for index, stored in enumerate(consumed.batches):
-            batch = fetched(self.partition, stored, expected, source)
-            begins_well = batch.base_offset == expected or (index == 0 and batch.base_offset < expected)
-            if not begins_well or batch.last_offset < max(expected, batch.base_offset):
-                raise batch.damaged(f"offset {expected} was expected")
+            batch = fetched(self.partition, stored, expected_offset, source)
+            is_contiguous = batch.base_offset == expected_offset or (index == 0 and batch.base_offset < expected_offset)
+            if not is_contiguous or batch.last_offset < max(expected_offset, batch.base_offset):
+                raise batch.damaged(f"offset {expected_offset} was expected")
             if batch.leader_epoch < epoch:
                 raise batch.damaged(f"leader epoch {batch.leader_epoch} after {epoch}")
             if check_crc:
                 batch.check_crc()
-            expected, epoch = batch.last_offset + 1, batch.leader_epoch
+            expected_offset, epoch = batch.last_offset + 1, batch.leader_epoch
             batches.append(batch)
         self._fetched.extend(batches)
-        self.fetch_offset, self.last_epoch = expected, epoch
+        self.fetch_offset, self.last_epoch = expected_offset, epoch
         self.leader_epoch = consumed.leader_epoch
         self.high_watermark = consumed.high_watermark
         self.last_stable_offset = consumed.last_stable_offset
@@ -131,16 +134,17 @@ class PartitionCursor:
 
     def take_batch(self) -> tuple[FetchedBatch | None, FetchedBatch | None]:
         """Give out the next batch, or the rest of the open batch. Also return the batch whose credit can go back."""
-        first = next(self.left, None)
-        if first is not None and self._current is not None:
-            left = self._current.from_offset(first.offset)
-            self._stand_at(left.last_offset + 1)
-            return left, None
+        next_record = next(self.left, None)
+        if next_record is not None and self._current is not None:
+            rest_of_batch = self._current.from_offset(next_record.offset)
+            self._stand_at(rest_of_batch.last_offset + 1)
+            return rest_of_batch, None
         if not self._fetched:
             return None, None
         batch = self._fetched.popleft()
         self._stand_at(batch.last_offset + 1)
         self._given_epoch = batch.leader_epoch
+        # An open batch gave its credit back when it was opened. This one was never opened, so it does so now.
         return batch, batch
 
     def take(self, count: int) -> tuple[list[Record], list[FetchedBatch]]:
@@ -148,17 +152,17 @@ class PartitionCursor:
 
         Raises LogDamagedError if the next batch cannot be read. The position is then before that batch.
         """
-        out = list(islice(self.left, count))
+        records = list(islice(self.left, count))
         opened: list[FetchedBatch] = []
-        while len(out) < count and self._fetched:
+        while len(records) < count and self._fetched:
             try:
                 opened.append(self._open_next())
             except LogDamagedError:
-                if out:
+                if records:
                     break  # the next call raises it
                 raise
-            out += islice(self.left, count - len(out))
-        return out, opened
+            records += islice(self.left, count - len(records))
+        return records, opened
 
     def _open_next(self) -> FetchedBatch:
         """Open the next batch. All records of the previous one have been given out."""

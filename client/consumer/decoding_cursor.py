@@ -33,7 +33,7 @@ class DeserializingCursor(PartitionCursor):
         """`on_ready` is called when a missing schema has come."""
         self._decoding = decoding
         self._on_ready = on_ready
-        self._waits = False
+        self._awaits_schema = False
         """The schema of the next record is missing."""
         self._raw: list[Record] = []
         """The records of the open batch as they were fetched."""
@@ -47,23 +47,23 @@ class DeserializingCursor(PartitionCursor):
     @property
     def has_data(self) -> bool:
         """Whether there are records or batches that can be given out."""
-        return not self._waits and (self._next < len(self._raw) or super().has_data)
+        return not self._awaits_schema and (self._next < len(self._raw) or super().has_data)
 
     def take(self, count: int) -> tuple[list[Record], list[FetchedBatch]]:
         """See PartitionCursor. Raises UndecodableRecordError too: then `pass_over` skips that record."""
-        out = list(islice(self.left, count))
+        records = list(islice(self.left, count))
         opened: list[FetchedBatch] = []
-        while len(out) < count and self.has_data:
+        while len(records) < count and self.has_data:
             try:
                 if self._next == len(self._raw):
                     opened.append(self._open_next())
                 self._decode_piece()
             except (LogDamagedError, UndecodableRecordError):
-                if out or opened:
+                if records or opened:
                     break  # the next call raises it
                 raise
-            out += islice(self.left, count - len(out))
-        return out, opened
+            records += islice(self.left, count - len(records))
+        return records, opened
 
     def pass_over(self) -> None:
         """Leave out the next record."""
@@ -76,7 +76,7 @@ class DeserializingCursor(PartitionCursor):
         self._records, self.left = [], iter(())
         self._next = next((i for i, record in enumerate(self._raw) if record.offset >= position), len(self._raw))
         self._begin = self._end = position
-        self._waits = False
+        self._awaits_schema = False
 
     def _open_next(self) -> FetchedBatch:
         batch = super()._open_next()
@@ -88,23 +88,23 @@ class DeserializingCursor(PartitionCursor):
     def _decode_piece(self) -> None:
         """Decode the next records. All before them were given out. Raises UndecodableRecordError for the first one."""
         self._begin = self._end
-        made: list[Record] = []
-        until = min(len(self._raw), self._next + PIECE_RECORDS)
+        decoded_records: list[Record] = []
+        end_index = min(len(self._raw), self._next + PIECE_RECORDS)
         try:
-            while self._next < until:
+            while self._next < end_index:
                 record = self._raw[self._next]
                 decoded = record if self._decoding.is_off else self._decoding.decode(record)
                 if decoded is not None:
-                    made.append(decoded)
+                    decoded_records.append(decoded)
                 self._next += 1
         except MissingSchemaError as missing:
-            if not made:
-                self._waits = True
-                self._decoding.fetch(missing.schema_id, self._go_on)
+            if not decoded_records:
+                self._awaits_schema = True
+                self._decoding.fetch(missing.schema_id, self._on_schema_fetched)
         except UndecodableRecordError:
-            if not made:
+            if not decoded_records:
                 raise
-        self._records, self.left = made, iter(made)
+        self._records, self.left = decoded_records, iter(decoded_records)
         self._end = self._end_of_piece()
 
     def _end_of_piece(self) -> int:
@@ -113,27 +113,27 @@ class DeserializingCursor(PartitionCursor):
             return self._raw[self._next].offset
         return self._end if self._current is None else self._current.last_offset + 1
 
-    def _go_on(self) -> None:
-        self._waits = False
+    def _on_schema_fetched(self) -> None:
+        self._awaits_schema = False
         self._on_ready(self)
 
     def take_batch(self) -> tuple[FetchedBatch | None, FetchedBatch | None]:
         """See PartitionCursor. Batches are as they were fetched."""
         if self._current is not None and not length_hint(self.left) and self._next < len(self._raw):
-            left = self._current.from_offset(self._raw[self._next].offset)
-            self._stand_at(left.last_offset + 1)
-            return left, None
+            rest_of_batch = self._current.from_offset(self._raw[self._next].offset)
+            self._stand_at(rest_of_batch.last_offset + 1)
+            return rest_of_batch, None
         return super().take_batch()
 
     def skip_to(self, offset: int) -> None:
         """See PartitionCursor. Records that wait for their schema are still there."""
-        waits, self._waits = self._waits, False
+        waits, self._awaits_schema = self._awaits_schema, False
         super().skip_to(offset)
-        self._waits = waits
+        self._awaits_schema = waits
 
     def _stand_at(self, position: int) -> None:
         super()._stand_at(position)
-        self._raw, self._next, self._waits = [], 0, False
+        self._raw, self._next, self._awaits_schema = [], 0, False
 
 
 # Former names, which programs may still import.

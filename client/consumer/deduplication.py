@@ -118,11 +118,11 @@ class Deduplicator:
         a plain handler returns an awaitable, its work is not done yet, and DeduplicationError is raised.
         """
         if is_asynchronous(handler):
-            called = cast("Callable[[Record], Awaitable[object]]", handler)
+            async_handler = cast("Callable[[Record], Awaitable[object]]", handler)
 
             @functools.wraps(handler)
             async def once_async(record: Record) -> object:
-                return await self._run_async(called, record)
+                return await self._run_async(async_handler, record)
 
             return cast("H", once_async)
 
@@ -149,8 +149,8 @@ class Deduplicator:
 
     def _run(self, handler: Callable[[Record], object], record: Record) -> object:
         identity = self._identity(record)
-        while (other := self._claim(identity)) is not None:
-            wait([other])
+        while (running_claim := self._claim(identity)) is not None:
+            wait([running_claim])
         try:
             if self._is_duplicate(identity):
                 return None
@@ -164,8 +164,8 @@ class Deduplicator:
 
     async def _run_async(self, handler: Callable[[Record], Awaitable[object]], record: Record) -> object:
         identity = self._identity(record)
-        while (other := self._claim(identity)) is not None:
-            await asyncio.shield(asyncio.wrap_future(other))
+        while (running_claim := self._claim(identity)) is not None:
+            await asyncio.shield(asyncio.wrap_future(running_claim))
         try:
             if await asyncio.to_thread(self._is_duplicate, identity):
                 return None
@@ -178,10 +178,10 @@ class Deduplicator:
     def _claim(self, identity: bytes) -> "Future[None] | None":
         """Claim an id. If another handler has it, return a future that is done when that one has ended."""
         with self._lock:
-            other = self._claims.get(identity)
-            if other is None:
+            running_claim = self._claims.get(identity)
+            if running_claim is None:
                 self._claims[identity] = Future()
-            return other
+            return running_claim
 
     def _release(self, identity: bytes) -> None:
         with self._lock:
@@ -203,12 +203,13 @@ class Deduplicator:
         if not isinstance(record, Record):
             raise DeduplicationError(f"{type(record).__name__} is not a Record: parse in the handler, not before it")
         if self._key is not None:
-            told: object = self._key(record)
-            message_id = told.encode() if isinstance(told, str) else told
+            raw_id: object = self._key(record)
+            message_id = raw_id.encode() if isinstance(raw_id, str) else raw_id
             if not isinstance(message_id, bytes) or not 0 < len(message_id) <= MAX_ID_BYTES:
                 raise DeduplicationError(
-                    f"the message id of the record at {_where(record)} is {told!r}, not 1 to {MAX_ID_BYTES} bytes"
+                    f"the message id of the record at {_where(record)} is {raw_id!r}, not 1 to {MAX_ID_BYTES} bytes"
                 )
+            # The first byte keeps the kinds of ids apart: "m" message id, "n" topic name, "i" topic id.
             return b"m" + len(self._scope).to_bytes(4) + self._scope + message_id
         topic = record.topic.encode() if self._topic_id is None else self._topic_id(record.topic)
         packed = _RECORD_ID.pack(record.partition, record.offset, record.timestamp_ms, len(topic))

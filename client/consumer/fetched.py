@@ -27,7 +27,7 @@ from penstock.v1 import common_pb2
 from penstock.v1 import record_pb2 as pb
 
 _RECORD_SET: Nesting = {1: {5: {}}}
-"""The nesting of a RecordSet: its records, and their headers."""
+"""The nesting of a RecordSet: its records (protobuf field 1), and their headers (field 5)."""
 new_record: Callable[..., Record] = tuple.__new__
 """Makes a Record from a tuple of its fields, in half the time of Record(...). The tuple must have all fields."""
 
@@ -71,24 +71,26 @@ class FetchedBatch:
         """Return the records from the position on. Raises LogDamagedError."""
         data = self._data()
         time_ms = self.append_time_ms if self._is_append_time else self.base_timestamp_ms
-        like = Record(self.topic, self.partition, self.base_offset, time_ms, None, None, (), self.leader_epoch)
-        records = read_records(data, self.record_count, like, not self._is_append_time)
+        template = Record(self.topic, self.partition, self.base_offset, time_ms, None, None, (), self.leader_epoch)
+        records = read_records(data, self.record_count, template, not self._is_append_time)
         if records is None:
             return self._read_in_python(data)
         return records if self._is_whole else [record for record in records if record.offset >= self._start]
 
     def _read_in_python(self, data: bytes) -> list[Record]:
-        dense = self.record_count == self.last_offset - self.base_offset + 1 and not self._is_append_time
-        columns = columns_of(data, self.record_count, self.base_timestamp_ms) if self._is_whole and dense else None
+        has_no_gaps = self.record_count == self.last_offset - self.base_offset + 1 and not self._is_append_time
+        columns = (
+            columns_of(data, self.record_count, self.base_timestamp_ms) if self._is_whole and has_no_gaps else None
+        )
         if columns is None:
-            return self._each(self._parsed(data))
-        keys, values, runs = columns
+            return self._convert_records(self._parsed(data))
+        keys, values, timestamp_runs = columns
         count = self.record_count
         fields = zip(
             repeat(self.topic, count),
             repeat(self.partition),
             range(self.base_offset, self.base_offset + count),
-            repeat(runs[0][1]) if len(runs) == 1 else unrolled(runs, count),
+            repeat(timestamp_runs[0][1]) if len(timestamp_runs) == 1 else unrolled(timestamp_runs, count),
             keys or repeat(None),
             values,
             repeat(()),
@@ -97,7 +99,7 @@ class FetchedBatch:
         )
         return list(map(new_record, repeat(Record), fields))
 
-    def _each(self, records: Sequence[pb.Record]) -> list[Record]:
+    def _convert_records(self, records: Sequence[pb.Record]) -> list[Record]:
         base, time_ms, epoch = self.base_offset, self._batch.base_timestamp_ms, self.leader_epoch
         topic, partition, new = self.topic, self.partition, new_record
         appended_ms = self.append_time_ms if self._is_append_time else None
@@ -177,8 +179,8 @@ def _headers(record: pb.Record) -> Headers:
 
 def fetched(partition: TopicPartition, stored: pb.StoredBatch, start: int, source: object) -> FetchedBatch:
     """Return a fetched batch of either format. `start` is the consumer's position. Raises LogDamagedError."""
-    kind = FetchedKafkaBatch if stored.kafka_batch else FetchedBatch
-    return kind(partition, stored, start, source)
+    batch_class = FetchedKafkaBatch if stored.kafka_batch else FetchedBatch
+    return batch_class(partition, stored, start, source)
 
 
 def credit_of(batches: Iterable[Any]) -> int:
@@ -220,12 +222,12 @@ class FetchedKafkaBatch(FetchedBatch):
             self._times(records),
             records.keys,
             records.values,
-            _each_of(headers, count) if headers else repeat(()),
+            _headers_by_record(headers, count) if headers else repeat(()),
             repeat(self.leader_epoch),
             strict=False,
         )
-        made = list(map(new_record, repeat(Record), fields))
-        return made if self._is_whole else [record for record in made if record.offset >= self._start]
+        all_records = list(map(new_record, repeat(Record), fields))
+        return all_records if self._is_whole else [record for record in all_records if record.offset >= self._start]
 
     def _times(self, records: KafkaRecords) -> "list[int] | repeat[int]":
         if self._is_append_time:
@@ -253,5 +255,5 @@ class FetchedKafkaBatch(FetchedBatch):
             raise self.damaged(str(error)) from error
 
 
-def _each_of(headers: dict[int, list[tuple[str, bytes | None]]], count: int) -> list[Headers]:
+def _headers_by_record(headers: dict[int, list[tuple[str, bytes | None]]], count: int) -> list[Headers]:
     return [headers.get(number) or () for number in range(count)]

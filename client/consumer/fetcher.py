@@ -3,7 +3,7 @@
 Owns the cursors (the position and the fetched batches of each partition), one stream to each broker, and a recovery
 task for each partition that has failed. After an error it continues at the new leader, tries again after a wait,
 continues at another offset if the settings allow that, or hands the error to the application. After any error of a
-follower it only continues at the leader (rule 88).
+follower it only continues at the leader (rule 88 of docs/replication-rules.md).
 
 A broker sends only as many bytes as the consumer has granted it as *credit*. So the credit of each batch must be given
 back when the batch is given out or dropped.
@@ -78,7 +78,7 @@ class ConsumerFetcher:
         self._session = session
         self._deletions_are_normal = deletions_are_normal
         self.is_closed = False
-        self._news = asyncio.Event()
+        self._changed = asyncio.Event()
         self._streams: dict[str, LeaderConsumeStream[PartitionCursor]] = {}
         self._stream_of: dict[PartitionCursor, LeaderConsumeStream[PartitionCursor]] = {}
         self._backoffs: dict[PartitionCursor, Backoff] = {}
@@ -86,10 +86,11 @@ class ConsumerFetcher:
         self._ending: dict[asyncio.Task[None], None] = {}
         """Recovery tasks that were cancelled and have not ended yet."""
         self._mending: dict[PartitionCursor, asyncio.Task[None]] = {}
+        """The recovery task of each cursor that has failed. It runs `_mend`."""
         self._nearest = NearestReplicaChooser(config.rack, session.metadata.catalog)
         self._at_followers: dict[PartitionCursor, None] = {}
         """The cursors in `_stream_of` whose stream leads to a follower."""
-        self._returning: asyncio.Task[None] | None = None
+        self._return_task: asyncio.Task[None] | None = None
         session.metadata.listeners.append(self._metadata_changed)
         session.connections.cluster.on_gone.append(self._start_afresh)
 
@@ -98,12 +99,12 @@ class ConsumerFetcher:
     async def wait(self, is_enough: Callable[[], bool]) -> None:
         """Wait until there is an error, until `is_enough` returns true (it is called after each change), or `close`."""
         while not (self.errors or self.is_closed or is_enough()):
-            self._news.clear()
-            await self._news.wait()
+            self._changed.clear()
+            await self._changed.wait()
 
     def wake(self) -> None:
         """Make `wait` check its condition again."""
-        self._news.set()
+        self._changed.set()
 
     def add_partition(self, partition: TopicPartition, offset: int, last_epoch: int | None = None) -> PartitionCursor:
         """Start to read this partition from `offset`. `last_epoch` is the leader epoch of the record before that."""
@@ -131,19 +132,19 @@ class ConsumerFetcher:
 
     def go_on(self, partition: TopicPartition, position: int) -> None:
         """Continue to read a partition that was put aside, from this position."""
-        former = self.aside.pop(partition, None)
-        if former is not None:
-            cursor = self.cursors[partition] = former.again(position)
+        kept_cursor = self.aside.pop(partition, None)
+        if kept_cursor is not None:
+            cursor = self.cursors[partition] = kept_cursor.again(position)
             self._assign(cursor)
-            if former.error is not None:
-                self._stop(cursor, former.error)  # put_aside took it out of `errors`
+            if kept_cursor.error is not None:
+                self._stop(cursor, kept_cursor.error)  # put_aside took it out of `errors`
 
     def replace(self, offsets: Mapping[TopicPartition, int]) -> None:
         """Read these partitions from these offsets, and no others. Their topics must be in the metadata."""
         cursors = {}
         for partition, offset in offsets.items():
-            known = self._known(partition)
-            cursors[partition] = self._new_cursor(known.topic_id, partition, offset)
+            topic = self._known(partition)
+            cursors[partition] = self._new_cursor(topic.topic_id, partition, offset)
         for cursor in list(self.cursors.values()):
             self._drop(cursor)
         self.errors.clear()
@@ -189,9 +190,9 @@ class ConsumerFetcher:
         """End all tasks and all waits."""
         self.is_closed = True
         self._session.metadata.listeners.remove(self._metadata_changed)
-        returning = [] if self._returning is None else [self._returning]
+        returning = [] if self._return_task is None else [self._return_task]
         await end_tasks([*self._mending.values(), *self._ending, *self._tasks, *returning])
-        self._news.set()
+        self._changed.set()
 
     # -- what streams call (ConsumeStreamListener)
 
@@ -222,7 +223,7 @@ class ConsumerFetcher:
         """Note that a cursor may have something to give out."""
         if cursor.has_data and self.cursors.get(cursor.partition) is cursor:
             self.ready[cursor] = None
-            self._news.set()
+            self._changed.set()
 
     def failed(self, cursor: PartitionCursor, error: PenstockError, _consumed: object = None) -> None:
         """See ConsumeStreamListener."""
@@ -231,8 +232,8 @@ class ConsumerFetcher:
             return
         error = with_name(error, cursor.topic_id, cursor.partition.topic)
         self._stream_of.pop(cursor, None)
-        former = self._mending.get(cursor)
-        if former is None or former.done():
+        recovery = self._mending.get(cursor)
+        if recovery is None or recovery.done():
             self._mending[cursor] = asyncio.create_task(self._mend(cursor, error))
 
     def broken(self, address: str, cursors: Sequence[PartitionCursor], fault: PenstockError | None) -> None:
@@ -256,15 +257,15 @@ class ConsumerFetcher:
         return DeserializingCursor(topic_id, partition, offset, self.decoding, self.refill)
 
     def _known(self, partition: TopicPartition) -> CachedTopicMetadata:
-        known = self._session.metadata.catalog.topics.get(partition.topic)
-        if known is None:
+        topic = self._session.metadata.catalog.topics.get(partition.topic)
+        if topic is None:
             raise self._session.metadata.missing(partition.topic, "does not exist")
-        if not 0 <= partition.partition < len(known.partitions):
+        if not 0 <= partition.partition < len(topic.partitions):
             message = (
-                f"topic {partition.topic!r} has partitions 0 to {len(known.partitions) - 1}, not {partition.partition}"
+                f"topic {partition.topic!r} has partitions 0 to {len(topic.partitions) - 1}, not {partition.partition}"
             )
             raise UnknownPartitionError(Reason.UNKNOWN_PARTITION, message)
-        return known
+        return topic
 
     def _assign(self, cursor: PartitionCursor) -> None:
         """Assign the cursor to the present leader of its partition, or to a follower in the consumer's rack."""
@@ -297,8 +298,8 @@ class ConsumerFetcher:
         self._nearest.pause(cursor, self._session.clock.monotonic_ms(), is_refusal=is_refusal)
         self._session.metadata.refresh_soon()
         self._assign(cursor)
-        if self._returning is None or self._returning.done():
-            self._returning = asyncio.create_task(self._return_to_followers())
+        if self._return_task is None or self._return_task.done():
+            self._return_task = asyncio.create_task(self._return_to_followers())
 
     async def _return_to_followers(self) -> None:
         while self._nearest.paused:
@@ -346,7 +347,7 @@ class ConsumerFetcher:
             return
         cursor.error = error
         self.errors.append(error)
-        self._news.set()
+        self._changed.set()
 
     def _stream_to(self, address: str) -> LeaderConsumeStream[PartitionCursor]:
         stream = self._streams.get(address)
@@ -395,9 +396,8 @@ class ConsumerFetcher:
         try:
             if await self._recover(cursor, error):
                 await self._session.clock.sleep_ms(self._backoff(cursor).next_ms())
-            if (
-                cursor not in self._stream_of
-            ):  # perhaps it failed once more meanwhile, and `failed` left that to this task
+            # Perhaps it failed once more meanwhile, and `failed` left that to this task.
+            if cursor not in self._stream_of:
                 self._assign(cursor)
         except PenstockError as raised:
             if cursor not in self._stream_of:  # else a new leader has it now, and reports its own errors
@@ -424,12 +424,12 @@ class ConsumerFetcher:
             return self._diverged(cursor, error)
         if reason is Reason.RECORDS_LOST and cursor.has_data:  # a seek past the loss would drop the records before it
             return True
-        gone = reason in {Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION}
+        is_missing = reason in {Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION}
         if is_unknown(error):
             _LOG.warning("reading %s-%d from offset %d failed: %s", *cursor.partition, cursor.fetch_offset, error)
             if self._is_too_often(cursor):
                 raise _failed(cursor, error)
-        elif not (is_retriable(error) or (gone and metadata.catalog.topic_of(cursor.topic_id))):
+        elif not (is_retriable(error) or (is_missing and metadata.catalog.topic_of(cursor.topic_id))):
             raise error
         metadata.refresh_soon()
         return True
@@ -439,19 +439,19 @@ class ConsumerFetcher:
 
     async def _reset(self, cursor: PartitionCursor, error: PenstockError) -> bool:
         """Handle the error that the next records were deleted."""
-        to = self._config.after_deletion
-        if to == "error":
+        reset_policy = self._config.after_deletion
+        if reset_policy == "error":
             raise error
-        before = cursor.fetch_offset
-        offset = await self._offset(cursor, to)
+        deleted_offset = cursor.fetch_offset
+        offset = await self._offset(cursor, reset_policy)
         if offset is None:
             return True
-        if cursor.fetch_offset == before and cursor not in self._stream_of:
+        if cursor.fetch_offset == deleted_offset and cursor not in self._stream_of:
             _LOG.warning(
                 "%s-%d: %d offsets are skipped: the record at %d was deleted before it was read. Reading goes on at %d",
                 *cursor.partition,
-                offset - before,
-                before,
+                offset - deleted_offset,
+                deleted_offset,
                 offset,
             )
             cursor.skip_to(offset)
@@ -499,13 +499,13 @@ class ConsumerFetcher:
         """Look up an offset. Return None if no leader has answered in time; the recovery then starts over."""
         wanted = {cursor.partition: position}
         try:
-            found = await list_offsets(self._session, wanted, self._config.isolation, self._config.request_timeout_ms)
+            offsets = await list_offsets(self._session, wanted, self._config.isolation, self._config.request_timeout_ms)
         except PenstockError as error:
             if not is_retriable(error):
                 raise
             _LOG.warning("reading %s-%d waits for its leader: %s", *cursor.partition, error)
             return None
-        return found[cursor.partition].offset
+        return offsets[cursor.partition].offset
 
 
 def _failed(cursor: PartitionCursor, error: PenstockError) -> PenstockError:

@@ -47,13 +47,13 @@ class DeduplicationStore:
 
     def __init__(self, path: Path, bounds: DeduplicationRetention, clock: Clock) -> None:
         self._path = path
-        self._bounds = bounds
+        self._retention = bounds
         self._clock = clock
         self._lock = threading.Lock()
         self._owner: int | None = None
         """Id of the thread that holds the lock."""
         self._puts = 0
-        with self._told():
+        with self._wrapping_errors():
             self._connection = self._open()
 
     def _open(self) -> sqlite3.Connection:
@@ -66,6 +66,7 @@ class DeduplicationStore:
             try:
                 return self._connect()
             except sqlite3.OperationalError as error:
+                # The low byte of an extended result code is SQLite's primary code.
                 busy = error.sqlite_errorcode & 0xFF == sqlite3.SQLITE_BUSY
                 if not busy or self._clock.monotonic_ms() >= deadline_ms:
                     raise
@@ -88,12 +89,12 @@ class DeduplicationStore:
 
     def has(self, identity: bytes) -> bool:
         """Return whether this id is marked."""
-        with self._held(), self._told():
+        with self._held(), self._wrapping_errors():
             return self._has(identity)
 
     def put(self, identity: bytes) -> None:
         """Mark this id. Return when the mark is durable."""
-        with self._held(), self._told(), self._written():
+        with self._held(), self._wrapping_errors(), self._written():
             self._insert(identity)
 
     @contextmanager
@@ -106,7 +107,7 @@ class DeduplicationStore:
             if self._has(identity):
                 yield None
                 return
-            self._connection.set_authorizer(_refuse_ends)
+            self._connection.set_authorizer(_deny_commit_and_rollback)
             try:
                 yield self._connection
             except sqlite3.DatabaseError as error:
@@ -115,7 +116,7 @@ class DeduplicationStore:
                 raise
             finally:
                 self._connection.set_authorizer(None)
-            with self._told():
+            with self._wrapping_errors():
                 self._insert(identity)
 
     def close(self) -> None:
@@ -135,17 +136,17 @@ class DeduplicationStore:
         self._puts += 1
 
     def _purge(self, now_ms: int) -> None:
-        for rows, bound in ((_TOO_OLD, now_ms - self._bounds.keep_ms), (_TOO_MANY, self._bounds.keep_records)):
+        for rows, bound in ((_TOO_OLD, now_ms - self._retention.keep_ms), (_TOO_MANY, self._retention.keep_records)):
             self._connection.execute(f"DELETE FROM penstock_done WHERE number IN ({rows})", (bound, PURGE_ROWS))  # noqa: S608 - constants of this module
 
     @contextmanager
     def _written(self) -> Iterator[None]:
         """Run the block in one transaction. An exception rolls it back."""
-        with self._told():
+        with self._wrapping_errors():
             self._connection.execute("BEGIN IMMEDIATE")
         try:
             yield
-            with self._told():
+            with self._wrapping_errors():
                 self._connection.execute("COMMIT")
         except BaseException:
             if self._connection.in_transaction:
@@ -167,7 +168,7 @@ class DeduplicationStore:
                 self._owner = None
 
     @contextmanager
-    def _told(self) -> Iterator[None]:
+    def _wrapping_errors(self) -> Iterator[None]:
         """Raise SQLite's errors in the block as DeduplicationError."""
         try:
             yield
@@ -175,7 +176,7 @@ class DeduplicationStore:
             raise DeduplicationError(f"the store of marks at {self._path} failed: {error}") from error
 
 
-def _refuse_ends(action: int, *_: object) -> int:
+def _deny_commit_and_rollback(action: int, *_: object) -> int:
     return sqlite3.SQLITE_DENY if action == sqlite3.SQLITE_TRANSACTION else sqlite3.SQLITE_OK
 
 

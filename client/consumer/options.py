@@ -121,15 +121,15 @@ def partitions_of(*given: PartitionOrMany) -> list[TopicPartition]:
     return [partition for one in given for partition in _each(one)]
 
 
-def _each(given: Any) -> Iterator[TopicPartition]:
-    if _is_partition(given):
-        yield TopicPartition(*given)
+def _each(partition_or_many: Any) -> Iterator[TopicPartition]:
+    if _is_partition(partition_or_many):
+        yield TopicPartition(*partition_or_many)
         return
-    if isinstance(given, str) or not isinstance(given, Iterable):
-        raise _wrong(given)
-    for partition in given:
+    if isinstance(partition_or_many, str) or not isinstance(partition_or_many, Iterable):
+        raise _not_a_partition_error(partition_or_many)
+    for partition in partition_or_many:
         if not _is_partition(partition):
-            raise _wrong(partition)
+            raise _not_a_partition_error(partition)
         yield TopicPartition(*partition)
 
 
@@ -140,7 +140,7 @@ def _is_partition(value: object) -> bool:
     return isinstance(value[0], str) and isinstance(value[1], SupportsIndex)
 
 
-def _wrong(value: object) -> TypeError:
+def _not_a_partition_error(value: object) -> TypeError:
     return TypeError(f"{value!r} is no partition: pass TopicPartition('orders', 0), or a collection of them")
 
 

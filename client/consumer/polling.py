@@ -52,20 +52,20 @@ class RecordPoller:
 
     async def poll_batches(self, max_batches: int, timeout_s: float) -> list[FetchedBatch]:
         """See Consumer.poll_batches."""
-        out: list[FetchedBatch] = []
+        batches: list[FetchedBatch] = []
         if not await self._wait_for_data(timeout_s):
-            return out
-        while len(out) < max_batches:
+            return batches
+        while len(batches) < max_batches:
             cursor = self._next_cursor()
             if cursor is None:
                 break
-            batch, done = cursor.take_batch()
+            batch, credited_batch = cursor.take_batch()
             if batch is not None:
-                out.append(batch)
+                batches.append(batch)
             self._handed_out(cursor)
-            if done is not None:
-                self._fetcher.give_back(cursor, [done])
-        return out
+            if credited_batch is not None:
+                self._fetcher.give_back(cursor, [credited_batch])
+        return batches
 
     async def poll_ahead(self, max_records: int, timeout_s: float) -> list[Record[Any, Any]]:
         """Poll in a group for another thread, which hands the records out one by one."""
@@ -140,9 +140,9 @@ class RecordPoller:
         if not group.is_subscribed:
             raise InvalidRequestError(Reason.INVALID_SUBSCRIPTION, "nothing is subscribed: give topics or a pattern")
         fetcher = self._fetcher
-        until = None if timeout_s is None else asyncio.get_running_loop().time() + timeout_s
+        deadline_s = None if timeout_s is None else asyncio.get_running_loop().time() + timeout_s
         group.ask()
-        is_over = False
+        has_timed_out = False
         while True:
             if self.tells_changes:
                 await group.rebalances.tell_all()
@@ -152,14 +152,14 @@ class RecordPoller:
             self._raise_error()
             if fetcher.ready and group.may_give():
                 return True
-            if is_over:
+            if has_timed_out:
                 return False
             try:
                 with group.waiting():
-                    async with asyncio.timeout_at(until):
+                    async with asyncio.timeout_at(deadline_s):
                         await fetcher.wait(lambda: group.is_pending or (bool(fetcher.ready) and group.may_give()))
             except TimeoutError:
-                is_over = True
+                has_timed_out = True
 
     def _check_open(self) -> None:
         if self._fetcher.is_closed:
@@ -172,27 +172,27 @@ class RecordPoller:
     # -- taking
 
     def _take(self, max_records: int) -> list[Record[Any, Any]]:
-        out: list[Record[Any, Any]] = []
-        while len(out) < max_records:
+        taken_records: list[Record[Any, Any]] = []
+        while len(taken_records) < max_records:
             cursor = self._next_cursor()
             if cursor is None:
                 break
             try:
-                records, opened = cursor.take(max_records - len(out))
+                records, opened = cursor.take(max_records - len(taken_records))
             except LogDamagedError as error:
                 self._fetcher.stop(cursor, error)
                 continue
             except UndecodableRecordError:
-                if not out:
+                if not taken_records:
                     self._pass_over(cursor)
                     raise
                 break  # the next poll raises it
-            out += records
+            taken_records += records
             self._handed_out(cursor)
             self._fetcher.give_back(cursor, opened)
-        if not out:
+        if not taken_records:
             self._raise_error()
-        return out
+        return taken_records
 
     def _pass_over(self, cursor: PartitionCursor) -> None:
         """Go on after a record that cannot be decoded. The application gets its error, so it counts as given out."""

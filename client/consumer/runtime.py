@@ -62,12 +62,14 @@ class NewPartitionWatcher:
 
     def _look(self) -> None:
         """Look for partitions that are new since the last time."""
-        for topic_id, before in list(self._topics.items()):
-            now = self._session.metadata.catalog.topics.get(before.name)
-            if now is None or now.topic_id != topic_id:
+        for topic_id, old_topic in list(self._topics.items()):
+            topic = self._session.metadata.catalog.topics.get(old_topic.name)
+            if topic is None or topic.topic_id != topic_id:
                 continue  # the topic was deleted: the fetcher raises that
-            self._topics[topic_id] = now
-            added = [TopicPartition(now.name, index) for index in range(len(before.partitions), len(now.partitions))]
+            self._topics[topic_id] = topic
+            added = [
+                TopicPartition(topic.name, index) for index in range(len(old_topic.partitions), len(topic.partitions))
+            ]
             if added:
                 task = asyncio.create_task(self._add(topic_id, added))
                 self._tasks[task] = None
@@ -79,19 +81,19 @@ class NewPartitionWatcher:
             for partition in partitions:
                 self._fetcher.stop(self._fetcher.add_partition(partition, 0), no_position(partition))
             return
-        left = dict.fromkeys(partitions, "earliest" if start == "latest" else start)
+        pending = dict.fromkeys(partitions, "earliest" if start == "latest" else start)
         backoff = Backoff(self._session.rng)
         while self._is_there(topic_id):
-            answer = await ask_leaders(self._session, left, self._config.isolation)
+            answer = await ask_leaders(self._session, pending, self._config.isolation)
             if not self._is_there(topic_id):
                 return
-            for partition, found in answer.found.items():
-                self._fetcher.add_partition(partition, found.offset)
-                del left[partition]
-            if not left:
+            for partition, place in answer.found.items():
+                self._fetcher.add_partition(partition, place.offset)
+                del pending[partition]
+            if not pending:
                 return
             why = answer.final or answer.passing or "no leader is known"
-            _LOG.debug("%d new partitions cannot be read yet: %s", len(left), why)
+            _LOG.debug("%d new partitions cannot be read yet: %s", len(pending), why)
             self._session.metadata.refresh_soon()
             await self._session.clock.sleep_ms(backoff.next_ms())
 
@@ -123,11 +125,11 @@ class ConsumerRuntime:
         self, settings: ConsumerRuntimeSettings, dependencies: ClientDependencies, check_reader: Callable[[], None]
     ) -> None:
         """`check_reader` raises an error if the caller may not poll now."""
-        bootstrap, config, group, _, waits, schemas, queue = settings
+        bootstrap, config, group, _, waits_for_start, schemas, queue = settings
         self.settings = settings
         self.dependencies = dependencies
         self.session = ClientSession(
-            bootstrap, config.credentials, dependencies, config.address_map, waits_for_start=waits
+            bootstrap, config.credentials, dependencies, config.address_map, waits_for_start=waits_for_start
         )
         self.session.metadata.operation = "READ"
         self.session.connections.needs_each_node = queue is None
@@ -209,16 +211,18 @@ class ConsumerRuntime:
         """Read all present partitions of these topics and no others."""
         self.check_no_queue("assign_topics()")
         names = [topics] if isinstance(topics, str) else list(topics)
-        known = [await self.topic(name) for name in names]
-        partitions = [TopicPartition(topic.name, index) for topic in known for index in range(len(topic.partitions))]
+        topic_metadata = [await self.topic(name) for name in names]
+        partitions = [
+            TopicPartition(topic.name, index) for topic in topic_metadata for index in range(len(topic.partitions))
+        ]
         await self.assign(dict.fromkeys(partitions, start))
-        return known
+        return topic_metadata
 
     async def _follow(self, topics: Iterable[str]) -> None:
         """Read all partitions of these topics, and those that are added later."""
         self.session.metadata.want(topics)
-        known = await self.assign_topics(topics, self.settings.config.begin)
-        self._added = NewPartitionWatcher(known, self.settings.config, self.session, self.fetcher)
+        topic_metadata = await self.assign_topics(topics, self.settings.config.begin)
+        self._added = NewPartitionWatcher(topic_metadata, self.settings.config, self.session, self.fetcher)
 
     async def _end_following(self) -> None:
         added, self._added = self._added, None
@@ -251,9 +255,9 @@ class ConsumerRuntime:
     async def seek(self, partition: TopicPartition, to: Position) -> None:
         """See Consumer.seek."""
         self.check_no_queue("seek()")
-        known = self._cursor(partition).partition
-        offsets = await self.offsets({known: to})
-        self.move(known, offsets[known])
+        assigned = self._cursor(partition).partition
+        offsets = await self.offsets({assigned: to})
+        self.move(assigned, offsets[assigned])
 
     def move(self, partition: TopicPartition, offset: int) -> None:
         """Read this partition from `offset` on. In a group this also changes the offset that is committed next."""
@@ -292,9 +296,9 @@ class ConsumerRuntime:
         for topic in dict.fromkeys(partition.topic for partition in parsed):
             await self.topic(topic)
         config = self.settings.config
-        ask = {partition: at for partition, at in parsed.items() if not isinstance(at, int)}
-        found = await find_places(self.session, ask, isolation or config.isolation, config.request_timeout_ms)
-        return {partition: at if isinstance(at, int) else found[partition].offset for partition, at in parsed.items()}
+        lookups = {partition: at for partition, at in parsed.items() if not isinstance(at, int)}
+        places = await find_places(self.session, lookups, isolation or config.isolation, config.request_timeout_ms)
+        return {partition: at if isinstance(at, int) else places[partition].offset for partition, at in parsed.items()}
 
     async def ends_of(
         self,
@@ -354,8 +358,8 @@ class ConsumerRuntime:
 
     def _cursor(self, partition: TopicPartition) -> PartitionCursor:
         self.check_open()
-        known = TopicPartition(*partition)
-        cursor = self.fetcher.cursors.get(known) or self.fetcher.aside.get(known)
+        key = TopicPartition(*partition)
+        cursor = self.fetcher.cursors.get(key) or self.fetcher.aside.get(key)
         if cursor is None:
             raise invalid(f"{partition} is not assigned")
         return cursor

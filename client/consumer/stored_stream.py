@@ -121,13 +121,13 @@ class StoredBatchStream:
 
     def received(self, cursor: StoredCursor, consumed: ConsumedPartition, source: object) -> None:
         """See ConsumeStreamListener."""
-        self._source, held = source, len(cursor.batches)
+        self._source, count_before = source, len(cursor.batches)
         try:
             self._hold(cursor, consumed)
         except PenstockError as error:
             cursor.error = error
             self._stream.unassign(cursor)
-            self._stream.give_back(source, credit_of(consumed.batches[len(cursor.batches) - held :]))
+            self._stream.give_back(source, credit_of(consumed.batches[len(cursor.batches) - count_before :]))
         self._mark_ready(cursor)
 
     def failed(self, cursor: StoredCursor, error: PenstockError, consumed: ConsumedPartition) -> None:

@@ -73,12 +73,12 @@ class OffsetCommitQueue:
         if self._batch is not None or not self._waiting:
             return None
         self._sequence += 1
-        left: dict[TopicPartition, CommitPoint] = {}
+        merged_offsets: dict[TopicPartition, CommitPoint] = {}
         transaction = self._waiting[0].transaction
         entries = list(takewhile(lambda entry: entry.transaction == transaction, self._waiting))
         for entry in entries:
-            left |= {p: point for p, point in entry.offsets.items() if p not in entry.errors}
-        self._batch = OffsetCommitBatch(self._sequence, left, entries, transaction)
+            merged_offsets |= {p: point for p, point in entry.offsets.items() if p not in entry.errors}
+        self._batch = OffsetCommitBatch(self._sequence, merged_offsets, entries, transaction)
         del self._waiting[: len(entries)]
         return self._batch
 
@@ -104,10 +104,10 @@ class OffsetCommitQueue:
 
     def drop(self, partitions: Iterable[TopicPartition], why: PenstockError) -> None:
         """Fail the commits of partitions that the member has lost."""
-        gone = list(partitions)
-        for partition in gone:
+        lost_partitions = list(partitions)
+        for partition in lost_partitions:
             _fail(self._waiting, partition, why)
-        self.settle(dict.fromkeys(gone, why))
+        self.settle(dict.fromkeys(lost_partitions, why))
 
 
 def _fail(entries: Iterable[_QueuedCommit], partition: TopicPartition, error: PenstockError) -> None:

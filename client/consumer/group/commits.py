@@ -32,7 +32,7 @@ from penstock.protocol.reasons import Reason
 from penstock.v1 import group_service_pb2 as pb
 
 ATTEMPT_TIMEOUT_MS = 5_000
-_GONE = frozenset(
+_OWNERSHIP_LOST = frozenset(
     {
         Reason.UNKNOWN_MEMBER,
         Reason.STALE_GENERATION,
@@ -84,7 +84,7 @@ class OffsetCommitter:
         self._queue = OffsetCommitQueue()
         self._sending: OffsetCommitBatch | None = None
         self._closed: PenstockError | None = None
-        self._news = asyncio.Event()
+        self._has_work = asyncio.Event()
 
     def add_commit(
         self, offsets: Offsets, on_settled: OnSettled, transaction: ProducerIdAndEpoch | None = None
@@ -97,7 +97,7 @@ class OffsetCommitter:
             on_settled(dict.fromkeys(offsets, self._closed))
             return
         self._queue.add_commit(offsets, on_settled, transaction)
-        self._news.set()
+        self._has_work.set()
 
     def check_room(self) -> None:
         """Raise BufferFullError if too many commits wait already."""
@@ -127,7 +127,7 @@ class OffsetCommitter:
     def drop(self, partitions: Iterable[TopicPartition], why: PenstockError) -> None:
         """Fail the commits of partitions that the member has lost."""
         self._queue.drop(partitions, commit_failed(why, names(partitions)))
-        self._news.set()
+        self._has_work.set()
 
     def close(self, error: PenstockError) -> None:
         """Fail what is not committed yet, and all later commits. `run` has ended."""
@@ -139,8 +139,8 @@ class OffsetCommitter:
         while True:
             self._sending = self._sending or self._queue.take()
             if self._sending is None:
-                self._news.clear()
-                await self._news.wait()
+                self._has_work.clear()
+                await self._has_work.wait()
             else:
                 await self._send(self._sending)
                 self._sending = None
@@ -148,22 +148,22 @@ class OffsetCommitter:
     async def _send(self, batch: OffsetCommitBatch) -> None:
         deadline_ms = self._session.clock.monotonic_ms() + self._timeout_ms
         backoff = Backoff(self._session.rng)
-        unknown, last = False, None
+        unknown, last_error = False, None
         while batch.left:
             left_ms = deadline_ms - self._session.clock.monotonic_ms()
             if left_ms <= 0:
-                self._settle(batch, dict.fromkeys(batch.left, _given_up(last, self._timeout_ms, unknown=unknown)))
+                self._settle(batch, dict.fromkeys(batch.left, _given_up(last_error, self._timeout_ms, unknown=unknown)))
                 return
-            last = await self._attempt(batch, min(left_ms, ATTEMPT_TIMEOUT_MS)) or last
-            unknown = unknown or (last is not None and is_unknown(last))
+            last_error = await self._attempt(batch, min(left_ms, ATTEMPT_TIMEOUT_MS)) or last_error
+            unknown = unknown or (last_error is not None and is_unknown(last_error))
             if batch.left:
                 await self._session.clock.sleep_ms(min(backoff.next_ms(), max(1, left_ms)))
         self._settle(batch, {})
 
     async def _attempt(self, batch: OffsetCommitBatch, timeout_ms: float) -> PenstockError | None:
         """Send the request once. Return an error if some partitions are left for another attempt."""
-        request, asked = self._request(batch)
-        if not asked:
+        request, sent_partitions = self._request(batch)
+        if not sent_partitions:
             return None
         address = ""
         try:
@@ -174,21 +174,21 @@ class OffsetCommitter:
             if is_retriable(error) or is_unknown(error):
                 return error
             ids = [offset.topic_id for offset in request.offsets]
-            named = {
+            named_errors = {
                 partition: with_name(error, topic_id, partition.topic)
-                for partition, topic_id in zip(asked, ids, strict=True)
+                for partition, topic_id in zip(sent_partitions, ids, strict=True)
             }
-            denied = {partition: why for partition, why in named.items() if denied_topic(why) == partition.topic}
-            self._settle(batch, denied or dict.fromkeys(asked, error))
+            denied = {partition: why for partition, why in named_errors.items() if denied_topic(why) == partition.topic}
+            self._settle(batch, denied or dict.fromkeys(sent_partitions, error))
             return error if denied else None  # the partitions of the permitted topics are sent again
-        return self._results(batch, asked, [result.error for result in answer.results])
+        return self._results(batch, sent_partitions, [result.error for result in answer.results])
 
     async def _call(
         self, batch: OffsetCommitBatch, request: pb.CommitOffsetsRequest, address: str, timeout_ms: int
     ) -> pb.CommitOffsetsResponse | pb.StageOffsetsResponse:
-        once = self._session.caller.once
+        call_once = self._session.caller.once
         if batch.transaction is None:
-            return await once(_commit, request, pb.CommitOffsetsResponse, address, timeout_ms, write=True)
+            return await call_once(_commit, request, pb.CommitOffsetsResponse, address, timeout_ms, write=True)
         staged = pb.StageOffsetsRequest(
             group_id=request.group_id,
             member_id=request.member_id,
@@ -198,19 +198,19 @@ class OffsetCommitter:
             names_group=True,
         )
         staged.producer_id, staged.producer_epoch = batch.transaction
-        return await once(_stage, staged, pb.StageOffsetsResponse, address, timeout_ms, write=True)
+        return await call_once(_stage, staged, pb.StageOffsetsResponse, address, timeout_ms, write=True)
 
     def _request(self, batch: OffsetCommitBatch) -> tuple[pb.CommitOffsetsRequest, list[TopicPartition]]:
-        who = self._dependencies.committer()
+        member = self._dependencies.committer()
         request = pb.CommitOffsetsRequest(
-            group_id=who.group, member_id=who.member_id, generation=who.generation, sequence=batch.sequence
+            group_id=member.group, member_id=member.member_id, generation=member.generation, sequence=batch.sequence
         )
-        asked: list[TopicPartition] = []
+        sent_partitions: list[TopicPartition] = []
         for partition, point in list(batch.left.items()):
             key = self._dependencies.key_of(partition)
             if key is None:
                 continue  # the member has lost it
-            asked.append(partition)
+            sent_partitions.append(partition)
             request.offsets.add(
                 topic_id=key[0],
                 partition=key[1],
@@ -218,43 +218,43 @@ class OffsetCommitter:
                 leader_epoch=point.leader_epoch,
                 metadata=point.metadata,
             )
-        if len(asked) < len(batch.left):
+        if len(sent_partitions) < len(batch.left):
             why = PenstockError(Reason.PARTITION_NOT_OWNED, "the member does not have it")
-            self._settle(batch, {p: why for p in batch.left if p not in asked})
-        return request, asked
+            self._settle(batch, {p: why for p in batch.left if p not in sent_partitions})
+        return request, sent_partitions
 
     def _results(
-        self, batch: OffsetCommitBatch, asked: list[TopicPartition], statuses: list[object]
+        self, batch: OffsetCommitBatch, sent_partitions: list[TopicPartition], statuses: list[object]
     ) -> PenstockError | None:
         results: dict[TopicPartition, PenstockError | None] = {}
-        again: PenstockError | None = None
-        for partition, status in zip(asked, statuses, strict=True):
+        retriable_error: PenstockError | None = None
+        for partition, status in zip(sent_partitions, statuses, strict=True):
             error = None if not status.ByteSize() else error_of(status)  # type: ignore[attr-defined]  # a message
             if error is not None and (is_retriable(error) or is_unknown(error)):
-                again = error
+                retriable_error = error
             else:
                 results[partition] = error
         self._settle(batch, results)
-        return again
+        return retriable_error
 
     def _settle(self, batch: OffsetCommitBatch, results: Mapping[TopicPartition, PenstockError | None]) -> None:
-        good = {p: batch.left[p] for p, error in results.items() if error is None and p in batch.left}
-        if good and batch.transaction is None:
-            self._dependencies.committed(good)
-        told = {p: error and commit_failed(error, names([p])) for p, error in results.items()}
-        self._queue.settle(told)
+        committed_offsets = {p: batch.left[p] for p, error in results.items() if error is None and p in batch.left}
+        if committed_offsets and batch.transaction is None:
+            self._dependencies.committed(committed_offsets)
+        outcomes = {p: error and commit_failed(error, names([p])) for p, error in results.items()}
+        self._queue.settle(outcomes)
 
 
 def commit_failed(error: PenstockError, what: str) -> PenstockError:
     """Make a CommitFailedError if the member has lost the partitions. Other errors are returned as they are."""
-    if error.reason not in _GONE or isinstance(error, CommitFailedError):
+    if error.reason not in _OWNERSHIP_LOST or isinstance(error, CommitFailedError):
         return error
     text = f"nothing was committed for {what}: {error.message}. The next owner begins at the last committed offset."
     return CommitFailedError(error.reason, text + " Go on polling, and do not repeat the commit", error.metadata)
 
 
-def _given_up(last: PenstockError | None, timeout_ms: int, *, unknown: bool) -> PenstockError:
-    text = f"offsets were not committed within {timeout_ms} ms; last error: {last or 'no coordinator is known'}"
+def _given_up(last_error: PenstockError | None, timeout_ms: int, *, unknown: bool) -> PenstockError:
+    text = f"offsets were not committed within {timeout_ms} ms; last error: {last_error or 'no coordinator is known'}"
     if unknown:
         return OutcomeUnknownError(Reason.OUTCOME_UNKNOWN, text)
     return RequestTimeoutError(Reason.NOT_SERVING, text)
@@ -262,8 +262,8 @@ def _given_up(last: PenstockError | None, timeout_ms: int, *, unknown: bool) -> 
 
 def names(partitions: Iterable[TopicPartition]) -> str:
     """Name the first few partitions, for messages."""
-    given = [f"{topic}-{index}" for topic, index in partitions]
-    return ", ".join(given[:5]) + (f" and {len(given) - 5} more" if len(given) > 5 else "")
+    labels = [f"{topic}-{index}" for topic, index in partitions]
+    return ", ".join(labels[:5]) + (f" and {len(labels) - 5} more" if len(labels) > 5 else "")
 
 
 def raise_first(errors: Mapping[TopicPartition, PenstockError]) -> None:

@@ -49,11 +49,11 @@ class CoordinatorFinder:
             if not catalog.brokers:  # no metadata has arrived yet
                 await self._session.metadata.refresh(policy.timeout_ms)
             catalog.check_own_addresses()  # before joining, as leaving would cause a second rebalance
-            named = catalog.address_of(answer.node_id, answer.host, answer.port)
+            named_address = catalog.address_of(answer.node_id, answer.host, answer.port)
             if answer.leader_epoch >= self._leader_epoch:
-                self._leader_epoch, self.known = answer.leader_epoch, named
+                self._leader_epoch, self.known = answer.leader_epoch, named_address
             elif self.known is None:
-                text = f"a broker whose metadata is out of date names {named} as the coordinator of"
+                text = f"a broker whose metadata is out of date names {named_address} as the coordinator of"
                 raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"{text} group {self._group!r}")
         return self.known
 
@@ -138,14 +138,14 @@ class GroupJoinStream:
     async def _once(self) -> bool:
         """Open a stream and serve it to its end. Return whether the coordinator has answered on it."""
         self._idle.clear()
-        address, served, error = "", False, None
+        address, was_answered, error = "", False, None
         try:
             if self._core.generation == 0:
                 await self._dependencies.before_join()
             address = await self._coordinator.address(FIND_TIMEOUT_MS)
             connection = await self._session.connections.ready(address)
             self.address = address
-            served, error = await self._serve(connection.groups.Join())
+            was_answered, error = await self._serve(connection.groups.Join())
         except PenstockError as raised:
             error = naming("READ", raised)
         except asyncio.CancelledError:
@@ -160,17 +160,17 @@ class GroupJoinStream:
             _LOG.log(self._level(error), "member %s of group %s: %s", member_id, self._core.config.group, error)
             if error.reason in _WAITED_FOR:
                 self._waits_for = error.reason
-        if served:
+        if was_answered:
             self._waits_for = None
         self._dependencies.changed()
-        return served
+        return was_answered
 
     def _level(self, error: PenstockError) -> int:
         """Choose a level for the log. A refusal that may last for long is a warning only the first time."""
         if not self._core.wants_stream:  # the next poll raises it
             return logging.DEBUG
-        waits = error.reason in _WAITED_FOR and error.reason is not self._waits_for
-        return logging.WARNING if waits or not is_retriable(error) else logging.DEBUG
+        is_new_refusal = error.reason in _WAITED_FOR and error.reason is not self._waits_for
+        return logging.WARNING if is_new_refusal or not is_retriable(error) else logging.DEBUG
 
     async def _serve(self, call: Any) -> tuple[bool, PenstockError | None]:
         """Write and read until one of the two ends, or another stream is wanted."""
@@ -186,27 +186,29 @@ class GroupJoinStream:
                 task.cancel()
             call.cancel()
             results = await asyncio.gather(reading, writing, return_exceptions=True)
-        served, error = False, None
+        was_answered, error = False, None
         if isinstance(results[0], tuple):
-            served, error = results[0]
+            was_answered, error = results[0]
         for result in results:
             expected = (grpc.aio.AioRpcError, asyncio.CancelledError, asyncio.InvalidStateError)
             if isinstance(result, BaseException) and not isinstance(result, expected):
                 raise result
-        return served, error
+        return was_answered, error
 
     async def _read(self, call: Any) -> tuple[bool, PenstockError | None]:
-        served, status = False, StreamEndStatus(call)
+        was_answered, status = False, StreamEndStatus(call)
         try:
             async for response in call:
-                served = True
+                was_answered = True
                 self._core.received(response, self._dependencies.now_ms())
                 self._dependencies.changed()
         except grpc.aio.AioRpcError as failure:
             error = error_of_call(await status.of(failure), write=False)
-            has_expired = served and error.reason is Reason.UNAUTHENTICATED  # the next stream may have a newer token
-            return served, None if has_expired else error
-        return served, None
+            has_expired = (
+                was_answered and error.reason is Reason.UNAUTHENTICATED
+            )  # the next stream may have a newer token
+            return was_answered, None if has_expired else error
+        return was_answered, None
 
     async def _write(self, call: Any, start: pb.JoinRequest) -> None:
         """Write the core's requests, until there will be no more on this stream."""

@@ -1,7 +1,8 @@
 """The client's side of a group membership. Decides what the member may read, and until when. Pure.
 
 A member talks to its coordinator on a gRPC stream. A consumer has one `GroupMemberCore` for all its streams and
-memberships. A *hold* is the member's ownership of one partition. Invariants (the client's part of rule 21):
+memberships. A *hold* is the member's ownership of one partition. Invariants (the client's part of rule 21 of
+docs/replication-rules.md):
 - The member loses all partitions `session_timeout` after the *sending* of the last acknowledged heartbeat, and
   `max_poll_interval` after the application last asked for records. It loses a revoked partition at its deadline. The
   coordinator counts each time from a later moment. So when it gives a partition to another member, this one has already
@@ -112,24 +113,24 @@ class OwnedPartitions:
         Return the changes, and the partitions that must be released again: the member has given them up or lost them,
         and the coordinator still counts them as its own.
         """
-        read = {(p.topic_id, p.partition): p for p in assignment.partitions}
+        granted = {(p.topic_id, p.partition): p for p in assignment.partitions}
         revoked = {(p.topic_id, p.partition) for p in assignment.revoked}
-        again = [key for key in (*read, *revoked) if self._is_released(key, read.get(key))]
-        lost = self.drop([hold for key, hold in self._held.items() if not self._stays(hold, key, read, revoked)])
-        lost += (replaced := self.drop(self._replaced(read)))
-        gone = dict.fromkeys([*revoked, *(hold.key for hold in replaced)])
-        again += [key for key in gone if key not in self._held and key not in again]
+        release_again = [key for key in (*granted, *revoked) if self._is_released(key, granted.get(key))]
+        lost = self.drop([hold for key, hold in self._held.items() if not self._stays(hold, key, granted, revoked)])
+        lost += (replaced := self.drop(self._replaced(granted)))
+        ended_keys = dict.fromkeys([*revoked, *(hold.key for hold in replaced)])
+        release_again += [key for key in ended_keys if key not in self._held and key not in release_again]
         # The coordinator knows of all other releases. For a partition lost by a timeout, only later grants count.
-        self._released = {key: self._released.get(key, assignment.generation - 1) for key in again}
+        self._released = {key: self._released.get(key, assignment.generation - 1) for key in release_again}
         changes = [AssignmentChange("lost", tuple(lost))] if lost else []
-        changes += self._restore(read)
+        changes += self._restore(granted)
         changes += self._revoke(revoked, deadline_ms)
-        fresh = [_hold(p) for key, p in read.items() if key not in self._held and key not in again]
-        self._held |= {hold.key: hold for hold in fresh}
-        self._by_partition |= {hold.partition: hold for hold in fresh}
-        if fresh:
-            changes.append(AssignmentChange("assigned", tuple(fresh)))
-        return changes, again
+        new_holds = [_hold(p) for key, p in granted.items() if key not in self._held and key not in release_again]
+        self._held |= {hold.key: hold for hold in new_holds}
+        self._by_partition |= {hold.partition: hold for hold in new_holds}
+        if new_holds:
+            changes.append(AssignmentChange("assigned", tuple(new_holds)))
+        return changes, release_again
 
     def release(self, hold: OwnedPartition) -> bool:
         """Release a hold. Return False if the member has lost it already."""
@@ -167,38 +168,42 @@ class OwnedPartitions:
         self._released.clear()
 
     def _is_released(self, key: Key, assigned: pb.AssignedPartition | None) -> bool:
-        at = self._released.get(key)
-        return at is not None and (assigned is None or assigned.granted_generation <= at)
+        released_generation = self._released.get(key)
+        return released_generation is not None and (
+            assigned is None or assigned.granted_generation <= released_generation
+        )
 
-    def _replaced(self, read: dict[Key, pb.AssignedPartition]) -> list[OwnedPartition]:
+    def _replaced(self, granted: dict[Key, pb.AssignedPartition]) -> list[OwnedPartition]:
         """Return the holds of deleted topics whose names and partitions are granted as those of new topics."""
-        named = ((key, self._by_partition.get(TopicPartition(p.topic, p.partition))) for key, p in read.items())
+        named = ((key, self._by_partition.get(TopicPartition(p.topic, p.partition))) for key, p in granted.items())
         return [hold for key, hold in named if hold is not None and hold.key != key]
 
     @staticmethod
-    def _stays(hold: OwnedPartition, key: Key, read: dict[Key, pb.AssignedPartition], revoked: set[Key]) -> bool:
-        if key in read:
-            return read[key].granted_generation == hold.granted_generation
+    def _stays(hold: OwnedPartition, key: Key, granted: dict[Key, pb.AssignedPartition], revoked: set[Key]) -> bool:
+        if key in granted:
+            return granted[key].granted_generation == hold.granted_generation
         return key in revoked
 
-    def _restore(self, read: dict[Key, pb.AssignedPartition]) -> list[AssignmentChange]:
-        back = [
-            hold for hold in self._held.values() if hold.state is PartitionOwnershipState.REVOKED and hold.key in read
+    def _restore(self, granted: dict[Key, pb.AssignedPartition]) -> list[AssignmentChange]:
+        restored = [
+            hold
+            for hold in self._held.values()
+            if hold.state is PartitionOwnershipState.REVOKED and hold.key in granted
         ]
-        for hold in back:
+        for hold in restored:
             hold.state = PartitionOwnershipState.READ
-        return [AssignmentChange("restored", tuple(back))] if back else []
+        return [AssignmentChange("restored", tuple(restored))] if restored else []
 
     def _revoke(self, revoked: set[Key], deadline_ms: int) -> list[AssignmentChange]:
-        fresh = []
+        newly_revoked = []
         for hold in self._held.values():
             if hold.key not in revoked:
                 continue
             if hold.state is PartitionOwnershipState.READ:
                 hold.state, hold.deadline_ms = PartitionOwnershipState.REVOKED, deadline_ms
-                fresh.append(hold)
+                newly_revoked.append(hold)
             hold.deadline_ms = min(hold.deadline_ms, deadline_ms)
-        return [AssignmentChange("revoked", tuple(fresh))] if fresh else []
+        return [AssignmentChange("revoked", tuple(newly_revoked))] if newly_revoked else []
 
 
 def _hold(assigned: pb.AssignedPartition) -> OwnedPartition:
@@ -258,9 +263,9 @@ class GroupMemberCore:
         self.first_generation: int | None = None
         """Generation of the first assignment after joining or subscribing. None until it has arrived."""
         self._unique = unique
-        self._asked_ms = now_ms
+        self._last_poll_ms = now_ms
         self._acked_ms = now_ms
-        self._read_up_to_ms = now_ms
+        self._stream_acked_ms = now_ms
         """The send time of the last heartbeat that was acknowledged on the stream."""
         self._opened_ms = now_ms
         self._session_timeout_ms = config.session_timeout_ms
@@ -405,12 +410,12 @@ class GroupMemberCore:
 
         The held partitions are dropped without a change for `take_changes`.
         """
-        told = self.phase in (MembershipPhase.JOINING, MembershipPhase.MEMBER) and not self.wants_new_stream
-        if told:
+        can_send_leave = self.phase in (MembershipPhase.JOINING, MembershipPhase.MEMBER) and not self.wants_new_stream
+        if can_send_leave:
             self._requests.append(pb.JoinRequest(leave=pb.LeaveGroup(reason=reason, returning=returning)))
         self.phase = MembershipPhase.ENDED
         self.holds.drop(self.holds)
-        return told
+        return can_send_leave
 
     def tick(self, now_ms: int) -> None:
         """Do what is due now: send heartbeats, and lose partitions whose time is over."""
@@ -434,7 +439,7 @@ class GroupMemberCore:
         if self.phase in (MembershipPhase.JOINING, MembershipPhase.MEMBER) and not self.wants_new_stream:
             times.append(self._stall_ms)
         if not self.waiting and self.wants_stream:
-            times.append(self._asked_ms + self.config.max_poll_interval_ms)
+            times.append(self._last_poll_ms + self.config.max_poll_interval_ms)
         return min(times, default=None)
 
     def take_changes(self) -> list[AssignmentChange]:
@@ -450,13 +455,13 @@ class GroupMemberCore:
     @property
     def valid_until_ms(self) -> int:
         """The time until which records may be given out, unless a message extends it."""
-        return min(self._lost_ms, self._read_up_to_ms + self._rebalance_timeout_ms)
+        return min(self._lost_ms, self._stream_acked_ms + self._rebalance_timeout_ms)
 
     @property
     def _lost_ms(self) -> int:
         """The time at which all partitions are lost, unless a message extends it."""
         session_ms = self._acked_ms + self._session_timeout_ms
-        return session_ms if self.waiting else min(session_ms, self._asked_ms + self.config.max_poll_interval_ms)
+        return session_ms if self.waiting else min(session_ms, self._last_poll_ms + self.config.max_poll_interval_ms)
 
     @property
     def heartbeat_interval_ms(self) -> int:
@@ -486,26 +491,26 @@ class GroupMemberCore:
         self.generation = max(self.generation, joined.generation)
         self._session_timeout_ms = joined.session_timeout.ToMilliseconds() or self.config.session_timeout_ms
         self._rebalance_timeout_ms = joined.rebalance_timeout.ToMilliseconds() or self.config.rebalance_timeout_ms
-        most_ms = min(self._session_timeout_ms, self._rebalance_timeout_ms) // HEARTBEATS_PER_TIMEOUT
-        self._interval_ms = max(1, min(most_ms, joined.heartbeat_interval.ToMilliseconds() or most_ms))
+        max_interval_ms = min(self._session_timeout_ms, self._rebalance_timeout_ms) // HEARTBEATS_PER_TIMEOUT
+        self._interval_ms = max(1, min(max_interval_ms, joined.heartbeat_interval.ToMilliseconds() or max_interval_ms))
         self._acknowledged_here(self._opened_ms)
         self._next_heartbeat_ms = now_ms + self._interval_ms
 
     def _acknowledged_here(self, sent_ms: int) -> None:
         self.acknowledged(sent_ms)
-        self._read_up_to_ms = max(self._read_up_to_ms, sent_ms)
+        self._stream_acked_ms = max(self._stream_acked_ms, sent_ms)
 
     def _assigned(self, assignment: pb.Assignment, now_ms: int) -> None:
         self.generation = max(self.generation, assignment.generation)
         if self.first_generation is None:
             self.first_generation = assignment.generation
-        deadline_ms = self._read_up_to_ms + assignment.release_within.ToMilliseconds()
-        changes, again = self.holds.take(assignment, deadline_ms)
+        deadline_ms = self._stream_acked_ms + assignment.release_within.ToMilliseconds()
+        changes, release_again = self.holds.take(assignment, deadline_ms)
         text = "the member does not have it any more: it was given to another member, or its topic was deleted"
         why = make_error(Reason.PARTITION_NOT_OWNED, text)
         self._changes += [change._replace(why=why) if change.kind == "lost" else change for change in changes]
-        if again:
-            self._send_release(again)
+        if release_again:
+            self._send_release(release_again)
         self._check_deadlines(now_ms)
 
     def _heartbeat(self, now_ms: int) -> None:
@@ -521,7 +526,7 @@ class GroupMemberCore:
 
     def _note_poll(self, now_ms: int) -> None:
         self.polls += 1
-        self._asked_ms = now_ms
+        self._last_poll_ms = now_ms
 
     def _check_session(self, now_ms: int) -> None:
         silent_ms = now_ms - self._acked_ms
@@ -533,7 +538,7 @@ class GroupMemberCore:
     def _check_polls(self, now_ms: int) -> None:
         if self.waiting or self.phase not in (MembershipPhase.AWAY, MembershipPhase.JOINING, MembershipPhase.MEMBER):
             return
-        idle_ms = now_ms - self._asked_ms
+        idle_ms = now_ms - self._last_poll_ms
         if idle_ms < self.config.max_poll_interval_ms:
             return
         text = f"the application did not ask for records for {idle_ms} ms (max_poll_interval_ms)"

@@ -96,16 +96,18 @@ def split(options: Mapping[str, Any]) -> tuple[dict[str, Any], GroupConfig | Non
     `topics` can do without a group. It is left out of the result then.
     """
     defaults = {field.name: field.default for field in fields(GroupConfig)}
-    plain = {name: value for name, value in options.items() if name not in defaults}
-    grouped = {name: value for name, value in options.items() if name in defaults}
-    if grouped.get("group") is not None:
-        return plain, GroupConfig(**grouped)
-    if grouped.get("pattern") is not None:
+    other_options = {name: value for name, value in options.items() if name not in defaults}
+    group_options = {name: value for name, value in options.items() if name in defaults}
+    if group_options.get("group") is not None:
+        return other_options, GroupConfig(**group_options)
+    if group_options.get("pattern") is not None:
         raise invalid("pattern needs a group: give group=..., or name the topics")
-    given = sorted(name for name in grouped.keys() - {"group", "topics"} if grouped[name] != defaults[name])
-    if given:
-        raise invalid(f"{', '.join(given)} can be set in a group only: give group=..., or leave that out")
-    return plain, None
+    non_default_names = sorted(
+        name for name in group_options.keys() - {"group", "topics"} if group_options[name] != defaults[name]
+    )
+    if non_default_names:
+        raise invalid(f"{', '.join(non_default_names)} can be set in a group only: give group=..., or leave that out")
+    return other_options, None
 
 
 # Former names, which programs may still import.

@@ -62,6 +62,7 @@ class ConsumerPositions:
     def __init__(self) -> None:
         self._states: dict[TopicPartition, _PartitionPositions] = {}
         self._in_hand: dict[TopicPartition, None] = {}
+        """The partitions of which the application has records that are not done yet."""
 
     def add_partition(self, partition: TopicPartition, position: int, *, is_settled: bool = True) -> None:
         """Begin at `position`. Without `is_settled`, this offset must be committed even if nothing is handed out."""
@@ -103,11 +104,13 @@ class ConsumerPositions:
 
     def take_back(self) -> dict[TopicPartition, int]:
         """Note that the last records did not reach the application. Return the offsets at which they begin."""
-        back = {partition: self._states[partition] for partition in self._in_hand if partition in self._states}
-        for state in back.values():
+        in_hand_states = {
+            partition: self._states[partition] for partition in self._in_hand if partition in self._states
+        }
+        for state in in_hand_states.values():
             state.position = state.asked
         self._in_hand.clear()
-        return {partition: state.asked.offset for partition, state in back.items()}
+        return {partition: state.asked.offset for partition, state in in_hand_states.items()}
 
     def seek(self, partition: TopicPartition, position: int) -> None:
         """Note that the application reads from `position` on."""
@@ -149,21 +152,21 @@ class ConsumerPositions:
 
     def asked_past(self, partitions: Iterable[TopicPartition] | None = None) -> dict[TopicPartition, CommitPoint]:
         """Return the offsets for an automatic commit."""
-        return {p: state.asked for p, state in self._chosen(partitions) if state.is_due()}
+        return {p: state.asked for p, state in self._states_of(partitions) if state.is_due()}
 
     def unsettled(self, partitions: Iterable[TopicPartition] | None = None) -> dict[TopicPartition, CommitPoint]:
         """Return first positions that must be committed, if nothing else was committed for their partitions."""
-        chosen = self._chosen(partitions)
+        chosen = self._states_of(partitions)
         return {p: state.began for p, state in chosen if state.settled is None and state.overruled is None}
 
     def handed_out(self, partitions: Iterable[TopicPartition] | None = None) -> dict[TopicPartition, CommitPoint]:
         """Return the offsets for a commit in which the application names none: all records that were handed out."""
-        chosen = [(p, state) for p, state in self._chosen(partitions) if not state.withheld]
+        chosen = [(p, state) for p, state in self._states_of(partitions) if not state.withheld]
         return {p: state.position for p, state in chosen if state.position.offset != state.settled}
 
     def overrule(self, partitions: Iterable[TopicPartition]) -> None:
         """Note that the application commits these partitions itself. Automatic commits wait until its next poll."""
-        for _, state in self._chosen(partitions):
+        for _, state in self._states_of(partitions):
             state.overruled = state.asked
 
     def committed(self, partition: TopicPartition, offset: int) -> None:
@@ -184,15 +187,19 @@ class ConsumerPositions:
 
         Return the new positions that differ from the present ones.
         """
-        back = {partition: state.back for partition, state in self._states.items() if self.is_uncommitted(partition)}
-        for partition, offset in back.items():
+        rewind_offsets = {
+            partition: state.back for partition, state in self._states.items() if self.is_uncommitted(partition)
+        }
+        for partition, offset in rewind_offsets.items():
             state = self._states[partition]
             state.position = state.asked = CommitPoint(offset)
             state.overruled = None
             self._in_hand.pop(partition, None)
-        return back
+        return rewind_offsets
 
-    def _chosen(self, partitions: Iterable[TopicPartition] | None) -> list[tuple[TopicPartition, _PartitionPositions]]:
+    def _states_of(
+        self, partitions: Iterable[TopicPartition] | None
+    ) -> list[tuple[TopicPartition, _PartitionPositions]]:
         if partitions is None:
             return list(self._states.items())
         return [(partition, self._states[partition]) for partition in partitions if partition in self._states]

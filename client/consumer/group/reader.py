@@ -101,8 +101,8 @@ class ConsumerGroupReader:
             group.group, self.positions, self._commits, self.rebalances, fetcher
         )
         self._wake = asyncio.Event()
-        self._asked_ms = 0
-        self._goes_on_until_ms = 0
+        self._last_poll_ms = 0
+        self._unchecked_until_ms = 0
         """Until when iterating may hand out records without any other check."""
         self._tasks: list[asyncio.Task[None]] = []
         self._watchdog: HeartbeatThread | None = None
@@ -192,8 +192,8 @@ class ConsumerGroupReader:
         """Note that the application asks for records, and so is done with those that were handed out."""
         self.positions.ask()
         self.rebalances.asked()
-        self._asked_ms = self.now_ms()
-        self._core.asked(self._asked_ms)
+        self._last_poll_ms = self.now_ms()
+        self._core.asked(self._last_poll_ms)
         self.changed()
         fatal, errors = self._core.fatal, self._fetcher.errors
         if fatal is not None and not errors:  # at each call: otherwise the application would wait forever
@@ -201,7 +201,7 @@ class ConsumerGroupReader:
 
     def goes_on(self) -> bool:
         """Note that an iteration asks for the next record. If this returns False, call `ask` and wait first."""
-        if self._session.clock.monotonic_ms() >= self._goes_on_until_ms or self.rebalances.is_pending:
+        if self._session.clock.monotonic_ms() >= self._unchecked_until_ms or self.rebalances.is_pending:
             return False
         self.positions.ask()
         return True
@@ -265,15 +265,17 @@ class ConsumerGroupReader:
         if not wanted:
             return {}
         request = pb.FetchOffsetsRequest(group_id=self.config.group)
-        asked = {}
+        partition_by_key = {}
         self._session.metadata.want(partition.topic for partition in wanted)
         for partition in wanted:
-            known = await self._session.metadata.topic(partition.topic, self._client.request_timeout_ms)
-            asked[known.topic_id, partition.partition] = partition
-            request.partitions.add(topic_id=known.topic_id, partition=partition.partition)
+            topic_metadata = await self._session.metadata.topic(partition.topic, self._client.request_timeout_ms)
+            partition_by_key[topic_metadata.topic_id, partition.partition] = partition
+            request.partitions.add(topic_id=topic_metadata.topic_id, partition=partition.partition)
         answer = await fetch_offsets(self._session, request, self._client)
-        found = {asked.get((o.topic_id, o.partition)): committed_of(o.committed) for o in answer.offsets}
-        return {partition: found.get(partition) for partition in wanted}
+        committed_offsets = {
+            partition_by_key.get((o.topic_id, o.partition)): committed_of(o.committed) for o in answer.offsets
+        }
+        return {partition: committed_offsets.get(partition) for partition in wanted}
 
     # -- what the stream, the commits and the rebalances call
 
@@ -291,7 +293,7 @@ class ConsumerGroupReader:
         error = self._core.take_error()
         if error is not None:
             self._fetcher.errors.append(error)
-        self._goes_on_until_ms = min(self._asked_ms + ASK_INTERVAL_MS, self._core.valid_until_ms)
+        self._unchecked_until_ms = min(self._last_poll_ms + ASK_INTERVAL_MS, self._core.valid_until_ms)
         self._fetcher.wake()
         self._stream.poke()
         self._wake.set()
@@ -343,15 +345,17 @@ class ConsumerGroupReader:
             if self.rebalances.drainer is not None:
                 raise invalid("process() is running and commits what is done: name the offsets to commit")
             lost = self.rebalances.lost_uncommitted
-            return self.positions.handed_out(), {p: commit_failed(why, f"{p[0]}-{p[1]}") for p, why in lost.items()}
+            return self.positions.handed_out(), {
+                p: commit_failed(refusal, f"{p[0]}-{p[1]}") for p, refusal in lost.items()
+            }
         points, errors = {}, {}
-        for given, at in offsets.items():
-            partition, point = TopicPartition(*given), commit_point(at)
-            why = self.rebalances.why_not(partition)
-            if why is None:
+        for given, offset in offsets.items():
+            partition, point = TopicPartition(*given), commit_point(offset)
+            refusal = self.rebalances.why_not(partition)
+            if refusal is None:
                 points[partition] = point
             else:
-                errors[partition] = commit_failed(why, f"{partition.topic}-{partition.partition}")
+                errors[partition] = commit_failed(refusal, f"{partition.topic}-{partition.partition}")
         return points, errors
 
     async def _tick(self) -> None:

@@ -90,33 +90,37 @@ class StartPositionResolver:
 
         The partitions in the result are in the metadata. Raises PenstockError.
         """
-        there = await self._known(holds)
-        await self._settle([hold for hold in there if hold.is_committing])
-        begins = {
-            hold: StartPosition(hold.committed.offset, hold.committed.leader_epoch) for hold in there if hold.committed
+        known_holds = await self._known(holds)
+        await self._settle([hold for hold in known_holds if hold.is_committing])
+        start_positions = {
+            hold: StartPosition(hold.committed.offset, hold.committed.leader_epoch)
+            for hold in known_holds
+            if hold.committed
         }
         start = self._client.begin
-        ends: dict[TopicPartition, Literal["earliest", "latest"] | Timestamp] = {}
-        for hold in there:
+        lookups: dict[TopicPartition, Literal["earliest", "latest"] | Timestamp] = {}
+        for hold in known_holds:
             if hold.committed is not None:
                 continue
             if start == "error":
-                begins[hold] = StartPosition(0, error=self._nothing_committed(hold))
+                start_positions[hold] = StartPosition(0, error=self._nothing_committed(hold))
             else:
-                was_there = hold.granted_generation <= first_generation and hold.key[0] not in self._begun
-                ends[hold.partition] = "earliest" if start == "latest" and not was_there else start
-        answer = await ask_leaders(self._session, ends, self._client.isolation)
-        for hold in there:
-            if hold.partition in answer.found and hold not in begins:
-                is_settled = ends[hold.partition] == "earliest"
-                begins[hold] = StartPosition(answer.found[hold.partition].offset, is_settled=is_settled)
-        found = {hold: begin for hold, begin in begins.items() if self._is_known(hold)}
-        if len(found) < len(holds):
+                may_start_at_end = hold.granted_generation <= first_generation and hold.key[0] not in self._begun
+                lookups[hold.partition] = "earliest" if start == "latest" and not may_start_at_end else start
+        answer = await ask_leaders(self._session, lookups, self._client.isolation)
+        for hold in known_holds:
+            if hold.partition in answer.found and hold not in start_positions:
+                is_settled = lookups[hold.partition] == "earliest"
+                start_positions[hold] = StartPosition(answer.found[hold.partition].offset, is_settled=is_settled)
+        resolved = {hold: start_position for hold, start_position in start_positions.items() if self._is_known(hold)}
+        if len(resolved) < len(holds):
             why = answer.final or answer.passing or "the leader or the topic is not known"
             level = logging.DEBUG if answer.final is None else logging.WARNING
-            _LOG.log(level, "the first positions in %d partitions are not known yet: %s", len(holds) - len(found), why)
+            _LOG.log(
+                level, "the first positions in %d partitions are not known yet: %s", len(holds) - len(resolved), why
+            )
             self._session.metadata.refresh_soon()
-        return found
+        return resolved
 
     async def _settle(self, holds: Sequence[OwnedPartition]) -> None:
         """Learn the committed offsets after the commits that were in flight when these partitions were assigned.
@@ -267,10 +271,10 @@ class RebalanceHandler:
         if self.drainer is not None and begun:
             self._drain_soon(begun, self.drainer)
             return
-        told = tuple(hold for hold in begun if hold in self._announced and self._waits_for_application(hold))
-        self._settle_soon(tuple(hold for hold in begun if hold not in told))
-        if told:
-            self._for_application.append(AssignmentChange("revoked", told))
+        for_application = tuple(hold for hold in begun if hold in self._announced and self._waits_for_application(hold))
+        self._settle_soon(tuple(hold for hold in begun if hold not in for_application))
+        if for_application:
+            self._for_application.append(AssignmentChange("revoked", for_application))
 
     def _waits_for_application(self, hold: OwnedPartition) -> bool:
         return self.listener is not None or self._dependencies.positions.is_in_hand(hold.partition)
@@ -334,17 +338,23 @@ class RebalanceHandler:
     # -- beginning
 
     async def _prepare(self, holds: tuple[OwnedPartition, ...]) -> None:
-        backoff, told = Backoff(self._session.rng), set[str]()
-        while left := [hold for hold in holds if self._dependencies.core.holds.has(hold) and hold not in self._begun]:
+        backoff, reported_topics = Backoff(self._session.rng), set[str]()
+        while unstarted := [
+            hold for hold in holds if self._dependencies.core.holds.has(hold) and hold not in self._begun
+        ]:
             try:
-                begins = await self._dependencies.starting.resolve(left, self._dependencies.core.first_generation or 0)
+                start_positions = await self._dependencies.starting.resolve(
+                    unstarted, self._dependencies.core.first_generation or 0
+                )
             except PenstockError as error:
-                passing = is_retriable(error) or is_unknown(error)
-                _LOG.log(logging.DEBUG if passing else logging.WARNING, "the first positions are not known: %s", error)
-                begins = {}
-            self._begin(begins)
-            told |= self._report_denied({hold.partition.topic for hold in left} - told)
-            if len(begins) < len(left):
+                is_temporary = is_retriable(error) or is_unknown(error)
+                _LOG.log(
+                    logging.DEBUG if is_temporary else logging.WARNING, "the first positions are not known: %s", error
+                )
+                start_positions = {}
+            self._begin(start_positions)
+            reported_topics |= self._report_denied({hold.partition.topic for hold in unstarted} - reported_topics)
+            if len(start_positions) < len(unstarted):
                 await self._session.clock.sleep_ms(backoff.next_ms())
 
     def _report_denied(self, topics: set[str]) -> set[str]:
@@ -358,16 +368,28 @@ class RebalanceHandler:
             self._owner.changed()
         return set(errors)
 
-    def _begin(self, begins: dict[OwnedPartition, StartPosition]) -> None:
+    def _begin(self, start_positions: dict[OwnedPartition, StartPosition]) -> None:
         dependencies = self._dependencies
-        held = {hold: begin for hold, begin in begins.items() if dependencies.core.holds.has(hold)}
-        for hold, begin in held.items():
-            cursor = dependencies.fetcher.add_partition(hold.partition, begin.offset, begin.last_epoch)
+        held = {
+            hold: start_position
+            for hold, start_position in start_positions.items()
+            if dependencies.core.holds.has(hold)
+        }
+        for hold, start_position in held.items():
+            cursor = dependencies.fetcher.add_partition(
+                hold.partition, start_position.offset, start_position.last_epoch
+            )
             self._begun.add(hold)
-            dependencies.positions.add_partition(hold.partition, begin.offset, is_settled=begin.is_settled)
-            if begin.error is not None:
-                dependencies.fetcher.stop(cursor, begin.error)
-        unsettled = {h.partition: CommitPoint(begin.offset) for h, begin in held.items() if not begin.is_settled}
+            dependencies.positions.add_partition(
+                hold.partition, start_position.offset, is_settled=start_position.is_settled
+            )
+            if start_position.error is not None:
+                dependencies.fetcher.stop(cursor, start_position.error)
+        unsettled = {
+            h.partition: CommitPoint(start_position.offset)
+            for h, start_position in held.items()
+            if not start_position.is_settled
+        }
         if unsettled:
             dependencies.commits.add_commit(unsettled, log_failures)
         if held and self.listener is not None:
@@ -434,9 +456,9 @@ class RebalanceHandler:
 
     async def tell(self, change: AssignmentChange) -> None:
         """Call the listener."""
-        waited = call_listener(self.listener, change)
-        if waited is not None:
-            await waited
+        awaitable = call_listener(self.listener, change)
+        if awaitable is not None:
+            await awaitable
 
     async def finish(self, change: AssignmentChange) -> None:
         """After the listener was called, commit and release revoked partitions. Cancelling ends only the wait."""
@@ -469,11 +491,11 @@ class RebalanceHandler:
             p: at if isinstance(at, CommitPoint) else CommitPoint(at) for p, at in done.items() if p in partitions
         }
         log_failures(await self._dependencies.commits.commit(points))
-        told = () if self.listener is None else tuple(hold for hold in holds if hold in self._announced)
-        if told:
-            self._for_application.append(AssignmentChange("revoked", told))
+        for_listener = () if self.listener is None else tuple(hold for hold in holds if hold in self._announced)
+        if for_listener:
+            self._for_application.append(AssignmentChange("revoked", for_listener))
             self._owner.changed()
-        self._settle_soon(tuple(hold for hold in holds if hold not in told))
+        self._settle_soon(tuple(hold for hold in holds if hold not in for_listener))
 
     async def _settle(self, holds: tuple[OwnedPartition, ...], auto_commit: bool) -> None:
         """Commit, then release."""

@@ -18,7 +18,7 @@ from penstock.client.tracing import RecordTracer
 
 ThreadWait: TypeAlias = Callable[[Future[object]], Awaitable[object]]
 """A function that waits for the result of a plain handler."""
-_inside: contextvars.ContextVar["HandlerInvoker | None"] = contextvars.ContextVar("inside", default=None)
+_current_invoker: contextvars.ContextVar["HandlerInvoker | None"] = contextvars.ContextVar("inside", default=None)
 """The HandlerInvoker that called a plain handler. Set there, and in coroutines that the event loop runs for it."""
 
 
@@ -78,7 +78,7 @@ class HandlerInvoker:
             await cast("Awaitable[object]", self._handler(self._value(record)))
             return
         context = contextvars.copy_context()
-        result = await wait(self._pool.submit(context.run, self._both, record))
+        result = await wait(self._pool.submit(context.run, self._parse_and_handle, record))
         if inspect.isawaitable(result):
             if not on_awaitable() and inspect.iscoroutine(result):
                 result.close()
@@ -92,11 +92,11 @@ class HandlerInvoker:
 
     def are_waiting(self) -> bool:
         """Return whether the caller is a plain handler, or a coroutine that such a handler waits for."""
-        return _inside.get() is self
+        return _current_invoker.get() is self
 
-    def _both(self, record: Record) -> object:
+    def _parse_and_handle(self, record: Record) -> object:
         """Run `parse` and the handler, in a thread of the pool."""
-        _inside.set(self)
+        _current_invoker.set(self)
         try:
             return self._handler(self._value(record))
         except StopIteration as error:  # a future cannot hold it

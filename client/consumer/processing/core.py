@@ -1,5 +1,7 @@
 """The state machine of `Consumer.process`: which record is handled next, and what to poll, pause and commit. Pure.
 
+In names, `work` is an InFlightRecord, and `progress` is the CommitPositionTracker of its partition.
+
 A *lane* is the queue of the records with the same partition and key. A partition's *window* is its polled records from
 the commit position on. A partition is *set aside* (paused) if one slow record makes its window crowd out the others.
 
@@ -331,11 +333,11 @@ class RecordScheduler:
 
     def take_back(self, assigned: int) -> list[TopicPartition]:
         """Return the partitions to resume."""
-        low = self._share(assigned) // 2
-        ready = [partition for partition in self._aside if self._progress[partition].window <= low]
-        for partition in ready:
+        resume_window = self._share(assigned) // 2
+        resumable = [partition for partition in self._aside if self._progress[partition].window <= resume_window]
+        for partition in resumable:
             del self._aside[partition]
-        return ready
+        return resumable
 
     def _share(self, assigned: int) -> int:
         return max(1, self._limits.max_in_flight // max(1, assigned))
@@ -344,7 +346,7 @@ class RecordScheduler:
 
     def drain(self, partitions: Iterable[TopicPartition]) -> list[CommitPositionTracker]:
         """Handle only the records of these partitions that lie before one whose handler was called. Drop the others."""
-        drained = self._of(partitions)
+        drained = self._trackers_of(partitions)
         for progress in drained:
             progress.is_ending = True
         self._drop(lambda work: work.progress.is_ending and work.record.offset > work.progress.last_begun)
@@ -352,7 +354,7 @@ class RecordScheduler:
 
     def cut(self, partitions: Iterable[TopicPartition]) -> list[CommitPositionTracker]:
         """Call no more handlers for these partitions, and drop their waiting records."""
-        ended = self._of(partitions)
+        ended = self._trackers_of(partitions)
         for progress in ended:
             progress.is_ending = progress.is_cut = True
         self._drop(lambda work: work.progress.is_cut)
@@ -360,7 +362,7 @@ class RecordScheduler:
 
     def is_drained(self, partitions: Iterable[TopicPartition]) -> bool:
         """Return whether no record of these partitions is running or waiting."""
-        return not any(progress.open_works for progress in self._of(partitions))
+        return not any(progress.open_works for progress in self._trackers_of(partitions))
 
     def lose(self, partitions: Sequence[TopicPartition]) -> list[InFlightRecord]:
         """Forget these partitions: the consumer has lost them. Return their records whose handlers are running."""
@@ -375,7 +377,7 @@ class RecordScheduler:
         for work in self._lanes.drop(unwanted):
             work.progress.give_up()
 
-    def _of(self, partitions: Iterable[TopicPartition]) -> list[CommitPositionTracker]:
+    def _trackers_of(self, partitions: Iterable[TopicPartition]) -> list[CommitPositionTracker]:
         return [self._progress[partition] for partition in partitions if partition in self._progress]
 
     @property
@@ -387,7 +389,7 @@ class RecordScheduler:
 
     def to_commit(self, partitions: Iterable[TopicPartition] | None = None) -> dict[TopicPartition, CommitPoint]:
         """Return the offsets that are done and not committed."""
-        chosen = self._progress.values() if partitions is None else self._of(partitions)
+        chosen = self._progress.values() if partitions is None else self._trackers_of(partitions)
         points = {progress.partition: progress.to_commit for progress in chosen}
         return {partition: point for partition, point in points.items() if point is not None}
 
@@ -399,8 +401,8 @@ class RecordScheduler:
 
     def positions(self) -> dict[TopicPartition, int]:
         """Return the offset of the first record in each partition that is not done: reading continues there."""
-        found = {partition: progress.position for partition, progress in self._progress.items()}
-        return {partition: position for partition, position in found.items() if position is not None}
+        positions = {partition: progress.position for partition, progress in self._progress.items()}
+        return {partition: position for partition, position in positions.items() if position is not None}
 
 
 class ProcessingStatistics(NamedTuple):

@@ -45,15 +45,15 @@ class DeadLetterWriter:
         self, letter: DeadLetter, group: str, make_producer: Callable[[], Producer], dependencies: ClientDependencies
     ) -> None:
         if letter.producer is not None and not isinstance(letter.producer, Producer):
-            given = type(letter.producer)
-            raise invalid(f"the producer for dead letters is a {given.__qualname__}, not an asyncio Producer")
+            producer_type = type(letter.producer)
+            raise invalid(f"the producer for dead letters is a {producer_type.__qualname__}, not an asyncio Producer")
         if letter.producer is not None and letter.producer.config.acks != "all":
             raise invalid(f"the producer for dead letters has acks {letter.producer.config.acks!r}, not 'all'")
         if letter.producer is not None and letter.producer.has_schemas:
             raise invalid("the producer for dead letters has schemas, but letters are the bytes of records")
         self.topic = letter.topic
-        self._given = letter.producer
-        self._own: Producer | None = None
+        self._given_producer = letter.producer
+        self._own_producer: Producer | None = None
         self._make_producer = make_producer
         self._group = group
         self._dependencies = dependencies
@@ -74,22 +74,22 @@ class DeadLetterWriter:
                 return
 
     async def _send_once(self, failure: Failure) -> None:
-        producer = self._given or await self._open_own()
+        producer = self._given_producer or await self._open_own()
         record = failure.record
         headers = headers_of(failure, self._group)
         sent: Awaitable[object] = await producer.send(self.topic, record.value, key=record.key, headers=headers)
         await sent
 
     async def _open_own(self) -> Producer:
-        if self._own is None:
-            producer = self._own = self._make_producer()
+        if self._own_producer is None:
+            producer = self._own_producer = self._make_producer()
             await producer.open()  # does not wait, so another letter never finds it half open
-        return self._own
+        return self._own_producer
 
     async def close(self) -> None:
         """Close the producer, if it was made here."""
-        if self._own is not None:
-            await self._own.close()
+        if self._own_producer is not None:
+            await self._own_producer.close()
 
 
 class DeadLetterProducer(Producer):

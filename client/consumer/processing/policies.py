@@ -148,8 +148,8 @@ def delay_after(policy: Policy, attempts: int, chance: float) -> int:
     """Return how many ms a record waits after this many failed attempts."""
     if not isinstance(policy, Retry):
         return 0
-    bound = min(policy.max_backoff_ms, policy.backoff_ms << min(attempts - 1, 30))
-    return round(bound * (0.5 + chance / 2))
+    max_delay_ms = min(policy.max_backoff_ms, policy.backoff_ms << min(attempts - 1, 30))
+    return round(max_delay_ms * (0.5 + chance / 2))
 
 
 def for_queue(policy: Policy | None) -> Policy:
@@ -182,7 +182,7 @@ MAX_STACK_BYTES = 4096
 def headers_of(failure: Failure, group: str) -> Headers:
     """Return all headers of the dead letter. Numbers are written in decimal, text in UTF-8."""
     record = failure.record
-    told = {
+    header_texts = {
         "topic": record.topic,
         "partition": str(record.partition),
         "offset": str(record.offset),
@@ -192,9 +192,9 @@ def headers_of(failure: Failure, group: str) -> Headers:
         "attempts": str(failure.attempts),
         "exception": _name(failure.error),
         "message": shortened(str(failure.error), MAX_MESSAGE_BYTES),
-        "stack": _last("".join(traceback.format_exception(failure.error)), MAX_STACK_BYTES),
+        "stack": _tail("".join(traceback.format_exception(failure.error)), MAX_STACK_BYTES),
     }
-    return [*record.headers, *((PREFIX + name, _encode(text)) for name, text in told.items())]
+    return [*record.headers, *((PREFIX + name, _encode(text)) for name, text in header_texts.items())]
 
 
 def reason_of(failure: Failure) -> str:
@@ -212,7 +212,7 @@ def _encode(text: str) -> bytes:
     return text.encode(errors="backslashreplace")  # a message may contain lone surrogates
 
 
-def _last(text: str, size: int) -> str:
+def _tail(text: str, size: int) -> str:
     """Return the end of the text, at most `size` bytes, because a stack trace names the cause at its end."""
     return _encode(text)[-size:].decode(errors="ignore")
 

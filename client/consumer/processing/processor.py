@@ -64,7 +64,7 @@ class RecordProcessor:
         self._dependencies = dependencies
         self._run: ProcessingLoop | JobProcessingLoop | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._last = ProcessingCounters().snapshot(0, 0)
+        self._last_statistics = ProcessingCounters().snapshot(0, 0)
         self._topic_ids: dict[str, bytes] = {}
         self.must_stop = False
         """`stop` was called, and no run has returned since. Any thread may set it."""
@@ -77,7 +77,7 @@ class RecordProcessor:
     @property
     def statistics(self) -> ProcessingStatistics:
         """The counts of the present run, or of the last one."""
-        return self._last if self._run is None else self._run.statistics
+        return self._last_statistics if self._run is None else self._run.statistics
 
     async def run(self, handler: Handler, config: ProcessConfig) -> ProcessingStatistics:
         """See Consumer.process."""
@@ -91,12 +91,12 @@ class RecordProcessor:
         if queue is None:
             if config.job_timeout_ms is not None:
                 raise invalid("job_timeout_ms can be set for a queue only: a group has max_poll_interval_ms")
-            letters = self._letters(config)
+            letters = self._make_dead_letter_writer(config)
             failures = FailurePolicyExecutor(config.on_failure or STOP, letters, dependencies.rng)
-            calls = self._calls(handler, config, self._source.group, decode)
+            calls = self._make_invoker(handler, config, self._source.group, decode)
             run = ProcessingLoop(self._source, config, calls, failures, dependencies.clock)
         else:
-            make_calls = partial(self._calls, handler, config, queue.config.queue)
+            make_calls = partial(self._make_invoker, handler, config, queue.config.queue)
             run = JobProcessingLoop(queue, config, make_calls, decode, dependencies.rng)
         self._loop, self._run = asyncio.get_running_loop(), run
         try:
@@ -111,7 +111,7 @@ class RecordProcessor:
             self.must_stop = False
             return statistics
         finally:
-            self._last, self._run = run.statistics, None
+            self._last_statistics, self._run = run.statistics, None
             run.finished.set()
 
     def check_reader(self) -> None:
@@ -121,11 +121,11 @@ class RecordProcessor:
 
     def topic_id(self, topic: str) -> bytes:
         """See Consumer.topic_id."""
-        found = self._dependencies.topic_id(topic) or self._topic_ids.get(topic)
-        if found is None:
+        known_id = self._dependencies.topic_id(topic) or self._topic_ids.get(topic)
+        if known_id is None:
             raise UnknownTopicError(Reason.UNKNOWN_TOPIC, f"topic {topic!r} is not known to the consumer")
-        self._topic_ids[topic] = found  # records may still be handled after the topic was deleted
-        return found
+        self._topic_ids[topic] = known_id  # records may still be handled after the topic was deleted
+        return known_id
 
     def stop(self) -> None:
         """See Consumer.stop."""
@@ -151,13 +151,15 @@ class RecordProcessor:
             run.stop()
             await run.finished.wait()
 
-    def _calls(self, handler: Handler, config: ProcessConfig, group: str, decode: Decode | None) -> HandlerInvoker:
+    def _make_invoker(
+        self, handler: Handler, config: ProcessConfig, group: str, decode: Decode | None
+    ) -> HandlerInvoker:
         has_deadline = config.stop_timeout_ms is not None or self._dependencies.queue() is not None
         arguments = (handler, config.parse, config.concurrency, decode, has_deadline)
         tracing = self._dependencies.tracing() if config.tracing else None
         return HandlerInvoker(*arguments) if tracing is None else TracingHandlerInvoker(tracing, group, *arguments)
 
-    def _letters(self, config: ProcessConfig) -> DeadLetterWriter | None:
+    def _make_dead_letter_writer(self, config: ProcessConfig) -> DeadLetterWriter | None:
         letter = end_of(config.on_failure or STOP)
         if not isinstance(letter, DeadLetter):
             return None

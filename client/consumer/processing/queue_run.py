@@ -155,7 +155,7 @@ class JobProcessingLoop:
         self._turn_ms = 0
         self._task: asyncio.Task[object] | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._until_ms: int | None = None
+        self._stop_deadline_ms: int | None = None
         """The deadline for running handlers, or None while the run is not ending."""
         self.finished = asyncio.Event()
         """Is set by the RecordProcessor after the run has ended."""
@@ -195,8 +195,10 @@ class JobProcessingLoop:
             with cancelled_afterwards():
                 self._wind_down()
                 self._abandon(one for one in self._running.values() if not one.is_on_loop)
-                deaf = {one.task for one in self._running.values() if one.is_abandoned and one.is_on_loop}
-                await end_tasks(task for task in workers if task not in deaf)
+                uncancellable_tasks = {
+                    one.task for one in self._running.values() if one.is_abandoned and one.is_on_loop
+                }
+                await end_tasks(task for task in workers if task not in uncancellable_tasks)
                 if self._timer is not None:
                     self._timer.cancel()
                 self._reader.drive(None)
@@ -252,12 +254,12 @@ class JobProcessingLoop:
             core.start(now_ms, (HUNG_TIMEOUTS + 2) * self._timeout_ms(job.lease))
             reader.plan()
             if self._timer is None:
-                self._timer = task.get_loop().call_later(LOOK_S, self._look)
+                self._timer = task.get_loop().call_later(LOOK_S, self._check_timeouts)
             await self._handle(job, _Handling(job, task))
-            former_ms = self._turn_ms
-            if reader.now_ms() - former_ms >= TURN_MS:
+            turn_began_ms = self._turn_ms
+            if reader.now_ms() - turn_began_ms >= TURN_MS:
                 await asyncio.sleep(0)
-                if self._turn_ms == former_ms:  # the first worker of this turn of the loop
+                if self._turn_ms == turn_began_ms:  # the first worker of this turn of the loop
                     self._turn_ms = reader.now_ms()
 
     async def _sleep(self) -> None:
@@ -308,10 +310,11 @@ class JobProcessingLoop:
 
     async def _call(self, job: Job, handling: _Handling) -> None:
         """Call the handler. If one for an earlier delivery of the job still runs in this process, wait for it first."""
-        name = (self._reader.config.queue, job[:4])
-        if name in _in_handlers:
+        # A job's first four fields are its topic, partition, offset and timestamp.
+        job_key = (self._reader.config.queue, job[:4])
+        if job_key in _in_handlers:
             _LOG.warning("%s waits for the handler of an earlier delivery, which still runs", job.lease)
-            while name in _in_handlers and not self._ended.is_set():  # noqa: ASYNC110 - it may be of another loop
+            while job_key in _in_handlers and not self._ended.is_set():  # noqa: ASYNC110 - it may be of another loop
                 await asyncio.sleep(LOOK_S)
             if self._ended.is_set():
                 raise UnwantedError
@@ -331,14 +334,14 @@ class JobProcessingLoop:
                     self.stop()
 
         handling.is_on_loop = self._calls.is_async
-        _in_handlers.add(name)
+        _in_handlers.add(job_key)
         try:
             await self._calls.call(job, handling.on_awaitable, wait)
         finally:
             if thread is None:
-                _in_handlers.discard(name)
+                _in_handlers.discard(job_key)
             else:
-                thread.add_done_callback(lambda _: _in_handlers.discard(name))
+                thread.add_done_callback(lambda _: _in_handlers.discard(job_key))
 
     # -- failures
 
@@ -371,7 +374,7 @@ class JobProcessingLoop:
             self.counters.dead_lettered += lease.is_last
             self.counters.retried += not lease.is_last
             settle(lease, AGAIN, now_ms, action.delay_ms, reason_of(failure))
-            _log_failure(failure, _fate(lease, action.delay_ms))
+            _log_failure(failure, _describe_outcome(lease, action.delay_ms))
         elif isinstance(action, Skip):
             self.counters.skipped += 1
             settle(lease, DONE, now_ms)
@@ -383,19 +386,19 @@ class JobProcessingLoop:
 
     def _stop_at(self, lease: Lease, failure: Failure) -> None:
         """End the run. A program that has chosen to stop rather than drop a job does not lose it."""
-        is_chosen = self._config.on_failure is not None and isinstance(end_of(self._policy), Stop)
+        is_stop_policy = self._config.on_failure is not None and isinstance(end_of(self._policy), Stop)
         must_log = self._error is not None or not lease.is_settled  # else the error of process() reports it
         now_ms, reason = self._reader.now_ms(), reason_of(failure)
-        if lease.is_last and is_chosen and not self._reader.has_dead_letter_topic:
+        if lease.is_last and is_stop_policy and not self._reader.has_dead_letter_topic:
             self._reader.settle(lease, UNTOUCHED, now_ms, KEPT_MS)
-            fate = f"put back for {KEPT_MS // 1000} s, and not given up, because the queue has no dead-letter topic"
+            outcome = f"put back for {KEPT_MS // 1000} s, and not given up, because the queue has no dead-letter topic"
         else:
             if isinstance(failure.error, SystemExit) and not lease.is_last:  # later deliveries may run alone
                 reason = limits.UNSETTLED_REASON
             self._reader.settle(lease, AGAIN, now_ms, 0, reason)
-            fate = _fate(lease, 0)
+            outcome = _describe_outcome(lease, 0)
         if must_log:
-            _log_failure(failure, fate)
+            _log_failure(failure, outcome)
         self.on_error(stopped_at(failure, ""))
 
     # -- time limits
@@ -403,9 +406,9 @@ class JobProcessingLoop:
     def _timeout_ms(self, lease: Lease) -> int:
         return self._config.job_timeout_ms or self._reader.config.max_poll_interval_ms + lease.duration_ms
 
-    def _look(self) -> None:
+    def _check_timeouts(self) -> None:
         """Check the running handlers against `job_timeout_ms`. A timer repeats this while any are running."""
-        self._timer = asyncio.get_running_loop().call_later(LOOK_S, self._look) if self._running else None
+        self._timer = asyncio.get_running_loop().call_later(LOOK_S, self._check_timeouts) if self._running else None
         now_ms = self._reader.now_ms()
         for lease, handling in self._running.items():
             timeouts = (now_ms - lease.began_ms) // self._timeout_ms(lease)
@@ -420,10 +423,10 @@ class JobProcessingLoop:
             self.counters.lost += not handling.is_reported
             handling.is_reported = True
             handling.interrupt()
-            fate = "it is cancelled, and the job is " + ("given up" if lease.is_last else "put back")
+            outcome = "it is cancelled, and the job is " + ("given up" if lease.is_last else "put back")
         else:
-            fate = f"it cannot be cancelled, and the job is given up if it takes {HUNG_TIMEOUTS * limit_s:g} s"
-        _LOG.warning("the handler of %s has run for %g s (job_timeout_ms): %s", lease, limit_s, fate)
+            outcome = f"it cannot be cancelled, and the job is given up if it takes {HUNG_TIMEOUTS * limit_s:g} s"
+        _LOG.warning("the handler of %s has run for %g s (job_timeout_ms): %s", lease, limit_s, outcome)
 
     def _on_hung(self, lease: Lease, handling: _Handling) -> None:
         """Give the job up, as another delivery would run at the same time. Only a new process frees the thread."""
@@ -447,9 +450,9 @@ class JobProcessingLoop:
         self._core.return_unstarted(now_ms)
         self._reader.plan()
         self._wake(len(self._idle))
-        if self._until_ms is None:
-            self._until_ms = now_ms + (STOP_TIMEOUT_MS if limit_ms is None else limit_ms)
-        return self._until_ms
+        if self._stop_deadline_ms is None:
+            self._stop_deadline_ms = now_ms + (STOP_TIMEOUT_MS if limit_ms is None else limit_ms)
+        return self._stop_deadline_ms
 
     async def _cancel(self, workers: "list[asyncio.Task[None]]") -> None:
         """End after a cancellation. Errors are only logged."""
@@ -465,8 +468,8 @@ class JobProcessingLoop:
         """Let handlers that were called finish, and send all settlements. Raises the error that ended the run."""
         until_ms, now_ms = self._wind_down(), self._reader.now_ms
         hung = {one.task for one in self._running.values() if one.is_hung}
-        if waited := set(workers) - hung:
-            await asyncio.wait(waited, timeout=(until_ms - now_ms()) / 1000)
+        if live_workers := set(workers) - hung:
+            await asyncio.wait(live_workers, timeout=(until_ms - now_ms()) / 1000)
         for handling in self._running.values():
             if not handling.is_unwanted and not handling.job.lease.is_settled:
                 _LOG.warning("%s has not ended within stop_timeout_ms, and comes again", handling.job.lease)
@@ -513,11 +516,11 @@ def _exit_caused_by(lease: Lease) -> SystemExit | None:
     return error if error.code and any(frame.f_code.co_flags & inspect.CO_COROUTINE for frame in frames) else None
 
 
-def _fate(lease: Lease, delay_ms: int) -> str:
+def _describe_outcome(lease: Lease, delay_ms: int) -> str:
     if lease.is_last:
         return "given up after its last delivery"
     return f"put back for {delay_ms / 1000:g} s" if delay_ms else "put back"
 
 
-def _log_failure(failure: Failure, fate: str) -> None:
-    _LOG.warning("%s: %s", fate, HandlerError(failure), exc_info=failure.error)
+def _log_failure(failure: Failure, outcome: str) -> None:
+    _LOG.warning("%s: %s", outcome, HandlerError(failure), exc_info=failure.error)

@@ -111,7 +111,7 @@ class ProcessingLoop:
         self._is_cut = False
         """No more handlers are called."""
         self._is_cancelled = False
-        self._is_late = False
+        self._is_past_stop_timeout = False
         """`stop_timeout_ms` is over, and nobody waits for handlers any more."""
         self._error: BaseException | None = None
         self._feeding: asyncio.Task[None] | None = None
@@ -145,9 +145,9 @@ class ProcessingLoop:
         self._source.drive(self)
         self._task = asyncio.current_task()
         feeding = self._feeding = asyncio.create_task(self._feed())
-        others = [asyncio.create_task(self._work()) for _ in range(self._config.concurrency)]
-        others += [asyncio.create_task(self._commit_often()), asyncio.create_task(self._keep_deadline())]
-        for task in (feeding, *others):
+        other_tasks = [asyncio.create_task(self._work()) for _ in range(self._config.concurrency)]
+        other_tasks += [asyncio.create_task(self._commit_often()), asyncio.create_task(self._keep_deadline())]
+        for task in (feeding, *other_tasks):
             task.add_done_callback(self._task_ended)
         try:
             await self._ended.wait()
@@ -158,13 +158,15 @@ class ProcessingLoop:
             raise
         finally:
             with cancelled_afterwards():
-                late = set(self._workers.values()) if self._is_late else set()
-                self._interrupted |= dict.fromkeys(self._workers if late else ())  # what they raise now is no failure
-                for task in late:
+                overdue_tasks = set(self._workers.values()) if self._is_past_stop_timeout else set()
+                self._interrupted |= dict.fromkeys(
+                    self._workers if overdue_tasks else ()
+                )  # what they raise now is no failure
+                for task in overdue_tasks:
                     task.cancel()
-                await end_tasks(task for task in (feeding, *others) if task not in late)
-                if late:  # a handler may ignore its cancellation
-                    await asyncio.wait(late, timeout=CLEANUP_MS / 1000)
+                await end_tasks(task for task in (feeding, *other_tasks) if task not in overdue_tasks)
+                if overdue_tasks:  # a handler may ignore its cancellation
+                    await asyncio.wait(overdue_tasks, timeout=CLEANUP_MS / 1000)
                 self._rewind()
                 self._source.drive(None)
                 self._calls.close()
@@ -178,9 +180,9 @@ class ProcessingLoop:
             await self._take()
 
     async def _take(self) -> None:
-        core, low = self._core, max(1, self._config.max_in_flight // 4)
-        if core.room < low:
-            await self._until(lambda: core.room >= low or self._ended.is_set(), TICK_S)
+        core, min_room = self._core, max(1, self._config.max_in_flight // 4)
+        if core.room < min_room:
+            await self._until(lambda: core.room >= min_room or self._ended.is_set(), TICK_S)
         self._balance()
         if self._is_stuck():
             await self._until(self._ended.is_set, TICK_S)
@@ -225,10 +227,10 @@ class ProcessingLoop:
 
     async def _take_turns(self) -> None:
         """Give other tasks a turn now and then, even if handlers never wait."""
-        former_ms = self._turn_ms
-        if self._clock.monotonic_ms() - former_ms >= TURN_MS:
+        turn_began_ms = self._turn_ms
+        if self._clock.monotonic_ms() - turn_began_ms >= TURN_MS:
             await asyncio.sleep(0)
-            if self._turn_ms == former_ms:  # the first worker of this turn of the loop
+            if self._turn_ms == turn_began_ms:  # the first worker of this turn of the loop
                 self._turn_ms = self._clock.monotonic_ms()
 
     async def _next(self) -> InFlightRecord | None:
@@ -329,16 +331,17 @@ class ProcessingLoop:
         """
         ending = self._core.drain(partitions)
         await self._drained(ending)
-        points = self._core.to_commit(_left(ending))
-        self._core.lose(_left(ending))
+        points = self._core.to_commit(_not_lost(ending))
+        self._core.lose(_not_lost(ending))
         return points
 
     async def _drained(self, ending: Sequence[CommitPositionTracker]) -> None:
         def is_drained() -> bool:
-            return self._is_late or self._core.is_drained(_left(ending))
+            return self._is_past_stop_timeout or self._core.is_drained(_not_lost(ending))
 
+        # Wait for half the rebalance timeout, in seconds. After that, wait only for the handlers that are running.
         await self._until(is_drained, self._source.rebalance_timeout_ms / 2000)
-        self._core.cut(_left(ending))
+        self._core.cut(_not_lost(ending))
         await self._until(is_drained, None)
 
     def lost(self, partitions: tuple[TopicPartition, ...]) -> None:
@@ -382,7 +385,7 @@ class ProcessingLoop:
         if self._config.stop_timeout_ms is not None:
             await self._ended.wait()
             await asyncio.sleep(self._config.stop_timeout_ms / 1000)
-            self._is_late = True
+            self._is_past_stop_timeout = True
             self._notify()
 
     async def _cancel(self, feeding: "asyncio.Task[None]") -> None:
@@ -399,10 +402,10 @@ class ProcessingLoop:
 
     async def _finish(self) -> None:
         """Let handlers that were called finish, and commit. Raises the error that ended the run."""
-        everything = self._core.partitions
-        in_order = self._error is None and not self._is_cancelled
-        await self._drained((self._core.drain if in_order else self._core.cut)(everything))
-        if self._workers and self._is_late:
+        all_partitions = self._core.partitions
+        is_graceful = self._error is None and not self._is_cancelled
+        await self._drained((self._core.drain if is_graceful else self._core.cut)(all_partitions))
+        if self._workers and self._is_past_stop_timeout:
             _LOG.warning(
                 "%d handlers have not ended within stop_timeout_ms: their records come again", len(self._workers)
             )
@@ -432,11 +435,11 @@ class ProcessingLoop:
 
     # -- waiting
 
-    async def _until(self, holds: Callable[[], bool], timeout_s: float | None) -> None:
-        """Wait until `holds` returns true, or for the timeout. It is called after each record, see `_notify`."""
+    async def _until(self, condition: Callable[[], bool], timeout_s: float | None) -> None:
+        """Wait until `condition` returns true, or for the timeout. It is called after each record, see `_notify`."""
         try:
             async with asyncio.timeout(timeout_s):
-                while not holds():
+                while not condition():
                     watcher: asyncio.Future[None] = asyncio.get_running_loop().create_future()
                     self._watchers.append(watcher)
                     await watcher
@@ -452,7 +455,7 @@ class ProcessingLoop:
                 watcher.set_result(None)
 
 
-def _left(ending: Sequence[CommitPositionTracker]) -> list[TopicPartition]:
+def _not_lost(ending: Sequence[CommitPositionTracker]) -> list[TopicPartition]:
     """Return the partitions that were not lost meanwhile. A lost one may have been assigned again, and then goes on."""
     return [progress.partition for progress in ending if not progress.is_lost]
 

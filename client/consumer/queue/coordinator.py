@@ -166,9 +166,9 @@ class QueueCoordinatorClient:
         self._find_at_ms, self.last_error = 0, error
         if self.failing_since_ms is None:
             self.failing_since_ms = now_ms
-        warns = not self._has_warned and now_ms - self.failing_since_ms >= SAY_AFTER_MS
-        self._has_warned = self._has_warned or warns
-        level = logging.WARNING if warns else logging.DEBUG
+        should_warn = not self._has_warned and now_ms - self.failing_since_ms >= SAY_AFTER_MS
+        self._has_warned = self._has_warned or should_warn
+        level = logging.WARNING if should_warn else logging.DEBUG
         _LOG.log(level, "queue %r does not answer, and the worker keeps trying: %s", self._config.queue, error)
 
     async def _find(self, policy: CallRetryPolicy) -> None:

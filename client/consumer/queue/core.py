@@ -5,7 +5,8 @@ A queue leases single records to workers as *jobs*, like a share group in Kafka.
 
 Invariants:
 
-- A job is started only while a quarter of its lease is left, by the worker's own clock (rule 48).
+- A job is started only while a quarter of its lease is left, by the worker's own clock (rule 48 of
+  docs/replication-rules.md).
 - A job that is not started soon goes back untouched. So this delivery does not count against its limit, and other
   workers can have it.
 - A suspect, a job that may crash its workers, does not run together with jobs started recently or taken later.
@@ -193,10 +194,10 @@ class WorkerCore:
             self._pace.since_ms = now_ms
 
     def _unwatch(self, lease: Lease, now_ms: int) -> Lease | None:
-        found = self._started.pop(lease.receipt, None)
+        own_lease = self._started.pop(lease.receipt, None)
         if not self._started:
             self._pace.rest(now_ms)
-        return found
+        return own_lease
 
     # -- settling
 
@@ -257,6 +258,7 @@ class WorkerCore:
                 if left_ms <= 0:
                     self._unwatch(lease, now_ms)
             elif not lease.is_extending:
+                # A lease is due for extension when half of it is left, and nearly due when 3/5 are left.
                 if 5 * left_ms <= 3 * lease.duration_ms:  # those that are nearly due share the call
                     self.extend(lease)
                 else:
@@ -281,8 +283,8 @@ class WorkerCore:
         sent = []
         if with_extensions:
             sent, self._extensions = self._extensions[:CALL_SETTLEMENTS], self._extensions[CALL_SETTLEMENTS:]
-        room = CALL_SETTLEMENTS - len(sent)
-        sent, self._unsent = sent + self._unsent[:room], self._unsent[room:]
+        free_slots = CALL_SETTLEMENTS - len(sent)
+        sent, self._unsent = sent + self._unsent[:free_slots], self._unsent[free_slots:]
         self.send_ms = 0 if self.has_unsent else NEVER_MS
         return sent
 
@@ -322,10 +324,10 @@ class WorkerCore:
 
     def on_failure(self, sent: Sequence[Settlement]) -> None:
         """Note that a call has failed. Its settlements are sent again."""
-        again = [one for one in sent if one.number in self._unanswered]
-        self._unsent[:0] = [one for one in again if one.action != EXTEND]
-        self._extensions[:0] = [one for one in again if one.action == EXTEND]
-        if again:
+        unanswered = [one for one in sent if one.number in self._unanswered]
+        self._unsent[:0] = [one for one in unanswered if one.action != EXTEND]
+        self._extensions[:0] = [one for one in unanswered if one.action == EXTEND]
+        if unanswered:
             self.send_ms = 0
 
     def on_refusal(self, sent: Sequence[Settlement]) -> None:

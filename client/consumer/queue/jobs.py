@@ -82,17 +82,17 @@ def jobs_of(response: pb.TakeResponse, sent_ms: int, owner: str) -> list[Job]:
     """Return the jobs in the response to a Take that was sent at `sent_ms`."""
     duration_ms = response.lease.ToMilliseconds()
     until_ms = held_until_ms(sent_ms + response.waited.ToMilliseconds(), duration_ms)
-    jobs, most = list[Job](), response.max_deliveries
-    for given in response.jobs:
-        has, location, time_ms = given.HasField, (given.topic, given.partition, given.offset), NO_TIME_MS
-        if has("time"):
-            time = given.time
+    jobs, max_deliveries = list[Job](), response.max_deliveries
+    for message in response.jobs:
+        has_field, location, time_ms = message.HasField, (message.topic, message.partition, message.offset), NO_TIME_MS
+        if has_field("time"):
+            time = message.time
             time_ms = time.seconds * 1000 + time.nanos // 1_000_000
-        key, value = given.key if has("key") else None, given.value if has("value") else None
-        headers = tuple([(one.key, one.value if one.HasField("value") else None) for one in given.headers])
+        key, value = message.key if has_field("key") else None, message.value if has_field("value") else None
+        headers = tuple([(one.key, one.value if one.HasField("value") else None) for one in message.headers])
         job: Job = tuple.__new__(Job, (*location, time_ms, key, value, headers, NO_LEADER_EPOCH))
-        job.deliveries = given.deliveries
-        job.lease = Lease(given.receipt, location, owner, duration_ms, until_ms)
-        job.lease.is_last = 0 < most <= job.deliveries or (response.suspect and not most)
+        job.deliveries = message.deliveries
+        job.lease = Lease(message.receipt, location, owner, duration_ms, until_ms)
+        job.lease.is_last = 0 < max_deliveries <= job.deliveries or (response.suspect and not max_deliveries)
         jobs.append(job)
     return jobs

@@ -64,21 +64,21 @@ def split_queue(options: Mapping[str, Any], plain: object) -> tuple[dict[str, An
 
     Raises InvalidRequestError for a queue's settings without a queue, and for settings that do not apply to a queue.
     """
-    rest = dict(options)
-    own = {name: rest.pop(name) for name in ("queue", "lease_ms", "ordered")}
-    if own["queue"] is None:
-        if given := [name for name, value in own.items() if value is not None]:
+    other_options = dict(options)
+    queue_options = {name: other_options.pop(name) for name in ("queue", "lease_ms", "ordered")}
+    if queue_options["queue"] is None:
+        if given := [name for name, value in queue_options.items() if value is not None]:
             raise invalid(f"{', '.join(given)} can be set for a queue only: give queue=..., or leave that out")
-        return rest, None
-    if rest["group"] is not None:
+        return other_options, None
+    if other_options["group"] is not None:
         raise invalid("a consumer is a member of a group or a worker of a queue: give group or queue, not both")
     defaults = {field.name: field.default for field in fields(GroupConfig) if field.name != "group"}
     defaults |= {name: getattr(plain, name) for name in _OF_LOGS}
-    own |= {name: rest.pop(name) for name in _SHARED}
-    if given := sorted(name for name, default in defaults.items() if rest.get(name, default) != default):
+    queue_options |= {name: other_options.pop(name) for name in _SHARED}
+    if given := sorted(name for name, default in defaults.items() if other_options.get(name, default) != default):
         raise invalid(f"{', '.join(given)} cannot be set for a queue, whose workers have leases and no partitions")
-    own["topics"] = subscribed(own["topics"], None).topics
-    return rest, QueueConfig(**own, start=rest["start"])
+    queue_options["topics"] = subscribed(queue_options["topics"], None).topics
+    return other_options, QueueConfig(**queue_options, start=other_options["start"])
 
 
 class QueueNeeds(NamedTuple):
@@ -111,22 +111,26 @@ class QueueNeeds(NamedTuple):
 
 def check_fits(config: QueueConfig, needs: QueueNeeds, queue: pb.QueueSummary) -> None:
     """Raise InvalidRequestError if the queue's settings contradict what is needed."""
-    has, problems = queue.settings, list[str]()
+    actual, problems = queue.settings, list[str]()
     alter = f"penstock queue alter {shlex.quote(config.queue)}"
-    if needs.ordered is not None and needs.ordered != has.ordered:
-        what = "ordered" if has.ordered else "not ordered"
+    if needs.ordered is not None and needs.ordered != actual.ordered:
+        what = "ordered" if actual.ordered else "not ordered"
         problems.append(f"it is {what}, which cannot be changed, and the consumer has ordered={needs.ordered}")
-    if needs.dead_letter_topic not in {None, has.dead_letter_topic}:
-        what = f"the dead-letter topic {has.dead_letter_topic!r}" if has.dead_letter_topic else "no dead-letter topic"
+    if needs.dead_letter_topic not in {None, actual.dead_letter_topic}:
+        what = (
+            f"the dead-letter topic {actual.dead_letter_topic!r}"
+            if actual.dead_letter_topic
+            else "no dead-letter topic"
+        )
         change = f"{alter} --dead-letter-topic {shlex.quote(needs.dead_letter_topic or '')}"
         problems.append(f"it has {what}, and the policy names {needs.dead_letter_topic!r} (`{change}`)")
-    if needs.deliveries > has.max_deliveries:
-        what = f"it gives a job up after {has.max_deliveries} deliveries"
+    if needs.deliveries > actual.max_deliveries:
+        what = f"it gives a job up after {actual.max_deliveries} deliveries"
         change = f"{alter} --max-deliveries {needs.deliveries}"
         problems.append(f"{what}, and the policy has {needs.deliveries} attempts (`{change}`)")
-    new = [topic for topic in config.topics if topic not in queue.topics]
-    if new and needs.start is not None and STARTS[needs.start] != has.start:
+    new_topics = [topic for topic in config.topics if topic not in queue.topics]
+    if new_topics and needs.start is not None and STARTS[needs.start] != actual.start:
         change = f"{alter} --start {needs.start}"
-        problems.append(f"it would not begin in topic {new[0]!r} at the {needs.start} record (`{change}`)")
+        problems.append(f"it would not begin in topic {new_topics[0]!r} at the {needs.start} record (`{change}`)")
     if problems:
         raise invalid(f"queue {config.queue!r} does not fit this worker: {'; '.join(problems)}")

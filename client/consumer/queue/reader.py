@@ -207,7 +207,7 @@ class QueueReader:
             pass
         return jobs[0]
 
-    async def _poll(self, poll: _Poll, most: int | None) -> list[Record[Any, Any]]:
+    async def _poll(self, poll: _Poll, max_count: int | None) -> list[Record[Any, Any]]:
         await asyncio.sleep(0)  # let calls go on, even if the application never waits
         while True:
             self._check_reader()
@@ -215,7 +215,7 @@ class QueueReader:
                 error, self._error = self._error, None
                 raise error
             try:
-                jobs = self._hand_out(most or min(POLL_RECORDS, 1 + self.core.ahead(self.now_ms())))
+                jobs = self._hand_out(max_count or min(POLL_RECORDS, 1 + self.core.ahead(self.now_ms())))
             except MissingSchemaError as missing:
                 self._fetch_schema(missing.schema_id)
                 jobs = []
@@ -499,16 +499,16 @@ class QueueReader:
         for lease in leases:
             if lease.is_settled:
                 self._note_unsettled(lease)
-        if unsaid := [lease for lease in leases if not lease.is_over]:
-            _LOG.warning("the lease of %s has ended: another worker may get it", _some(unsaid))
+        if not_yet_logged := [lease for lease in leases if not lease.is_over]:
+            _LOG.warning("the lease of %s has ended: another worker may get it", _some(not_yet_logged))
         if self._handlers is not None:
             for lease in leases:
                 self._handlers.on_ended(lease)
 
     # -- waiting
 
-    async def _until(self, holds: Callable[[], bool], until_ms: int) -> bool:
-        while not holds():
+    async def _until(self, condition: Callable[[], bool], until_ms: int) -> bool:
+        while not condition():
             if self._resume_ms == NEVER_MS or self.now_ms() >= until_ms:
                 return False
             await self._change(until_ms)
