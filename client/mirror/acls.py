@@ -54,18 +54,18 @@ async def copy_acls(source: MirrorSource, target: Admin, names: Mapping[str, str
 
     `names` maps the source's mirrored topics to their names here. With `validate_only` nothing is changed.
     """
-    found, without_equal = await source.acls()
-    here = set(await target.list_acls())
-    plan = plan_acls(found, names, [topic.name for topic in await target.list_topics()], here)
-    new = [acl for acl in plan.acls if acl not in here]
-    if new and len(here) + len(new) > MAX_ACLS:
-        text = f"this cluster would have {len(here) + len(new)} ACLs, the limit is {MAX_ACLS}"
+    source_acls, unsupported_notes = await source.acls()
+    existing = set(await target.list_acls())
+    plan = plan_acls(source_acls, names, [topic.name for topic in await target.list_topics()], existing)
+    new = [acl for acl in plan.acls if acl not in existing]
+    if new and len(existing) + len(new) > MAX_ACLS:
+        text = f"this cluster would have {len(existing) + len(new)} ACLs, the limit is {MAX_ACLS}"
         raise MirrorError(f"{text}: replace some at the source with prefixed ones, or mirror fewer topics")
-    notes = [*plan.notes, *without_equal, *(await _target_notes(target, plan.acls) if plan.acls else ())]
+    notes = [*plan.notes, *unsupported_notes, *(await _target_notes(target, plan.acls) if plan.acls else ())]
     if not validate_only:
         for first in range(0, len(new), ACLS_IN_REQUEST):
             await target.add_acls(new[first : first + ACLS_IN_REQUEST])
-    left_out = plan.left_out + len(without_equal)
+    left_out = plan.left_out + len(unsupported_notes)
     return AclCopy(len(new), len(plan.acls) - len(new), left_out, tuple(map(printable, notes)))
 
 
@@ -101,23 +101,31 @@ def plan_acls(
     source, renaming = sorted(set(found), key=astuple), TopicRenaming(names)
     withheld = {acl: why for acl in source if not acl.denies and (why := _why_not_allowed(acl))}
     allowing = {acl: renaming.allowing(acl) for acl in source if not acl.denies and acl not in withheld}
-    others = set(present) - set(names.values())
-    new = {acl: [one for one in made if one not in here] for acl, made in allowing.items()}
-    too_wide = {acl: met for acl, made in new.items() if (met := _topics_met(made, others))}
+    unmirrored_topics = set(present) - set(names.values())
+    new = {acl: [one for one in translated if one not in here] for acl, translated in allowing.items()}
+    too_wide = {
+        acl: opened_topics
+        for acl, translated in new.items()
+        if (opened_topics := _topics_matched(translated, unmirrored_topics))
+    }
     allowing |= {acl: renaming.one_by_one(acl) for acl in too_wide}
-    patterns = {one for made in allowing.values() for one in made if _is_pattern(one)}
+    patterns = {one for translated in allowing.values() for one in translated if _is_pattern(one)}
     denying = {acl: renaming.denying(acl, patterns) for acl in source if acl.denies}
-    for acl, made in denying.items():
-        if problem := next(filter(None, map(_problem, made)), None):
+    for acl, translated in denying.items():
+        if problem := next(filter(None, map(_problem, translated)), None):
             withheld[acl] = problem
-            limited = [other for other, ours in allowing.items() if any(_limits(a, b) for a in made for b in ours)]
+            limited = [
+                other for other, ours in allowing.items() if any(_limits(a, b) for a in translated for b in ours)
+            ]
             withheld |= dict.fromkeys(limited, f"{_text(acl)} limits it, and cannot be copied")
-    withheld |= {acl: problem for acl, made in allowing.items() for problem in map(_problem, made) if problem}
-    copied = {acl: made for acl, made in (denying | allowing).items() if made and acl not in withheld}
-    acls = [one for made in copied.values() for one in made]
+    withheld |= {
+        acl: problem for acl, translated in allowing.items() for problem in map(_problem, translated) if problem
+    }
+    copied = {acl: translated for acl, translated in (denying | allowing).items() if translated and acl not in withheld}
+    acls = [one for translated in copied.values() for one in translated]
     acls = list(dict.fromkeys(one for acl in acls for one in _for_certificates(acl)))
     notes = [
-        *_fence_notes(copied, names),
+        *_write_denial_notes(copied, names),
         *(f"{_text(acl)} is not copied: {why}" for acl, why in withheld.items()),
         *_pattern_notes(copied, too_wide),
         *_other_notes(
@@ -146,27 +154,27 @@ class TopicRenaming:
         if not _is_pattern(acl):
             here = self._names.get(acl.resource_name)
             return [] if here is None else [replace(acl, resource_name=here)]
-        meant = {here for name, here in self._names.items() if _concerns(acl, name)}
-        if meant and self.prefix is not None:
+        target_names = {here for name, here in self._names.items() if _concerns(acl, name)}
+        if target_names and self.prefix is not None:
             return [self._with_prefix(acl)]
-        if meant and meant == {here for here in self._names_here if _concerns(acl, here)}:
+        if target_names and target_names == {here for here in self._names_here if _concerns(acl, here)}:
             return [acl]
         return self.one_by_one(acl)
 
     def one_by_one(self, acl: Acl) -> list[Acl]:
         """Return an ACL for each mirrored topic that a pattern concerns at the source."""
-        meant = sorted(here for name, here in self._names.items() if _concerns(acl, name))
-        return [replace(acl, resource_name=here, prefixed=False) for here in meant]
+        target_names = sorted(here for name, here in self._names.items() if _concerns(acl, name))
+        return [replace(acl, resource_name=here, prefixed=False) for here in target_names]
 
     def denying(self, acl: Acl, allowed: Collection[Acl]) -> list[Acl]:
         """Translate an ACL that denies. Also limit the `allowed` patterns, which cover unmirrored topics too."""
-        made, whole = self.allowing(acl), self._with_prefix(acl)
+        translated, prefixed_acl = self.allowing(acl), self._with_prefix(acl)
         is_replaced = not _is_pattern(acl) and (
-            acl.resource_name in self._names or whole.resource_name in self._names_here
+            acl.resource_name in self._names or prefixed_acl.resource_name in self._names_here
         )
-        if acl.resource_type != "topic" or whole in made or is_replaced:
-            return made
-        return [*made, whole] if any(_limits(whole, other) for other in allowed) else made
+        if acl.resource_type != "topic" or prefixed_acl in translated or is_replaced:
+            return translated
+        return [*translated, prefixed_acl] if any(_limits(prefixed_acl, other) for other in allowed) else translated
 
     def _with_prefix(self, acl: Acl) -> Acl:
         if not self.prefix:
@@ -184,7 +192,7 @@ def _concerns(acl: Acl, name: str) -> bool:
     return name.startswith(acl.resource_name) if acl.prefixed else acl.resource_name in {name, ANY}
 
 
-def _topics_met(acls: Iterable[Acl], topics: Collection[str]) -> set[str]:
+def _topics_matched(acls: Iterable[Acl], topics: Collection[str]) -> set[str]:
     patterns = [acl for acl in acls if acl.resource_type == "topic" and _is_pattern(acl)]
     return {name for acl in patterns for name in topics if _concerns(acl, name)}
 
@@ -192,12 +200,12 @@ def _topics_met(acls: Iterable[Acl], topics: Collection[str]) -> set[str]:
 def _limits(denying: Acl, allowing: Acl) -> bool:
     """Whether `denying` may deny somebody what `allowing` allows. Any user may be in a role or a group."""
     principals = {denying.principal, allowing.principal} - {ANYONE}
-    are_others = len(principals) > 1 and all(one.startswith("User:") for one in principals)
-    if denying.resource_type != allowing.resource_type or are_others:
+    are_different_users = len(principals) > 1 and all(one.startswith("User:") for one in principals)
+    if denying.resource_type != allowing.resource_type or are_different_users:
         return False
     operations = {"all", denying.operation, *_IMPLIED_BY.get(denying.operation, ())}
-    meet = _concerns(denying, allowing.resource_name) or _concerns(allowing, denying.resource_name)
-    return meet and (denying.operation == "all" or allowing.operation in operations)
+    names_overlap = _concerns(denying, allowing.resource_name) or _concerns(allowing, denying.resource_name)
+    return names_overlap and (denying.operation == "all" or allowing.operation in operations)
 
 
 def _why_not_allowed(acl: Acl) -> str | None:
@@ -232,16 +240,16 @@ def _problem(acl: Acl) -> str | None:
 def _for_certificates(acl: Acl) -> Iterator[Acl]:
     """Yield the ACL, and for Kafka's certificate principal `CN=alice` one for `alice`, its default name here."""
     yield acl
-    if (named := _COMMON_NAME.fullmatch(acl.principal)) and named[1] != "ANONYMOUS":
-        yield replace(acl, principal=f"User:{named[1]}")
+    if (match := _COMMON_NAME.fullmatch(acl.principal)) and match[1] != "ANONYMOUS":
+        yield replace(acl, principal=f"User:{match[1]}")
 
 
-def _fence_notes(copied: Mapping[Acl, Sequence[Acl]], names: Mapping[str, str]) -> Iterator[str]:
+def _write_denial_notes(copied: Mapping[Acl, Sequence[Acl]], names: Mapping[str, str]) -> Iterator[str]:
     """Warn of copied denials of WRITE: they may be meant only to stop the source's producers before a promotion."""
-    for acl, made in copied.items():
-        is_fence = acl.denies and acl.resource_type == "topic" and acl.operation in {"write", "all"}
-        if is_fence and any(_concerns(acl, name) for name in names):
-            resources = sorted(f"topic:{one.resource_name}{ANY * one.prefixed}" for one in made)
+    for acl, translated in copied.items():
+        denies_writing = acl.denies and acl.resource_type == "topic" and acl.operation in {"write", "all"}
+        if denies_writing and any(_concerns(acl, name) for name in names):
+            resources = sorted(f"topic:{one.resource_name}{ANY * one.prefixed}" for one in translated)
             options = "--deny" + "".join(f" --{acl.operation} {shell_word(one)}" for one in resources[:NAMED])
             options += "" if acl.host == ANY else f" --host {shell_word(acl.host)}"
             command = command_line("penstock acl remove", acl.principal, options=options)
@@ -260,17 +268,19 @@ def _pattern_notes(copied: Mapping[Acl, Sequence[Acl]], too_wide: Mapping[Acl, C
             f"ACLs that allow {patterns} are copied for each mirrored topic, and not for later ones. As patterns they "
             f"would open other topics of this cluster: {_some(name for acl in narrowed for name in too_wide[acl])}"
         )
-    allowing = [one for made in copied.values() for one in made if one.resource_type == "topic" and not one.denies]
+    allowing = [
+        one for translated in copied.values() for one in translated if one.resource_type == "topic" and not one.denies
+    ]
     if prefixes := [one.resource_name + ANY for one in allowing if one.prefixed]:
         yield f"ACLs for these patterns also open topics that are created here later: {_some(prefixes)}"
 
 
 def _other_notes(copied: Collection[Acl], unrelated: Sequence[Acl], renaming: TopicRenaming) -> Iterator[str]:
-    wide = [
+    wildcard_acls = [
         acl for acl in copied if acl.resource_name == ANY and not (acl.resource_type == "topic" and renaming.prefix)
     ]
-    if wide:
-        principals = _some(acl.principal for acl in wide)
+    if wildcard_acls:
+        principals = _some(acl.principal for acl in wildcard_acls)
         yield f"ACLs for `*` also concern what this cluster has of its own; these have some: {principals}"
     if strong := [
         acl for acl in copied if acl.resource_type == "cluster" and acl.operation == "alter_configs" and not acl.denies
@@ -294,6 +304,7 @@ def _text(acl: Acl) -> str:
 
 
 def _some(names: Iterable[str]) -> str:
+    """List the first NAMED names for a note, and count the rest."""
     ordered = sorted(set(names))
     more = len(ordered) - NAMED
     return ", ".join(map(repr, ordered[:NAMED])) + (f" and {more} more" if more > 0 else "")

@@ -50,6 +50,7 @@ LONGEST_FETCH_RETRY_MS, LONGEST_APPEND_RETRY_MS = 2_000, 20_000
 REFUSED_MS = 10_000
 """The pause after the source has refused its schemas."""
 FIRST_PAYLOAD_SHARE = 1 / 16
+"""The first estimate of how much of a fetched batch's memory is payload. The rest is overhead."""
 TICK_MS = 100
 LEAST_INTERVAL_MS = 1_000
 REPORTS_PER_SECOND = 200
@@ -73,6 +74,7 @@ class HeldTopic:
     """A topic whose token this process has."""
 
     present: TargetTopic
+    """The topic as it is in the target now."""
     token: str
     partitions: "list[HeldPartition]" = field(default_factory=list)
     is_held: bool = True
@@ -86,7 +88,9 @@ class HeldPartition:
     index: int
     core: PartitionMirrorCore
     fetch_ms: int = 0
+    """The earliest time of the next fetch from the source."""
     send_ms: int = 0
+    """The earliest time of the next request to the target."""
 
 
 class RecordCopier:
@@ -155,7 +159,8 @@ class RecordCopier:
             if source is not None and not source.problem:
                 partition.core.tombstone_retention_ms = tombstone_retention_ms(source)
             elif source is not None and partition.core.tombstone_retention_ms is None:
-                last_known = replace(source, config=present.config)  # rule 68 holds without the source's settings too
+                # Rule 68 of docs/replication-rules.md holds without the source's settings too.
+                last_known = replace(source, config=present.config)
                 partition.core.tombstone_retention_ms = tombstone_retention_ms(last_known)
 
     def drop(self, name: str) -> None:
@@ -179,14 +184,14 @@ class RecordCopier:
     async def _fetch_from(self, leader: int) -> None:
         """Fetch for as long as a node of the source leads any partition."""
         payload_share = FIRST_PAYLOAD_SHARE  # of the memory that batches take: small ones are mostly overhead
-        while led := [one for one in self.partitions() if self._source.leader_of(one.core.source) == leader]:
+        while led_partitions := [one for one in self.partitions() if self._source.leader_of(one.core.source) == leader]:
             max_bytes = self._fetch_bytes()
-            asked, wait_ms = self._partitions_to_fetch(led, max_bytes)
-            if not asked:
+            by_position, wait_ms = self._partitions_to_fetch(led_partitions, max_bytes)
+            if not by_position:
                 await wait_for_event(self._answered, TICK_MS)
                 continue
-            reads = await self._source.fetch(leader, list(asked), round(max_bytes * payload_share), wait_ms)
-            size = await self._take([(asked[read.position], read) for read in reads])
+            reads = await self._source.fetch(leader, list(by_position), round(max_bytes * payload_share), wait_ms)
+            size = await self._take([(by_position[read.position], read) for read in reads])
             if size:
                 overhead = BATCH_OVERHEAD_BYTES * sum(len(read.batches) for read in reads)
                 payload_share = max(FIRST_PAYLOAD_SHARE / 2, min(2 * payload_share, 1 - overhead / size))
@@ -200,23 +205,23 @@ class RecordCopier:
         return max(LEAST_FETCH_BYTES, min(MOST_FETCH_BYTES, share))
 
     def _partitions_to_fetch(
-        self, led: Sequence[HeldPartition], max_bytes: int
+        self, led_partitions: Sequence[HeldPartition], max_bytes: int
     ) -> tuple[dict[SourcePosition, HeldPartition], int]:
         """Return the partitions that want records now, and how long their fetch may wait."""
         share = self._options.memory_bytes // (COPIES * len(self._fetchers))
-        if sum(one.core.queued_bytes for one in led) >= share:
+        if sum(one.core.queued_bytes for one in led_partitions) >= share:
             return {}, 0
         now_ms, wait_ms = self._clock.monotonic_ms(), FETCH_WAIT_MS
-        asked: dict[SourcePosition, HeldPartition] = {}
-        for one in led:
+        by_position: dict[SourcePosition, HeldPartition] = {}
+        for one in led_partitions:
             position = one.core.position
             if position is None or now_ms < one.fetch_ms:
                 continue
             if one.core.queued_bytes >= 2 * max_bytes:
                 wait_ms = SHORT_WAIT_MS
             else:
-                asked[position] = one
-        return asked, wait_ms
+                by_position[position] = one
+        return by_position, wait_ms
 
     async def _take(self, reads: Sequence[tuple[HeldPartition, SourceRead]]) -> int:
         """Pass answers to their cores, after the schemas that they need. Return how many bytes they have queued."""
@@ -224,9 +229,9 @@ class RecordCopier:
             return 0
         now_ms, size = self._clock.monotonic_ms(), 0
         for partition, read in reads:
-            before = partition.core.queued_bytes
+            bytes_before = partition.core.queued_bytes
             partition.core.on_fetched(read, now_ms)
-            size += partition.core.queued_bytes - before
+            size += partition.core.queued_bytes - bytes_before
             self._after_answer(partition, read)
             if read.fault is not None and read.fault.kind is not SourceFaultKind.BELOW_START:
                 partition.fetch_ms = now_ms + _backoff_ms(partition.core.failed_fetches, LONGEST_FETCH_RETRY_MS)
@@ -349,10 +354,10 @@ class RecordCopier:
 
     def _fail(self, partition: HeldPartition, error: PenstockError) -> None:
         core, now_ms = partition.core, self._clock.monotonic_ms()
-        before = core.failed_appends
+        failures_before = core.failed_appends
         core.on_failed(error.message)
         partition.send_ms = now_ms + RETRY_MS
-        if core.failed_appends > before:
+        if core.failed_appends > failures_before:
             partition.fetch_ms = now_ms + _backoff_ms(core.failed_appends, LONGEST_APPEND_RETRY_MS)
         self._due[partition] = None
         self._target.refresh_leaders()
@@ -369,9 +374,11 @@ class RecordCopier:
 
     async def _sample(self, asked_ms: int) -> None:
         self.sampling.set()
-        asked = {position: one for one in self.partitions() if (position := one.core.sampled_position) is not None}
-        for read in await self._source.inspect(list(asked)) if asked else ():
-            partition = asked[read.position]
+        by_position = {
+            position: one for one in self.partitions() if (position := one.core.sampled_position) is not None
+        }
+        for read in await self._source.inspect(list(by_position)) if by_position else ():
+            partition = by_position[read.position]
             partition.core.on_inspected(read, asked_ms)
             self._after_answer(partition, read)
 

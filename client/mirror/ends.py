@@ -1,6 +1,6 @@
 """Compares a mirror's copies with their source's end offsets, and decides when group offsets may be copied.
 
-"Here" is the target cluster. See the replication rules 61 and 78.
+"Here" is the target cluster. See rules 61 and 78 of docs/replication-rules.md.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -50,7 +50,7 @@ async def compare_partitions(
     ends = await target.log_ends(topics)
     mirrors = await target.list_mirrors([topic.name for topic in topics], include_partitions=True)  # after the ends
     states = {one.topic_id: one.partitions for one in mirrors}
-    asked: dict[SourcePosition, tuple[TargetTopic, str, bool]] = {}
+    by_position: dict[SourcePosition, tuple[TargetTopic, str, bool]] = {}
     for topic in topics:
         setting = topic.setting
         for index, state in enumerate(states.get(topic.topic_id, ())):
@@ -59,15 +59,15 @@ async def compare_partitions(
                 epoch = state.source_epoch if state.HasField("source_epoch") and not is_after_gap else None
                 partition = TopicPartition(setting.origin.topic, index)
                 position = SourcePosition(partition, setting.origin.topic_id, end, epoch)
-                asked[position] = topic, setting.token, state.progress.has_caught_up
-    found = {}
-    for position, _, bounds, fault in await source.inspect(list(asked)) if asked else ():
+                by_position[position] = topic, setting.token, state.progress.has_caught_up
+    copies = {}
+    for position, _, bounds, fault in await source.inspect(list(by_position)) if by_position else ():
         continues = fault is None or fault.kind is SourceFaultKind.BELOW_START
-        topic, token, has_caught_up = asked[position]
-        found[position.partition] = PartitionCopy(
+        topic, token, has_caught_up = by_position[position]
+        copies[position.partition] = PartitionCopy(
             topic, token, position.offset, bounds if continues else None, fault, position, has_caught_up
         )
-    return found
+    return copies
 
 
 async def source_logs(
@@ -128,19 +128,23 @@ class OutputBarrier:
 
         `own` has the caller's topics, with its tokens.
         """
-        present = await self._target.topics()
-        mirrored = {name: one for name, one in present.items() if one.mirror and name not in self._ignored}
-        mine = {one.name: one for one in own if one.name in mirrored and mirrored[one.name].topic_id == one.topic_id}
+        target_topics = await self._target.topics()
+        mirrored = {name: one for name, one in target_topics.items() if one.mirror and name not in self._ignored}
+        own_topics = {
+            one.name: one for one in own if one.name in mirrored and mirrored[one.name].topic_id == one.topic_id
+        }
         origins = {one.setting.origin.topic for one in mirrored.values()}
-        known = [*self._selections, *selections_of(present.values())]
-        cluster = await self._source.outline(lambda name: name in origins or any(one.wants(name) for one in known))
-        chosen = [*self._selections, *selections_of(copies_of(cluster, present.values()))]
-        logs = await source_logs(self._source, cluster, missing_topics(cluster, present, chosen))
+        all_selections = [*self._selections, *selections_of(target_topics.values())]
+        cluster = await self._source.outline(
+            lambda name: name in origins or any(one.wants(name) for one in all_selections)
+        )
+        selections = [*self._selections, *selections_of(copies_of(cluster, target_topics.values()))]
+        logs = await source_logs(self._source, cluster, missing_topics(cluster, target_topics, selections))
         reasons = [f"topic {at.topic} is not copied" for at, log in sorted(logs.items()) if log is None or log]
         self.copies = {}
-        for topics in with_distinct_origins(copies_of(cluster, (mirrored | mine).values())):
+        for topics in with_distinct_origins(copies_of(cluster, (mirrored | own_topics).values())):
             copies = await compare_partitions(self._source, self._target, topics)
-            self.copies |= {at: copy for at, copy in copies.items() if copy.topic.name in mine}
+            self.copies |= {at: copy for at, copy in copies.items() if copy.topic.name in own_topics}
             reasons += [why for topic in topics for why in self._lacking(topic, cluster, copies)]
         return reasons[0] if reasons else ""
 

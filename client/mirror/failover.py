@@ -107,29 +107,34 @@ class ForcedPromotionJob:
         self.result.promoted.append(topic.name)
 
     async def _ask_ends(self) -> None:
-        """Ask with the new token, so that the ends are committed and no former mirror adds to them (rule 64)."""
+        """Ask with the new token, so that the ends are committed and no former mirror adds to them.
+
+        See rule 64 of docs/replication-rules.md.
+        """
         target = self._target
         target.watch(self._topics)
         deadline_ms = target.clock.monotonic_ms() + self._patience_ms
-        wanted = [TopicPartition(one.name, index) for one in self._topics.values() for index in range(one.partitions)]
+        pending = [TopicPartition(one.name, index) for one in self._topics.values() for index in range(one.partitions)]
         while target.clock.monotonic_ms() < deadline_ms:
             by_leader: dict[str, list[TopicPartition]] = {}
-            for partition in wanted:
+            for partition in pending:
                 if address := target.leader_address(self._topics[partition.topic], partition.partition):
                     by_leader.setdefault(address, []).append(partition)
             await for_each(by_leader.items(), lambda one: self._ask_leader(*one), max(1, len(by_leader)))
-            wanted = [partition for partition in wanted if partition not in self._ends]
-            if not wanted:
+            pending = [partition for partition in pending if partition not in self._ends]
+            if not pending:
                 return
             target.refresh_leaders()
             await target.clock.sleep_ms(RETRY_MS)
-        self._tell(f"{len(wanted)} partitions have no leader with enough replicas in sync; going on without their ends")
+        self._tell(
+            f"{len(pending)} partitions have no leader with enough replicas in sync; going on without their ends"
+        )
 
     async def _ask_leader(self, address: str, partitions: Sequence[TopicPartition]) -> None:
         tokens = {name: topic.setting.token for name, topic in self._topics.items()}
         for first in range(0, len(partitions), REQUEST_ITEMS):
-            some, request = partitions[first : first + REQUEST_ITEMS], data_pb2.CopyBatchesRequest()
-            for name, index in some:
+            chunk, request = partitions[first : first + REQUEST_ITEMS], data_pb2.CopyBatchesRequest()
+            for name, index in chunk:
                 request.partitions.add(topic_id=self._topics[name].topic_id, partition=index, token=tokens[name])
             try:
                 results = await self._target.copy_batches(address, request)
@@ -137,7 +142,7 @@ class ForcedPromotionJob:
                 if error.reason in {Reason.ACCESS_DENIED, Reason.UNAUTHENTICATED}:
                     raise
                 return
-            for partition, result in zip(some, results, strict=True):
+            for partition, result in zip(chunk, results, strict=True):
                 if not result.HasField("error"):
                     self._ends[partition], self._starts[partition] = result.end_offset, result.log_start_offset
                 elif error_of(result.error).reason is Reason.MIRROR_FENCED:
@@ -149,7 +154,7 @@ class ForcedPromotionJob:
         try:
             async with asyncio.timeout(EXPIRY_MS / 1000):
                 expiring = await expiring_here(self._target, topics)
-                here = await TargetOffsets(self._target, GroupSelection()).read(topics)
+                target_offsets = await TargetOffsets(self._target, GroupSelection()).read(topics)
                 _, queues = await read_queues(self._target, GroupSelection(), {name: name for name in self._topics})
         except (MirrorError, PenstockError, TimeoutError) as error:
             why = str(error) or "no answer"
@@ -158,14 +163,14 @@ class ForcedPromotionJob:
         names = {one.setting.origin.topic: one.name for one in topics}
         readers = {
             group_id: {TopicPartition(names[at.topic], at.partition): one.offset for at, one in offsets.items()}
-            for group_id, offsets in here.items()
+            for group_id, offsets in target_offsets.items()
         }
-        found = retention_findings(expiring, readers | first_jobs(queues), {})
+        findings = retention_findings(expiring, readers | first_jobs(queues), {})
         self.result.notes += [
-            *(f"{one}. To keep them, raise its retention here first" for one in found.unread),
-            *found.deleted,
+            *(f"{one}. To keep them, raise its retention here first" for one in findings.unread),
+            *findings.deleted,
         ]
-        self.result.notes += [*not_followed(here), *cut_short(queues)]
+        self.result.notes += [*not_followed(target_offsets), *cut_short(queues)]
 
     async def _describe(self) -> None:
         try:

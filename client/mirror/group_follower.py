@@ -1,7 +1,8 @@
 """Keeps copying the committed offsets of consumer groups that still run at a mirror's source.
 
 An offset is raised only after the group's *outputs*, the records that it wrote before that commit, are copied too (rule
-78). "Here" is the target cluster. A group has *moved* once it was handed over to the target with its final offsets.
+78 of docs/replication-rules.md). "Here" is the target cluster. A group has *moved* once it was handed over to the
+target with its final offsets.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -80,25 +81,27 @@ class GroupOffsetFollower:
         if renews or self._tokens - tokens:  # under another token, a promotion may have copied others
             self._here = TargetOffsets(self._target, self._groups)
         self._tokens, here = tokens, await self._here.read(topics)
-        groups, crowded = fitting(await read_groups(self._source, self._groups, topics, here), here, self._here.room)
+        groups, no_room_note = fitting(
+            await read_groups(self._source, self._groups, topics, here), here, self._here.room
+        )
         changed = _changes(groups, here, renews=renews)
         self.moved = [one.group_id for one in groups if self._goes_on(one, here.get(one.group_id, {}))]
         self._stopped = {one.group_id: self._stopped[one.group_id] for one in groups if one.group_id in self._stopped}
         waiting = self._wait(groups, now_ms)
-        why = await waiting.barrier.settle(topics) if changed or self.moved else ""
-        copies, safe = waiting.barrier.copies, {} if why else waiting.offsets
-        allowed = [_held_back(one, here.get(one.group_id, {}), safe, copies) for one in changed]
+        waits_for = await waiting.barrier.settle(topics) if changed or self.moved else ""
+        copies, safe_offsets = waiting.barrier.copies, {} if waits_for else waiting.offsets
+        allowed = [_held_back(one, here.get(one.group_id, {}), safe_offsets, copies) for one in changed]
         errors = await self._copy(_changes(allowed, here, renews=renews), copies)
         refused = [f"group {name!r} is left out: {one.message}" for name, one in errors.items() if not may_pass(one)]
-        self.left_out = [*set_back(groups, here, copies), *filter(None, [crowded]), *sorted(refused)]
+        self.left_out = [*set_back(groups, here, copies), *filter(None, [no_room_note]), *sorted(refused)]
         self.left_out += [f"offsets of group {group_id!r} are not copied: {RUNS_TWICE}" for group_id in self.moved]
         self.left_out += [OLD_NODES] if is_origin_unknown(here) else []
-        if not why:
+        if not waits_for:
             self._waiting = None
         if not self._failed_rounds:
             self._renew_ms = now_ms + RENEW_MS if renews else self._renew_ms
-            self.complete_ms = self.complete_ms if why else waiting.read_ms
-        return why if waiting.read_ms < now_ms else ""
+            self.complete_ms = self.complete_ms if waits_for else waiting.read_ms
+        return waits_for if waiting.read_ms < now_ms else ""
 
     def _goes_on(self, group: SourceGroup, here: Offsets) -> bool:
         """Return whether a group that has moved or committed here has members at the source, or commits there."""
@@ -107,9 +110,11 @@ class GroupOffsetFollower:
             self._stopped.pop(group.group_id, None)
             return False
         stopped = self._stopped.setdefault(group.group_id, {})
-        there = {at: group.offsets.get(at, NO_OFFSET).offset for at in kept}
+        source_offsets = {at: group.offsets.get(at, NO_OFFSET).offset for at in kept}
         stopped |= {at: one.offset for at, one in kept.items() if one.origin == OFFSET_ORIGIN_FINAL}
-        return group.members > 0 or any(0 <= offset != stopped.setdefault(at, offset) for at, offset in there.items())
+        return group.members > 0 or any(
+            0 <= offset != stopped.setdefault(at, offset) for at, offset in source_offsets.items()
+        )
 
     async def _copy(
         self, groups: Sequence[SourceGroup], copies: dict[TopicPartition, PartitionCopy]
@@ -119,10 +124,10 @@ class GroupOffsetFollower:
             self._here.forget(group_id)
         results = await copy_groups(self._target, groups, copies, final=False)
         errors = {one.group_id: one.error for one in results if one.error is not None}
-        passing = next(filter(may_pass, errors.values()), None)
-        self._failed_rounds = 0 if passing is None else self._failed_rounds + 1
-        if passing is not None and self._failed_rounds >= TOLERATED_ROUNDS:
-            raise passing
+        retriable_error = next(filter(may_pass, errors.values()), None)
+        self._failed_rounds = 0 if retriable_error is None else self._failed_rounds + 1
+        if retriable_error is not None and self._failed_rounds >= TOLERATED_ROUNDS:
+            raise retriable_error
         return errors
 
     def _wait(self, groups: Sequence[SourceGroup], now_ms: int) -> _Waiting:
@@ -141,7 +146,7 @@ class GroupOffsetFollower:
 
 def _changes(groups: Iterable[SourceGroup], here: Mapping[str, Offsets], *, renews: bool) -> list[SourceGroup]:
     """Leave out the offsets that the target has or would not take, and groups that have no others."""
-    found = []
+    changed_groups = []
     for group in groups:
         offsets = {
             at: one
@@ -149,8 +154,8 @@ def _changes(groups: Iterable[SourceGroup], here: Mapping[str, Offsets], *, rene
             if (present := here.get(group.group_id, {}).get(at)) is None
             or (present.origin not in KEPT_ORIGINS and (renews or one != (present.offset, present.metadata)))
         }
-        found += [replace(group, offsets=offsets)] if offsets else []
-    return found
+        changed_groups += [replace(group, offsets=offsets)] if offsets else []
+    return changed_groups
 
 
 def _held_back(
@@ -164,11 +169,11 @@ def _held_back(
     If no offset is known to be safe, the log's start is used, because a group without an offset might begin at the end.
     """
     offsets = {}
-    for at, there in group.offsets.items():
+    for at, source_offset in group.offsets.items():
         if (copy := copies.get(at)) is not None and copy.bounds is not None:
             present = SourceOffset(copy.bounds.start)
             if at in here:
                 present = SourceOffset(here[at].offset, here[at].metadata)
             highest = max(present, SourceOffset(safe.get((group.group_id, at), -1)))
-            offsets[at] = there if there.offset <= highest.offset else highest
+            offsets[at] = source_offset if source_offset.offset <= highest.offset else highest
     return replace(group, offsets=offsets)

@@ -4,9 +4,9 @@ The running mirror uses this, and so do a *move* (`move-group` hands one group o
 *promotion* (the copied topics become writable).
 
 An offset is copied only if the partition has not diverged from the source, which is checked after the offset was read
-(rule 61). It is capped at the end of the copy (rule 65). An offset that was committed at the target is never
-overwritten (rule 66). An offset is lowered or deleted at once, but raised only after the output that its consumer had
-written is copied too (rule 78).
+(rule 61 of docs/replication-rules.md). It is capped at the end of the copy (rule 65). An offset that was committed at
+the target is never overwritten (rule 66). An offset is lowered or deleted at once, but raised only after the output
+that its consumer had written is copied too (rule 78).
 """
 
 from collections import Counter
@@ -90,8 +90,8 @@ def with_deletions(group: SourceGroup, here: Offsets, *, final: bool = False) ->
     With `final`, that includes the copies that a move has made.
     """
     origins = {OFFSET_ORIGIN_COPIED, OFFSET_ORIGIN_FINAL} if final else {OFFSET_ORIGIN_COPIED}
-    gone = {at: NO_OFFSET for at, one in here.items() if one.origin in origins and group.is_settled}
-    return replace(group, offsets={**gone, **group.offsets})
+    deleted = {at: NO_OFFSET for at, one in here.items() if one.origin in origins and group.is_settled}
+    return replace(group, offsets={**deleted, **group.offsets})
 
 
 async def read_groups(
@@ -117,28 +117,31 @@ async def read_groups(
             and (offsets := {at: offset for at, offset in one.offsets.items() if at.topic in names})
         }
 
-    found = in_topics(await source.groups(None))
-    left = {one.group_id: one.offsets for one in found.values()}
-    asked = set(found if exact else ()) | {
+    by_id = in_topics(await source.groups(None))
+    listed_offsets = {one.group_id: one.offsets for one in by_id.values()}
+    ids = set(by_id if exact else ()) | {
         group_id
         for group_id, offsets in here.items()
-        if any(one.origin == OFFSET_ORIGIN_COPIED and at not in left.get(group_id, ()) for at, one in offsets.items())
+        if any(
+            one.origin == OFFSET_ORIGIN_COPIED and at not in listed_offsets.get(group_id, ())
+            for at, one in offsets.items()
+        )
     }
-    answers = {one.group_id: one for one in await source.groups(asked)} if asked else {}
-    again = (with_deletions(answers.get(one) or SourceGroup(one, 0, {}), here.get(one, {})) for one in asked)
-    found = {group_id: one for group_id, one in found.items() if group_id not in asked} | in_topics(again)
-    return [found[group_id] for group_id in sorted(found)]
+    answers = {one.group_id: one for one in await source.groups(ids)} if ids else {}
+    reread = (with_deletions(answers.get(one) or SourceGroup(one, 0, {}), here.get(one, {})) for one in ids)
+    by_id = {group_id: one for group_id, one in by_id.items() if group_id not in ids} | in_topics(reread)
+    return [by_id[group_id] for group_id in sorted(by_id)]
 
 
 def fitting(groups: Sequence[SourceGroup], here: Collection[str], room: int) -> tuple[list[SourceGroup], str]:
     """Return the groups that are here or have room, running ones first, and a sentence about the others."""
     new = sorted((one for one in groups if one.group_id not in here), key=lambda one: not one.members)
-    left = {one.group_id for one in new[max(0, room) :]}
+    extra = {one.group_id for one in new[max(0, room) :]}
     text = (
-        f"{len(left):,} groups do not fit here, such as {min(left, default='')!r}: a mirror leaves a tenth of the "
+        f"{len(extra):,} groups do not fit here, such as {min(extra, default='')!r}: a mirror leaves a tenth of the "
         f"{MAX_GROUPS:,} free. Choose groups with --group or --exclude-group, or delete some on both sides"
     )
-    return [one for one in groups if one.group_id not in left], text if left else ""
+    return [one for one in groups if one.group_id not in extra], text if extra else ""
 
 
 def rises(group: SourceGroup, here: Offsets) -> bool:
@@ -159,8 +162,8 @@ def set_back(
         for at, moved in here.get(group.group_id, {}).items():
             copy = copies.get(at)
             if moved.origin == OFFSET_ORIGIN_FINAL and at.topic in topics and copy and copy.bounds:
-                there = max(group.offsets.get(at, NO_OFFSET).offset, copy.bounds.start)
-                skipped[group.group_id] += max(0, moved.offset - there)
+                source_offset = max(group.offsets.get(at, NO_OFFSET).offset, copy.bounds.start)
+                skipped[group.group_id] += max(0, moved.offset - source_offset)
     for group_id, count in sorted((+skipped).items()):
         text = f"group {group_id!r} was set back at the source after its move, and would skip {count} offsets here"
         yield f"{text}. Stop it here and run `penstock mirror move-group` again, or delete it at the source"
@@ -286,8 +289,8 @@ async def _raise_group(
 
 def may_pass(error: PenstockError) -> bool:
     """Return whether the refusal of an offset may be gone at the next attempt."""
-    passing = {Reason.MIRROR_FENCED, Reason.OFFSET_ABOVE_END, Reason.UNKNOWN_GROUP}
-    return is_retriable(error) or is_unknown(error) or error.reason in passing
+    temporary_reasons = {Reason.MIRROR_FENCED, Reason.OFFSET_ABOVE_END, Reason.UNKNOWN_GROUP}
+    return is_retriable(error) or is_unknown(error) or error.reason in temporary_reasons
 
 
 _MOVED = {

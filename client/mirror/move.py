@@ -51,9 +51,10 @@ async def move_group(
     """Wait until the group has stopped at the source and the copy has reached its offsets. Then copy them exactly.
 
     With `has_outputs` it also waits for all mirrored topics, because they may hold records that the group has written
-    (rule 78). `tell` gets each new reason to wait. Raises MirrorError and PenstockError. It may be repeated.
+    (rule 78 of docs/replication-rules.md). `tell` gets each new reason to wait. Raises MirrorError and PenstockError.
+    It may be repeated.
     """
-    deadline_ms, told = target.clock.monotonic_ms() + timeout_ms, ""
+    deadline_ms, last_reason = target.clock.monotonic_ms() + timeout_ms, ""
     stopped, barrier = None, None
     while True:
         try:
@@ -63,8 +64,8 @@ async def move_group(
         except (_NotYetError, SourceUnavailableError) as error:
             if target.clock.monotonic_ms() >= deadline_ms:
                 raise MirrorError(f"group {group_id!r} has not moved: {error}") from None
-            if str(error) != told:
-                tell(f"waiting: {(told := str(error))}")
+            if str(error) != last_reason:
+                tell(f"waiting: {(last_reason := str(error))}")
         await target.clock.sleep_ms(MOVE_POLL_MS)
 
 
@@ -72,16 +73,16 @@ async def _move(
     source: MirrorSource, target: MirrorTarget, group: SourceGroup, barrier: OutputBarrier | None
 ) -> MovedGroup:
     group_id, names = group.group_id, {partition.topic for partition in group.offsets}
-    present, here = await target.topics(), await target.committed_offsets(group_id)
-    cluster, read_here = await source.outline(names.__contains__), {one.topic_id for one in here}
+    target_topics, target_offsets = await target.topics(), await target.committed_offsets(group_id)
+    cluster, committed_topic_ids = await source.outline(names.__contains__), {one.topic_id for one in target_offsets}
     mirrored = [
         topic
-        for topic in present.values()
+        for topic in target_topics.values()
         if topic.mirror
         and topic.setting.origin.cluster_id == cluster.cluster_id
-        and (topic.setting.origin.topic in names or topic.topic_id in read_here)
+        and (topic.setting.origin.topic in names or topic.topic_id in committed_topic_ids)
     ]
-    uncopied = uncopied_topics(cluster, present)
+    uncopied = uncopied_topics(cluster, target_topics)
     if not mirrored and len(uncopied) == len(cluster.topics):
         raise MirrorError(f"group {group_id!r} has no offsets in a mirrored topic")
     checked = []
@@ -90,10 +91,12 @@ async def _move(
         for partition, committed in sorted(group.offsets.items()):
             if partition.topic in origins.values():
                 _check_reached(partition, committed, copies.get(partition))
-        checked.append((with_deletions(group, by_origin(here, origins), final=True), copies))
+        checked.append((with_deletions(group, by_origin(target_offsets, origins), final=True), copies))
     if barrier is not None and checked and (why := await barrier.look()):
         raise _NotYetError(f"its outputs may not be here: {why}. If its programs write none, use --no-outputs")
-    offsets = [one for whole, copies in checked for one in await copy_group(target, whole, copies, final=True)]
+    offsets = [
+        one for full_group, copies in checked for one in await copy_group(target, full_group, copies, final=True)
+    ]
     for error in (one.error for one in offsets if one.error is not None):
         raise _NotYetError(error.message) if may_pass(error) else MirrorError(f"in this cluster, {error.message}")
     if await _stopped_group(source, group_id) != group:
@@ -102,10 +105,10 @@ async def _move(
 
 
 async def _stopped_group(source: MirrorSource, group_id: str) -> SourceGroup:
-    found = await source.groups([group_id])
-    if not found:
+    groups = await source.groups([group_id])
+    if not groups:
         raise MirrorError(f"the source has no consumer group {group_id!r}. A queue moves with `promote`")
-    group = found[0]
+    group = groups[0]
     if group.members:
         raise _NotYetError(f"it has {group.members} member{'s' * (group.members > 1)} at the source; stop them")
     if not group.is_settled:

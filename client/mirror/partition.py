@@ -3,10 +3,10 @@
 Batches are read from the source cluster and wait in a queue until the target cluster ("here") has them. A *run* is a
 sequence of batches of one *source epoch*, a leader epoch of the source.
 
-Invariants: the target's log and the queue together are a prefix of one history of the source (rule 61). The target
-has stored a source epoch before it gets a batch of it (rule 62). There is one request to the target at a time. After
-any failure the queue is dropped and the target is asked for its end again, so nothing depends on what a failed request
-has done.
+Invariants: the target's log and the queue together are a prefix of one history of the source (rule 61 of
+docs/replication-rules.md). The target has stored a source epoch before it gets a batch of it (rule 62). There is one
+request to the target at a time. After any failure the queue is dropped and the target is asked for its end again, so
+nothing depends on what a failed request has done.
 """
 
 from collections import deque
@@ -102,9 +102,11 @@ class PartitionMirrorCore:
         self.coverage: MirrorCoverage | None = None
         """None if this process is not a running mirror. It then repeats what the last mirror has reported."""
         self._former = MirrorCoverage()
+        """The coverage that the previous process has reported."""
         self._had_offsets = False
         """An earlier process has reported that the offsets of groups have caught up."""
         self._held_ms = 0
+        """When this process asked for the stored state, and so took the partition over."""
         self.tombstone_retention_ms: int | None = None
         """The source's delete.retention.ms, or None if it does not compact."""
         self.topic_stop: PartitionStop | None = None
@@ -118,6 +120,7 @@ class PartitionMirrorCore:
         too."""
         self.queued_bytes = 0
         self.skipped_below = 0
+        """The end of the last gap that was skipped because the source had deleted its records, or 0."""
         self.may_lack_tombstones = False
         self.schema_trouble = self.offsets_trouble = self.settings_trouble = ""
         """Why schemas, the offsets of groups, and the topic's settings are not copied now."""

@@ -5,7 +5,7 @@ unless compaction may have removed it from the other one: then the last values o
 
 Compaction goes on meanwhile. So a key counts as different only if neither side has a record of it beyond the compared
 end, and if the record that makes the difference is still there afterwards: had it been replaced by a tombstone that was
-removed before the walk came by, it would be gone too (rule 68).
+removed before the walk came by, it would be gone too (rule 68 of docs/replication-rules.md).
 """
 
 import asyncio
@@ -32,7 +32,7 @@ from penstock.protocol.payload import check_payload
 TAIL_ROUNDS = 5
 """How many more times the records beyond the compared end are read while the logs grow. A key may get a newer record
 during a round."""
-_ONLY = ("the source has a record, and the copy has none", "the copy has a record, and the source has none")
+_ONLY_ON_SIDE = ("the source has a record, and the copy has none", "the copy has a record, and the source has none")
 
 
 class PartitionComparison:
@@ -55,7 +55,8 @@ class PartitionComparison:
         self._floor = result.start
         """Retention has removed the records below this offset from a side."""
         self._last_equal = -1
-        self._first_walked: int | None = None
+        """The last offset at which both sides were found equal."""
+        self._first_walk_difference: int | None = None
         """The first offset at which the walk has found a difference. Those of keys are found later."""
 
     async def run(self, on_offset: Callable[[int], None]) -> None:
@@ -65,7 +66,7 @@ class PartitionComparison:
         try:
             with closing(self._keys):
                 await self._walk(on_offset)
-                self._first_walked = result.differences[0].offset if result.differences else None
+                self._first_walk_difference = result.differences[0].offset if result.differences else None
                 if self._keys.has_differences():
                     await self._forget_keys_beyond_end()
                     await self._confirm_keys(SOURCE)
@@ -126,16 +127,16 @@ class PartitionComparison:
 
     def _step(self, offset: int, source: LogCursor, copy: LogCursor) -> None:
         """Deal with the lowest offset that either side may have."""
-        due = {side: cursor for side, cursor in ((SOURCE, source), (COPY, copy)) if cursor.offset == offset}
-        if undecoded := [cursor for cursor in due.values() if not cursor.records]:
+        at_offset = {side: cursor for side, cursor in ((SOURCE, source), (COPY, copy)) if cursor.offset == offset}
+        if undecoded := [cursor for cursor in at_offset.values() if not cursor.records]:
             for cursor in undecoded:
                 cursor.decode()
             return
-        records = {side: cursor.records.popleft() for side, cursor in due.items()}
+        records = {side: cursor.records.popleft() for side, cursor in at_offset.items()}
         if len(records) == 1:
             ((side, record),) = records.items()
             if not self._note(record, side):
-                self.result.add(offset, _ONLY[side])
+                self.result.add(offset, _ONLY_ON_SIDE[side])
         elif records[SOURCE] == records[COPY]:
             self.result.equal_records += 1
             self._last_equal = offset
@@ -177,17 +178,17 @@ class PartitionComparison:
 
     async def _confirm_keys(self, side: int) -> None:
         cursor = LogCursor(self._logs[side], self._floor, self.result.end)
-        for offset, other in self._keys.newer_on(side):
+        for offset, other_offset in self._keys.newer_on(side):
             cursor.skip_to(offset)
             if offset >= cursor.start and (record := await cursor.peek()) is not None and record.offset == offset:
-                self.result.add(offset, _key_difference(side, record, other))
+                self.result.add(offset, _key_difference(side, record, other_offset))
 
     # ---- after a promotion
 
     async def _judge_promoted(self) -> None:
         result, (source, copy) = self.result, self._bounds
-        if result.differences and self._last_equal < result.differences[0].offset == self._first_walked:
-            result.diverged_at = self._first_walked
+        if result.differences and self._last_equal < result.differences[0].offset == self._first_walk_difference:
+            result.diverged_at = self._first_walk_difference
         cursor = LogCursor(self._logs[SOURCE], max(source.start, copy.high_watermark), source.stable_end)
         while records := await cursor.take():
             result.late_records += len(records)
@@ -207,8 +208,8 @@ async def _fill_both(one: LogCursor, other: LogCursor) -> None:
 def _key_difference(side: int, record: ComparedRecord, other_offset: int) -> str:
     key = f"key {key_text(record.key)}"
     if other_offset != ABSENT:
-        has, other = ("at the source", "here") if side == SOURCE else ("here", "at the source")
-        return f"{key} has this value {has}, but an older one, of offset {other_offset}, {other}"
+        newer_side, older_side = ("at the source", "here") if side == SOURCE else ("here", "at the source")
+        return f"{key} has this value {newer_side}, but an older one, of offset {other_offset}, {older_side}"
     if side == SOURCE:
         return f"{key} has a value at the source, but none here"
     return f"{key} has a value here, but none at the source: its tombstone may have been missed"

@@ -42,14 +42,16 @@ async def bounds_of(logs: Sequence[CheckedLog]) -> list[SourceBounds | str]:
     waiting = list(dict.fromkeys(log.position for log in logs))
     while waiting:
         reads |= {read.position: read for read in await logs[0].cluster.inspect(waiting)}
-        waiting = [position for position in waiting if reads[position].bounds is None and _may_pass(reads[position])]
+        waiting = [
+            position for position in waiting if reads[position].bounds is None and _is_retriable(reads[position])
+        ]
         if not waiting or loop.time() >= deadline:
             break
         await asyncio.sleep(RETRY_S)
     return [reads[log.position].bounds or _problem(log, reads[log.position]) for log in logs]
 
 
-def _may_pass(read: SourceRead) -> bool:
+def _is_retriable(read: SourceRead) -> bool:
     return read.fault is None or read.fault.kind is SourceFaultKind.UNAVAILABLE
 
 
@@ -94,9 +96,9 @@ class LogCursor:
                 last = read.batches[-1]
                 epoch = last.leader_epoch if last.leader_epoch >= 0 else None
                 self._position = self._position._replace(offset=last.last_offset + 1, leader_epoch=epoch)
-            elif read.fault and read.fault.kind is SourceFaultKind.BELOW_START and self._is_passed(read.bounds):
+            elif read.fault and read.fault.kind is SourceFaultKind.BELOW_START and self._skip_deleted(read.bounds):
                 deadline = loop.time() + PATIENCE_S
-            elif not _may_pass(read) or loop.time() >= deadline:
+            elif not _is_retriable(read) or loop.time() >= deadline:
                 raise UnreadableLogError(_problem(log, read))
             await asyncio.sleep(0 if read.batches else RETRY_S)
 
@@ -134,7 +136,7 @@ class LogCursor:
         records, self.records = list(self.records), deque()
         return records
 
-    def _is_passed(self, bounds: SourceBounds | None) -> bool:
+    def _skip_deleted(self, bounds: SourceBounds | None) -> bool:
         """Skip to the log's start if retention has moved it above the position. Return whether it has."""
         if bounds is None or bounds.start <= self._position.offset:
             return False

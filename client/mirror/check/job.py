@@ -30,23 +30,25 @@ async def check_partitions(
     decoded whatever its size. `on_progress` gets the number of offsets compared so far, and the total. Raises only the
     errors of `describe`: if a partition cannot be read, its result says so.
     """
-    there = await source.describe({pair.source.topic for pair in pairs}.__contains__)
-    here = await copy.describe({pair.copy.topic for pair in pairs}.__contains__)
-    results = [PartitionCheck(pair, problem=_obstacle(pair, there, here)) for pair in pairs]
-    possible = [result for result in results if not result.problem]
+    source_cluster = await source.describe({pair.source.topic for pair in pairs}.__contains__)
+    copy_cluster = await copy.describe({pair.copy.topic for pair in pairs}.__contains__)
+    results = [PartitionCheck(pair, problem=_obstacle(pair, source_cluster, copy_cluster)) for pair in pairs]
+    comparable = [result for result in results if not result.problem]
     fetch_bytes = max(LEAST_FETCH_BYTES, min(MOST_FETCH_BYTES, memory_bytes // FETCHES_IN_MEMORY))
-    sources = [CheckedLog("the source", source, _position(there, one.pair.source), fetch_bytes) for one in possible]
-    copies = [CheckedLog("the copy", copy, _position(here, one.pair.copy), fetch_bytes) for one in possible]
-    copy_bounds = await _copy_bounds(copies, here)  # first, so that the source has all that they cover
+    sources = [
+        CheckedLog("the source", source, _position(source_cluster, one.pair.source), fetch_bytes) for one in comparable
+    ]
+    copies = [CheckedLog("the copy", copy, _position(copy_cluster, one.pair.copy), fetch_bytes) for one in comparable]
+    copy_bounds = await _copy_bounds(copies, copy_cluster)  # first, so that the source has all that they cover
     source_bounds = await bounds_of(sources)
     comparisons: list[PartitionComparison] = []
-    for result, logs, theirs, ours in zip(
-        possible, zip(sources, copies, strict=True), source_bounds, copy_bounds, strict=True
+    for result, logs, of_source, of_copy in zip(
+        comparable, zip(sources, copies, strict=True), source_bounds, copy_bounds, strict=True
     ):
-        if isinstance(theirs, str) or isinstance(ours, str):
-            result.problem = "; ".join(one for one in (theirs, ours) if isinstance(one, str))
+        if isinstance(of_source, str) or isinstance(of_copy, str):
+            result.problem = "; ".join(one for one in (of_source, of_copy) if isinstance(one, str))
         else:
-            comparisons.append(PartitionComparison(result, logs, (theirs, ours), memory_bytes // 2))
+            comparisons.append(PartitionComparison(result, logs, (of_source, of_copy), memory_bytes // 2))
     await _run(comparisons, on_progress or (lambda *_: None))
     return results
 
@@ -65,25 +67,25 @@ async def _run(comparisons: Sequence[PartitionComparison], on_progress: Callable
         done += result.end - result.start
 
 
-def _obstacle(pair: PartitionPair, there: SourceCluster, here: SourceCluster) -> str:
-    """Return why the pair cannot be compared, or "". `there` is the source, and `here` has the copy."""
-    origin = there.topics.get(pair.source.topic)
+def _obstacle(pair: PartitionPair, source_cluster: SourceCluster, copy_cluster: SourceCluster) -> str:
+    """Return why the pair cannot be compared, or an empty string."""
+    origin = source_cluster.topics.get(pair.source.topic)
     if origin is None:
         return f"the source has no topic {pair.source.topic!r}"
     if pair.source_topic_id not in {b"", origin.topic_id}:
         return f"the source's topic {origin.name!r} is not the one that was copied: it was deleted and created again"
     if pair.source.partition >= origin.partitions:
         return f"the source's topic {origin.name!r} has no partition {pair.source.partition}"
-    return "" if pair.copy.topic in here.topics else f"this cluster has no topic {pair.copy.topic!r}"
+    return "" if pair.copy.topic in copy_cluster.topics else f"this cluster has no topic {pair.copy.topic!r}"
 
 
 def _position(cluster: SourceCluster, partition: TopicPartition) -> SourcePosition:
     return SourcePosition(partition, cluster.topics[partition.topic].topic_id, 0, None)
 
 
-async def _copy_bounds(logs: Sequence[CheckedLog], here: SourceCluster) -> list[SourceBounds | str]:
+async def _copy_bounds(logs: Sequence[CheckedLog], copy_cluster: SourceCluster) -> list[SourceBounds | str]:
     """Return the bounds of the copies. A partition that the copy does not have yet counts as empty."""
     partitions = (log.position.partition for log in logs)
-    exists = [index < here.topics[name].partitions for name, index in partitions]
-    found = iter(await bounds_of([log for log, is_there in zip(logs, exists, strict=True) if is_there]))
-    return [next(found) if is_there else _EMPTY for is_there in exists]
+    exists = [index < copy_cluster.topics[name].partitions for name, index in partitions]
+    existing_bounds = iter(await bounds_of([log for log, is_there in zip(logs, exists, strict=True) if is_there]))
+    return [next(existing_bounds) if is_there else _EMPTY for is_there in exists]

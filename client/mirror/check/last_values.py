@@ -48,15 +48,15 @@ class LastValueTable:
     def has_differences(self) -> bool:
         """Return whether any key's last values are at different offsets."""
         if self._file is None:
-            return any(_known(source) != _known(copy) for source, copy in self._recent.values())
+            return any(_or_absent(source) != _or_absent(copy) for source, copy in self._recent.values())
         return self._write().execute("SELECT 1 FROM keys WHERE source != copy LIMIT 1").fetchone() is not None
 
     def newer_on(self, side: int) -> Iterator[tuple[int, int]]:
         """For each key whose value is newer on `side`, yield its offsets on this side and the other, in order."""
         if self._file is not None:
             return iter(self._write().execute(_DIFFERING[side]))
-        both = ((_known(offsets[side]), _known(offsets[1 - side])) for offsets in self._recent.values())
-        return iter(sorted((here, there) for here, there in both if here > there))
+        offset_pairs = ((_or_absent(offsets[side]), _or_absent(offsets[1 - side])) for offsets in self._recent.values())
+        return iter(sorted((own, other) for own, other in offset_pairs if own > other))
 
     def close(self) -> None:
         """Delete the file."""
@@ -76,5 +76,5 @@ class LastValueTable:
         return self._file
 
 
-def _known(offset: int | None) -> int:
+def _or_absent(offset: int | None) -> int:
     return ABSENT if offset is None else offset

@@ -31,15 +31,17 @@ async def pairs_of(
     A named topic that is not mirrored counts as promoted. The target no longer stores its name at the source, so
     `origins` must give that name if it differs. Raises MirrorError and PenstockError.
     """
-    present = await target.topics()
-    if unknown := [name for name in names if name not in present]:
+    target_topics = await target.topics()
+    if unknown := [name for name in names if name not in target_topics]:
         raise MirrorError(f"this cluster has no topic {unknown[0]!r}")
-    topics = [present[name] for name in sorted(set(names) or present) if names or present[name].mirror]
-    there = {
+    topics = [
+        target_topics[name] for name in sorted(set(names) or target_topics) if names or target_topics[name].mirror
+    ]
+    source_names = {
         topic.name: topic.setting.origin.topic if topic.mirror else (origins or {}).get(topic.name, topic.name)
         for topic in topics
     }
-    cluster = await source.describe(set(there.values()).__contains__)
+    cluster = await source.describe(set(source_names.values()).__contains__)
     foreign = [topic for topic in topics if topic.mirror and topic.setting.origin.cluster_id != cluster.cluster_id]
     if foreign and (names or len(foreign) == len(topics)):
         origin = foreign[0].setting.origin
@@ -52,7 +54,7 @@ async def pairs_of(
         pair
         for topic in topics
         if topic.name not in left_out
-        for pair in _pairs(topic, there[topic.name], cluster, compacts_here=topic.name in compacted)
+        for pair in _pairs(topic, source_names[topic.name], cluster, compacts_here=topic.name in compacted)
     ]
 
 

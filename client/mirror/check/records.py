@@ -49,9 +49,9 @@ def _append_time_ms(batch: StoredBatch) -> int | None:
 
 
 def _of_kafka(payload: bytes, base_offset: int) -> list[ComparedRecord]:
-    base_ms, found = header_of_kafka(payload).base_timestamp_ms, kafka_records(payload)
-    headers = {index: headers_of(encoded) for index, encoded in found.headers.items()}
-    columns = zip(found.offset_deltas, found.keys, found.values, found.timestamp_deltas, strict=True)
+    base_ms, decoded = header_of_kafka(payload).base_timestamp_ms, kafka_records(payload)
+    headers = {index: headers_of(encoded) for index, encoded in decoded.headers.items()}
+    columns = zip(decoded.offset_deltas, decoded.keys, decoded.values, decoded.timestamp_deltas, strict=True)
     return [
         ComparedRecord(base_offset + delta, key, value, headers.get(index, []), base_ms + delta_ms)
         for index, (delta, key, value, delta_ms) in enumerate(columns)
@@ -91,11 +91,11 @@ def key_text(key: bytes | None) -> str:
     """Return the beginning of a key, quoted and with escapes."""
     if key is None:
         return "absent"
-    shown = key[:SHOWN_KEY_BYTES]
+    prefix = key[:SHOWN_KEY_BYTES]
     try:
-        text = repr(shown.decode())
+        text = repr(prefix.decode())
     except UnicodeDecodeError:
-        text = repr(shown)[1:]
+        text = repr(prefix)[1:]
     return text + ("..." if len(key) > SHOWN_KEY_BYTES else "")
 
 

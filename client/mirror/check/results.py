@@ -80,12 +80,14 @@ class PartitionCheck:
 
     def sentences(self) -> list[str]:
         """Return what is wrong, in plain words. They do not name the partition."""
-        found = [f"offset {one.offset}: {one.text}" for one in self.differences]
-        if self.difference_count > len(found):
-            found.append(f"and {self.difference_count - len(found):,} more")
+        sentences = [f"offset {one.offset}: {one.text}" for one in self.differences]
+        if self.difference_count > len(sentences):
+            sentences.append(f"and {self.difference_count - len(sentences):,} more")
         if self.diverged_at is not None:
-            found.insert(0, f"from offset {self.diverged_at} on, the source has other records than were written here")
+            sentences.insert(
+                0, f"from offset {self.diverged_at} on, the source has other records than were written here"
+            )
         if self.late_records:
             count = f"{self.late_records:,} record{'' if self.late_records == 1 else 's'}"
-            found.append(f"the source has {count} beyond the end of the promoted copy")
-        return [*found, f"the check is not complete: {self.problem}"] if self.problem else found
+            sentences.append(f"the source has {count} beyond the end of the promoted copy")
+        return [*sentences, f"the check is not complete: {self.problem}"] if self.problem else sentences

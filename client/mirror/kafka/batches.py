@@ -1,5 +1,6 @@
-"""Turns a partition's part of a Fetch response into the batches that a mirror stores (rule 59). Pure.
+"""Turns a partition's part of a Fetch response into the batches that a mirror stores. Pure.
 
+Rule 59 of docs/replication-rules.md says which those are.
 All batches of the initial copy pass through here. Only records from before Kafka 0.11 are decompressed and parsed.
 """
 
@@ -62,12 +63,12 @@ def abort_filter(aborted: Iterable[AbortedTransaction]) -> Callable[[int, int, b
     the batch is a marker. A producer's first marker after a listed offset is the one that aborts. So the marker's type
     is not read: Kafka's log cleaner may have removed it.
     """
-    ahead = sorted(aborted, key=lambda entry: entry.first_offset, reverse=True)
+    not_begun = sorted(aborted, key=lambda entry: entry.first_offset, reverse=True)
     aborting: set[int] = set()
 
     def is_aborted(producer_id: int, last_offset: int, is_marker: bool) -> bool:
-        while ahead and ahead[-1].first_offset <= last_offset:
-            aborting.add(ahead.pop().producer_id)
+        while not_begun and not_begun[-1].first_offset <= last_offset:
+            aborting.add(not_begun.pop().producer_id)
         if is_marker:
             aborting.discard(producer_id)
         return producer_id in aborting
@@ -98,15 +99,19 @@ class _OldMessage(LegacyRecordBatch):  # type: ignore[misc]  # the library has n
     def _decompress(self, key_offset: int) -> bytes:
         packed, codec = self._read_key_value(key_offset)[1], self.compression_type
         packed = _LZ4_HEAD + packed[len(_LZ4_HEAD) :] if (self.magic, codec) == (0, self.CODEC_LZ4) else packed
+        # Penstock's number for a codec is Kafka's plus 1.
         return decompress_from_kafka(packed, codec + 1, MAX_BATCH_BYTES)
 
     def as_batch(self) -> bytes:
-        records, found, codec = list(self), RecordSet(), self.compression_type + 1
+        records, record_set, codec = list(self), RecordSet(), self.compression_type + 1
         base, times = records[0].offset, [one.timestamp if self.magic else NO_TIMESTAMP for one in records]
         for one, delta_ms in zip(records, (time_ms - times[0] for time_ms in times), strict=True):
-            found.records.add(offset_delta=one.offset - base, timestamp_delta_ms=delta_ms, key=one.key, value=one.value)
+            record_set.records.add(
+                offset_delta=one.offset - base, timestamp_delta_ms=delta_ms, key=one.key, value=one.value
+            )
+        # The fields after the timestamps are those of an empty batch.
         header = BatchHeader(codec, len(times), 0, times[0], max(times), *EMPTY_HEADER[5:])
-        data = compress_for_kafka(b"".join(to_kafka_records(found.SerializeToString(), len(times))), codec)
+        data = compress_for_kafka(b"".join(to_kafka_records(record_set.SerializeToString(), len(times))), codec)
         payload = seal_kafka(header, records[-1].offset - base, data, append_time=bool(self.timestamp_type))
         return kafka_prefix(base, NO_EPOCH, len(payload)) + payload
 

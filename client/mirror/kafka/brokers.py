@@ -36,6 +36,7 @@ class Brokers:
     def __init__(self, settings: ConnectionSettings) -> None:
         self.login = Login(settings)
         self._pools: dict[tuple[Address, bool], _Pool] = {}
+        """The pools, by address and by whether they are for fetches."""
         self._open: set[Connection] = set()
         self._is_closed = False
         self._refusals: dict[Address, tuple[float, MirrorError]] = {}

@@ -58,16 +58,16 @@ class Cluster:
         """Return fresh metadata of these topics, or of all, and learn the brokers from it."""
         fields = metadata_request(names)
         answers = await self._ask_brokers(fields, self._candidates(), 2 if len(self.addresses) > 1 else 1)
-        found = merged(answers, self.topics)
-        self.addresses = dict(found.brokers)
+        metadata = merged(answers, self.topics)
+        self.addresses = dict(metadata.brokers)
         self._responsive = sorted(answers, key=lambda address: address not in self.addresses.values())
         self.brokers.keep_only({*self.addresses.values(), *self._bootstrap, *answers})
-        return found
+        return metadata
 
     async def renew(self, names: Collection[str]) -> None:
         """Learn the present leaders of these topics, and keep them."""
-        found = await self.metadata(names)
-        self.topics.update(found.topics)
+        metadata = await self.metadata(names)
+        self.topics.update(metadata.topics)
 
     def renew_soon(self, name: str) -> "asyncio.Task[None] | None":
         """Renew the leaders of this topic and of all known ones in the background. Return the task that does so."""
@@ -93,7 +93,7 @@ class Cluster:
         loop = asyncio.get_running_loop()
         answers: dict[Address, ClusterMetadata] = {}
         failures: list[MirrorError] = []
-        asked: set[asyncio.Task[None]] = set()
+        in_flight: set[asyncio.Task[None]] = set()
 
         async def ask(address: Address) -> None:
             try:
@@ -101,32 +101,34 @@ class Cluster:
             except MirrorError as error:
                 failures.append(error)
 
-        deadline_s, width = loop.time() + METADATA_TIMEOUT_S, wanted
+        deadline_s, parallelism = loop.time() + METADATA_TIMEOUT_S, wanted
         with cancelled_afterwards():
             try:
-                while len(answers) < wanted and (waiting or asked) and loop.time() < deadline_s:
-                    while waiting and len(asked) + len(answers) < width:
-                        asked.add(asyncio.create_task(ask(waiting.pop(0))))
-                    done, asked = await asyncio.wait(asked, timeout=PATIENCE_S, return_when=asyncio.FIRST_COMPLETED)
+                while len(answers) < wanted and (waiting or in_flight) and loop.time() < deadline_s:
+                    while waiting and len(in_flight) + len(answers) < parallelism:
+                        in_flight.add(asyncio.create_task(ask(waiting.pop(0))))
+                    done, in_flight = await asyncio.wait(
+                        in_flight, timeout=PATIENCE_S, return_when=asyncio.FIRST_COMPLETED
+                    )
                     for task in done:
                         task.result()
-                    width += not done
+                    parallelism += not done
                     if answers and not done:
                         deadline_s = min(deadline_s, loop.time() + (PATIENCE_S if waiting else 0))
             finally:
-                await end_tasks(asked)
+                await end_tasks(in_flight)
         if not answers:
-            raise _failure(failures, is_silent=bool(asked))
+            raise _failure(failures, is_silent=bool(in_flight))
         return answers
 
     async def metadata_at(self, address: Address, fields: Fields) -> ClusterMetadata:
         """Return the metadata as one broker reports it."""
         response = await self.brokers.call(address, METADATA, fields)
         self.brokers.login.check_cluster(address, response.cluster_id)
-        found = metadata_of(response)
-        if not found.brokers:
+        metadata = metadata_of(response)
+        if not metadata.brokers:
             raise SourceUnavailableError(f"{address}: it knows no brokers yet")
-        return found
+        return metadata
 
     async def close(self) -> None:
         """Close the connections, and end the renewal."""

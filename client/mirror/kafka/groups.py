@@ -72,14 +72,16 @@ async def _read_groups(cluster: Cluster, group_ids: Collection[str] | None) -> l
     else:
         topics = {name: one for name, one in (await cluster.metadata(None)).topics.items() if not one.is_internal}
         coordinators = await _find_coordinators(cluster, sorted(set(group_ids)))
-    names: dict[Address, list[str]] = {}
+    names_by_address: dict[Address, list[str]] = {}
     for name, address in coordinators.items():
-        names.setdefault(address, []).append(name)
+        names_by_address.setdefault(address, []).append(name)
     partitions = {name: list(topic.leaders) for name, topic in topics.items() if topic.leaders}
     probes_all = (len(coordinators) - 1) * sum(map(len, partitions.values())) <= MAX_PROBED_OFFSETS
-    readers = [_Coordinator(cluster, address, partitions, probes_all=probes_all) for address in names]
-    found = await together(reader.read(some) for reader, some in zip(readers, names.values(), strict=True))
-    return sorted((group for some in found for group in some), key=lambda group: group.group_id)
+    readers = [_Coordinator(cluster, address, partitions, probes_all=probes_all) for address in names_by_address]
+    per_broker = await together(
+        reader.read(some) for reader, some in zip(readers, names_by_address.values(), strict=True)
+    )
+    return sorted((group for some in per_broker for group in some), key=lambda group: group.group_id)
 
 
 async def list_groups(cluster: Cluster) -> dict[str, ListedGroup]:
@@ -91,29 +93,29 @@ async def list_groups(cluster: Cluster) -> dict[str, ListedGroup]:
     before = (await cluster.metadata([_OFFSETS_TOPIC])).topics.get(_OFFSETS_TOPIC)
     brokers = dict(cluster.addresses)
     responses = await together(cluster.brokers.call(address, LIST_GROUPS, {}) for address in brokers.values())
-    found: dict[str, ListedGroup] = {}
+    groups: dict[str, ListedGroup] = {}
     for address, response in zip(brokers.values(), responses, strict=True):
         if response.error_code:
             raise _CoordinatorError(f"{address} did not list its groups: {error_text(response.error_code)}")
-        found |= {group.group_id: ListedGroup(address, group.protocol_type) for group in response.groups}
+        groups |= {group.group_id: ListedGroup(address, group.protocol_type) for group in response.groups}
     if before is not None and before.leaders:
         after = (await cluster.metadata([_OFFSETS_TOPIC])).topics.get(_OFFSETS_TOPIC)
         if after != before or any(leader.node_id not in brokers for leader in before.leaders.values()):
             raise _CoordinatorError(f"some groups have no coordinator: a partition of {_OFFSETS_TOPIC} has no leader")
-    return found
+    return groups
 
 
 async def _find_coordinators(cluster: Cluster, names: Sequence[str]) -> dict[str, Address]:
     version = await cluster.brokers.version(cluster.any_address, FIND_COORDINATOR)
     is_batched = (version or 0) >= _BATCHED_COORDINATORS_SINCE
-    found = {}
-    for some in chunks(names, GROUPS_PER_REQUEST if is_batched else 1):
-        response = await cluster.call_any(FIND_COORDINATOR, {"key": some[0], "coordinator_keys": list(some)})
-        answers = {one.key: one for one in response.coordinators} if is_batched else {some[0]: response}
-        for name in some:
+    addresses = {}
+    for chunk in chunks(names, GROUPS_PER_REQUEST if is_batched else 1):
+        response = await cluster.call_any(FIND_COORDINATOR, {"key": chunk[0], "coordinator_keys": list(chunk)})
+        answers = {one.key: one for one in response.coordinators} if is_batched else {chunk[0]: response}
+        for name in chunk:
             answer = _checked(name, answers.get(name))
-            found[name] = Address(answer.host, answer.port)
-    return found
+            addresses[name] = Address(answer.host, answer.port)
+    return addresses
 
 
 def _checked(name: str, answer: Any, *allowed: int) -> Any:
@@ -173,23 +175,23 @@ class _Coordinator:
 
     async def _members(self, names: Sequence[str]) -> dict[str, int]:
         """Count the members of the consumer groups among these. Each protocol has a request of its own."""
-        found: dict[str, int] = {}
+        member_counts: dict[str, int] = {}
         absent = (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNSUPPORTED_VERSION)
         for api in (DESCRIBE_GROUPS, CONSUMER_GROUP_DESCRIBE, STREAMS_GROUP_DESCRIBE):
             if not names or (api is not DESCRIBE_GROUPS and await self._brokers.version(self._address, api) is None):
                 continue
             response = await self._brokers.call(self._address, api, {"groups": list(names)})
-            answers, others = {group.group_id: group for group in response.groups}, []
+            answers, undescribed = {group.group_id: group for group in response.groups}, []
             for name in names:
                 group = _checked(name, answers.get(name), ErrorCode.TOPIC_AUTHORIZATION_FAILED, *absent)
                 if group.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED:
-                    found[name] = 1  # at least: a member has a topic that the user may not see
+                    member_counts[name] = 1  # at least: a member has a topic that the user may not see
                 elif group.error_code or group.group_state == "Dead":
-                    others.append(name)
+                    undescribed.append(name)
                 elif getattr(group, "protocol_type", "") in _CONSUMING:
-                    found[name] = len(group.members)
-            names = others
-        return found
+                    member_counts[name] = len(group.members)
+            names = undescribed
+        return member_counts
 
     async def _offsets(self, wanted: Mapping[str, _Wanted], *, is_stable: bool) -> dict[str, _Offsets]:
         if not wanted:
@@ -209,13 +211,13 @@ def _topics(wanted: _Wanted) -> list[dict[str, Any]] | None:
 
 def _offsets_of(name: str, answer: Any) -> _Offsets:
     answer = _checked(name, answer, ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNSTABLE_OFFSET_COMMIT)
-    found = _Offsets(is_stable=answer.error_code != ErrorCode.UNSTABLE_OFFSET_COMMIT)  # as Penstock reports it
-    gone = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+    offsets = _Offsets(is_stable=answer.error_code != ErrorCode.UNSTABLE_OFFSET_COMMIT)  # as Penstock reports it
+    ignored_errors = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
     for topic in answer.topics or ():
         for one in topic.partitions:
             if one.error_code == ErrorCode.UNSTABLE_OFFSET_COMMIT:
-                found.is_stable = False
-            elif not _checked(name, one, *gone).error_code and one.committed_offset >= 0:
+                offsets.is_stable = False
+            elif not _checked(name, one, *ignored_errors).error_code and one.committed_offset >= 0:
                 partition = TopicPartition(topic.name, one.partition_index)
-                found.committed[partition] = SourceOffset(one.committed_offset, one.metadata or "")
-    return found
+                offsets.committed[partition] = SourceOffset(one.committed_offset, one.metadata or "")
+    return offsets

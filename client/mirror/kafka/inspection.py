@@ -109,6 +109,7 @@ async def inspect_at(cluster: Cluster, address: Address, queries: Sequence[Query
     for query in queries:
         partition = query.position.partition
         topic = topics.get(partition.topic, TopicMetadata(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
+        # In this order: log start, last stable offset, high watermark, and the last epoch's end if it was asked for.
         answers = [one.get(partition) for one in (*offsets, *([] if query.last_epoch == NO_EPOCH else [ends]))]
         fault = _topic_fault(topic, query.topic_id) or _first_fault(answers)
         reads.append(SourceRead(query.position, fault=fault) if fault else _judged(query, answers, judge))
@@ -130,15 +131,19 @@ def _judged(query: Query, answers: Sequence[Any], judge: Judge) -> SourceRead:
     position, offset = query.position, query.position.offset
     start, stable_end, high_watermark = (answer.offset for answer in answers[:3])
     bounds = SourceBounds(start, max(start, stable_end), max(start, high_watermark))
-    end = answers[3] if query.last_epoch != NO_EPOCH else None
+    epoch_end = answers[3] if query.last_epoch != NO_EPOCH else None
     # Without an end, the epoch is older than the log.
-    if end and end.end_offset >= 0 and (0 <= end.leader_epoch < query.last_epoch or end.end_offset < offset):
+    if (
+        epoch_end
+        and epoch_end.end_offset >= 0
+        and (0 <= epoch_end.leader_epoch < query.last_epoch or epoch_end.end_offset < offset)
+    ):
         text = (
             f"records were copied up to offset {offset} in leader epoch {query.last_epoch}, but the source's log has "
-            f"epoch {end.leader_epoch} up to offset {end.end_offset}"
+            f"epoch {epoch_end.leader_epoch} up to offset {epoch_end.end_offset}"
         )
         divergence = SourceFault(SourceFaultKind.DIVERGED, text)
-        if fault := divergence if end.end_offset < offset else judge(query, divergence):
+        if fault := divergence if epoch_end.end_offset < offset else judge(query, divergence):
             return SourceRead(position, fault=fault)
     if offset < start:
         text = f"offset {offset} is below the log start {start}"

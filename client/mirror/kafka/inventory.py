@@ -62,34 +62,36 @@ async def _or_empty(call: Awaitable[list[_T]]) -> list[_T]:
 async def log_sizes(cluster: Cluster, partitions: Collection[TopicPartition]) -> dict[TopicPartition, int]:
     """See `MirrorSource.sizes`. It needs DESCRIBE on the cluster, and does not count tiered storage."""
     await cluster.renew({partition.topic for partition in partitions})
-    led: dict[Address, set[TopicPartition]] = {}
+    by_leader: dict[Address, set[TopicPartition]] = {}
     for partition in partitions:
         if (leader := cluster.leader(partition)) is not None:
-            led.setdefault(cluster.addresses[leader.node_id], set()).add(partition)
-    found = await together(_or_empty(_sizes_at(cluster, address, some)) for address, some in led.items())
-    return {partition: size for some in found for partition, size in some}
+            by_leader.setdefault(cluster.addresses[leader.node_id], set()).add(partition)
+    sizes = await together(_or_empty(_sizes_at(cluster, address, some)) for address, some in by_leader.items())
+    return {partition: size for some in sizes for partition, size in some}
 
 
 async def offsets_at(
     cluster: Cluster, partitions: Collection[TopicPartition], time_ms: int
 ) -> dict[TopicPartition, int]:
     """See `MirrorSource.offsets_at`. A log in a format without timestamps gets 0: its records age from their copy."""
-    led: dict[Address, dict[str, dict[str, Any]]] = {}
+    by_leader: dict[Address, dict[str, dict[str, Any]]] = {}
     for name, index in partitions:
         if (leader := cluster.leader(TopicPartition(name, index))) is None:
             raise SourceUnavailableError(f"a partition of {shown(name)} has no leader")
-        topic = led.setdefault(cluster.addresses[leader.node_id], {}).setdefault(name, {"name": name, "partitions": []})
+        topic = by_leader.setdefault(cluster.addresses[leader.node_id], {}).setdefault(
+            name, {"name": name, "partitions": []}
+        )
         topic["partitions"] += [{"partition_index": index, "current_leader_epoch": leader.epoch, "timestamp": time_ms}]
-    requests = {address: {"replica_id": -1, "topics": list(topics.values())} for address, topics in led.items()}
-    found = {
+    requests = {address: {"replica_id": -1, "topics": list(topics.values())} for address, topics in by_leader.items()}
+    answers = {
         TopicPartition(topic.name, one.partition_index): one
         for response in await together(cluster.brokers.call(at, LIST_OFFSETS, one) for at, one in requests.items())
         for topic in response.topics
         for one in topic.partitions
     }
-    if codes := {one.error_code for one in found.values()} - {0, ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT}:
+    if codes := {one.error_code for one in answers.values()} - {0, ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT}:
         raise SourceUnavailableError(f"the source does not tell the offsets of a time: {error_text(min(codes))}")
-    return {partition: max(0, one.offset) for partition, one in found.items() if one.offset >= 0 or one.error_code}
+    return {partition: max(0, one.offset) for partition, one in answers.items() if one.offset >= 0 or one.error_code}
 
 
 async def _sizes_at(cluster: Cluster, address: Address, led: set[TopicPartition]) -> list[tuple[TopicPartition, int]]:
@@ -110,9 +112,9 @@ async def _sizes_at(cluster: Cluster, address: Address, led: set[TopicPartition]
 async def read_acls(cluster: Cluster) -> tuple[list[Acl], list[str]]:
     """See `MirrorSource.acls`. A cluster without an authorizer has none."""
     await cluster.metadata(())
-    numbers = dict.fromkeys(("resource_type_filter", "pattern_type_filter", "operation", "permission_type"), _ANY)
-    names = dict.fromkeys(("resource_name_filter", "principal_filter", "host_filter"))
-    response = await cluster.call_any(DESCRIBE_ACLS, {**numbers, **names})
+    code_filters = dict.fromkeys(("resource_type_filter", "pattern_type_filter", "operation", "permission_type"), _ANY)
+    name_filters = dict.fromkeys(("resource_name_filter", "principal_filter", "host_filter"))
+    response = await cluster.call_any(DESCRIBE_ACLS, {**code_filters, **name_filters})
     if response.error_code == ErrorCode.SECURITY_DISABLED:
         return [], []
     if response.error_code == ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
@@ -122,9 +124,9 @@ async def read_acls(cluster: Cluster) -> tuple[list[Acl], list[str]]:
     if response.error_code:
         cause = error_text(response.error_code, response.error_message)
         raise SourceUnavailableError(f"the source did not tell its ACLs: {cause}")
-    found = [_acl(resource, entry) for resource in response.resources for entry in resource.acls]
-    acls = sorted((one for one in found if isinstance(one, Acl)), key=repr)
-    return acls, sorted(one for one in found if isinstance(one, str))
+    acls_and_notes = [_acl(resource, entry) for resource in response.resources for entry in resource.acls]
+    acls = sorted((one for one in acls_and_notes if isinstance(one, Acl)), key=repr)
+    return acls, sorted(one for one in acls_and_notes if isinstance(one, str))
 
 
 def _acl(resource: Any, entry: Any) -> Acl | str:

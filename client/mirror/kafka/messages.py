@@ -88,11 +88,11 @@ class Api(NamedTuple):
         """Return the response in a frame without its size. Raises ValueError."""
         try:
             head = io.BytesIO(frame[:_MAX_HEADER_BYTES])
-            found = self.response.parse_header(head, version=version).correlation_id
+            answered_id = self.response.parse_header(head, version=version).correlation_id
             response = self.response.decode(frame[head.tell() :], version=version)
         except Exception as error:  # truncated input makes the library raise all kinds of errors
             raise ValueError(f"its answer to {self.name} is not readable") from error
-        if found != correlation_id:
+        if answered_id != correlation_id:
             raise ValueError("it answered another request")
         return response
 

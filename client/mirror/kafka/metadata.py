@@ -72,10 +72,10 @@ def merged(answers: Mapping[Address, ClusterMetadata], known: Mapping[str, Topic
     )
 
 
-def _newest(told: Sequence[TopicMetadata], known: TopicMetadata | None) -> TopicMetadata:
+def _newest(reported: Sequence[TopicMetadata], known: TopicMetadata | None) -> TopicMetadata:
     known_id = b"" if known is None else known.topic_id
-    best = max(told, key=lambda one: (bool(one.leaders), one.topic_id == known_id, not one.error_code))
-    others = [one for one in told if one is not best and one.topic_id == best.topic_id]
+    best = max(reported, key=lambda one: (bool(one.leaders), one.topic_id == known_id, not one.error_code))
+    others = [one for one in reported if one is not best and one.topic_id == best.topic_id]
     if known is not None and known_id and known_id == best.topic_id:
         others.append(known)
     leaders = dict(best.leaders)

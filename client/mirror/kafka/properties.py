@@ -27,18 +27,18 @@ def properties_text(data: bytes, name: str) -> str:
 
 def parse_properties(text: str) -> dict[str, str]:
     """Return what `java.util.Properties.load` finds. Raises ValueError."""
-    found = {}
+    properties = {}
     for number, line in _logical_lines(text):
         if entry := _ENTRY.fullmatch(line):
-            found[_unescaped(entry[1], number)] = _unescaped(entry[2], number)
-    return found
+            properties[_unescaped(entry[1], number)] = _unescaped(entry[2], number)
+    return properties
 
 
 def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
     """Yield the lines without comments, joined where one ends in a backslash, and the numbers of their last parts."""
     parts: list[str] = []
-    for number, natural in enumerate([*_LINE_END.split(text), ""], 1):
-        line = natural.lstrip(_BLANK)
+    for number, physical_line in enumerate([*_LINE_END.split(text), ""], 1):
+        line = physical_line.lstrip(_BLANK)
         if not parts and line[:1] in {"", "#", "!"}:
             continue
         if (len(line) - len(line.rstrip("\\"))) % 2 == 0:
@@ -90,15 +90,15 @@ def _jaas_tokens(text: str) -> Iterator[tuple[str, str]]:
     """Yield `=`, `;` or `w` for a word, and the word."""
     position = 0
     while position < len(text):
-        found = _JAAS_TOKEN.match(text, position)
-        if found is None:
+        match = _JAAS_TOKEN.match(text, position)
+        if match is None:
             raise ValueError("a quote is not closed, or a value with a slash has no quotes")
-        position = found.end()
-        if found["sign"]:
-            yield found["sign"], ""
-        elif found.lastgroup is not None:
-            yield "w", found["word"] or _JAAS_ESCAPE.sub(_jaas_character, found[found.lastgroup])
+        position = match.end()
+        if match["sign"]:
+            yield match["sign"], ""
+        elif match.lastgroup is not None:
+            yield "w", match["word"] or _JAAS_ESCAPE.sub(_jaas_character, match[match.lastgroup])
 
 
-def _jaas_character(found: re.Match[str]) -> str:
-    return chr(int(found[1], 8)) if found[1][0] in "01234567" else _JAAS_ESCAPED.get(found[1], found[1])
+def _jaas_character(match: re.Match[str]) -> str:
+    return chr(int(match[1], 8)) if match[1][0] in "01234567" else _JAAS_ESCAPED.get(match[1], match[1])

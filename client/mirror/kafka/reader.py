@@ -89,26 +89,29 @@ class PartitionReader:
             repeat = seen[query.position.partition] = seen.get(query.position.partition, 0) + 1
             requests.setdefault((self._cluster.addresses[query.leader], repeat), []).append(query)
         answers = await together(inspect_at(self._cluster, at, some, self._judge) for (at, _), some in requests.items())
-        found = {read.position: self._with_unreadable(read) for read in itertools.chain(reads, *answers)}
-        for position, _, bounds, _ in found.values():
+        by_position = {read.position: self._with_unreadable(read) for read in itertools.chain(reads, *answers)}
+        for position, _, bounds, _ in by_position.values():
             if bounds is not None:  # a throttled Fetch has no bounds, so this is noted here too
                 self._progress_of(position.partition).is_behind = position.offset < bounds.stable_end
-        return [found[position] for position in positions]
+        return [by_position[position] for position in positions]
 
     def _with_unreadable(self, read: SourceRead) -> SourceRead:
         """Add the fault of a batch that the last fetch could not read at this position. Only a fetch sees batches."""
-        known = self._progress.get(read.position.partition, _Progress()).unreadable
-        is_same = known is not None and known.position[:3] == read.position[:3]
-        return read._replace(fault=known.fault) if known is not None and is_same and read.fault is None else read
+        unreadable = self._progress.get(read.position.partition, _Progress()).unreadable
+        # The first three fields of a position are its partition, topic id and offset.
+        is_same = unreadable is not None and unreadable.position[:3] == read.position[:3]
+        return (
+            read._replace(fault=unreadable.fault) if unreadable is not None and is_same and read.fault is None else read
+        )
 
     def _queries(self, positions: Sequence[SourcePosition]) -> tuple[list[Query], list[SourceRead]]:
         queries, faults = [], []
         for position in positions:
-            found = query_for(self._cluster, position)
-            if isinstance(found, Query):
-                queries.append(found)
+            query_or_fault = query_for(self._cluster, position)
+            if isinstance(query_or_fault, Query):
+                queries.append(query_or_fault)
             else:
-                faults.append(SourceRead(position, fault=found))
+                faults.append(SourceRead(position, fault=query_or_fault))
         return queries, faults
 
     async def fetch(
@@ -147,12 +150,16 @@ class PartitionReader:
                 left_s = max(0.0, deadline_s - max(loop.time(), connection.throttled_until_s))
                 throttling = self._throttlings.get(address) or _Throttling()
                 behind = [one.position for one in queries if self._progress_of(one.position.partition).is_behind]
-                first = min(behind, key=lambda one: self._progress[one.partition].turn, default=None)
-                is_trial = throttling.is_trial or bool(first and self._progress[first.partition].paused_until_s)
+                longest_waiting = min(behind, key=lambda one: self._progress[one.partition].turn, default=None)
+                is_trial = throttling.is_trial or bool(
+                    longest_waiting and self._progress[longest_waiting.partition].paused_until_s
+                )
                 fields = self._request(queries, 1 if is_trial else max_bytes >> throttling.halvings, left_s)
                 response = await connection.call(FETCH if self._verifies else FETCH_BY_NAME, fields, left_s)
             if response.throttle_time_ms and not response.responses and not response.error_code:
-                reads = [] if first is None else self._throttled(connection, first, was_trial=is_trial)
+                reads = (
+                    [] if longest_waiting is None else self._throttled(connection, longest_waiting, was_trial=is_trial)
+                )
             else:
                 self._throttlings.pop(address, None)
                 if throttling.is_trial:  # one batch fits into the quota; the right request size is not known yet
@@ -175,9 +182,9 @@ class PartitionReader:
         now_s, until_s = asyncio.get_running_loop().time(), connection.throttled_until_s
         throttling = self._throttlings.setdefault(connection.address, _Throttling())
         progress, since_s = self._progress[first.partition], throttling.since_s or now_s
-        if is_proof := progress.paused_until_s > 0 or max(now_s - since_s, until_s - now_s) >= QUOTA_WINDOW_S:
+        if is_over_quota := progress.paused_until_s > 0 or max(now_s - since_s, until_s - now_s) >= QUOTA_WINDOW_S:
             connection.close()
-        if is_proof and was_trial:
+        if is_over_quota and was_trial:
             progress.turn, progress.paused_until_s = next(self._turns), now_s + OVER_QUOTA_PAUSE_S
             return [SourceRead(first, fault=_OVER_QUOTA)]
         is_trial = until_s - since_s >= QUOTA_WINDOW_S
@@ -222,12 +229,12 @@ class PartitionReader:
             fault = unavailable(f"the broker answered {error_text(response.error_code)}")
             return [SourceRead(query.position, fault=fault) for query in queries]
         names = {one.topic_id: one.position.partition.topic for one in queries}
-        asked, is_full = {one.position.partition: one for one in queries}, bool(response.throttle_time_ms)
+        by_partition, is_full = {one.position.partition: one for one in queries}, bool(response.throttle_time_ms)
         reads, doubtful, now_ms = [], [], time.time_ns() // 1_000_000
         for topic in response.responses:
             name = names.get(topic.topic_id.bytes, "") if topic.topic_id else topic.topic
             for data in topic.partitions:
-                query = asked.pop(TopicPartition(name, data.partition_index), None)
+                query = by_partition.pop(TopicPartition(name, data.partition_index), None)
                 if query is None:
                     continue
                 diverging = data.diverging_epoch
@@ -246,7 +253,8 @@ class PartitionReader:
     def _with_gap(self, read: SourceRead, query: Query, connection: Connection) -> SourceRead:
         """Add an empty batch at the log's end if compaction has removed the last batch there.
 
-        Kafka before 4.0 may do that, and only an empty answer below the end proves it (rule 60).
+        Kafka before 4.0 may do that, and only an empty answer below the end proves it (rule 60 of
+        docs/replication-rules.md).
         """
         end = read.bounds.stable_end if read.bounds else 0
         if read.position.offset >= end or not self.compacts.get(read.position.partition.topic):

@@ -108,13 +108,13 @@ def _first(values: Mapping[str, str], *keys: str) -> str:
 
 
 def _sasl(values: Mapping[str, str]) -> Password | ClientCredentials:
-    mechanism, known = _first(values, "sasl.mechanism", "sasl.mechanisms").upper(), ", ".join(MECHANISMS)
+    mechanism, choices = _first(values, "sasl.mechanism", "sasl.mechanisms").upper(), ", ".join(MECHANISMS)
     if not mechanism:
-        raise ValueError(f"sasl.mechanism is not set, and its default GSSAPI is not supported: set one of {known}")
+        raise ValueError(f"sasl.mechanism is not set, and its default GSSAPI is not supported: set one of {choices}")
     if mechanism not in MECHANISMS:
-        raise ValueError(f"sasl.mechanism {mechanism[:40]!r} is not supported: use one of {known}")
-    for key, equal in _CLASSES.items():
-        if values.get(key) and values[key] not in equal:
+        raise ValueError(f"sasl.mechanism {mechanism[:40]!r} is not supported: use one of {choices}")
+    for key, supported_classes in _CLASSES.items():
+        if values.get(key) and values[key] not in supported_classes:
             raise ValueError(f"{key} is not supported with this class: the mirror runs no Java")
     options = _jaas(values).options
     if mechanism == "OAUTHBEARER":
@@ -142,23 +142,25 @@ def _jaas(values: Mapping[str, str]) -> JaasEntry:
 
 
 def _client_credentials(values: Mapping[str, str], options: Mapping[str, str]) -> ClientCredentials:
-    own = {key.removeprefix("sasl.oauthbearer."): one for key, one in values.items() if key.startswith("sasl.oauthb")}
-    if other := next((key for key in own if key.startswith(("assertion.", "metadata.")) and own[key]), None):
-        raise ValueError(f"{'sasl.oauthbearer.' + other[:100]!r} is not supported: only client id and secret are")
-    client_id = _first(own, "client.credentials.client.id", "client.id") or options.get("clientId")
-    secret = _first(own, "client.credentials.client.secret", "client.secret") or options.get("clientSecret")
-    url = own.get("token.endpoint.url", "")
+    oauth = {key.removeprefix("sasl.oauthbearer."): one for key, one in values.items() if key.startswith("sasl.oauthb")}
+    if unsupported := next((key for key in oauth if key.startswith(("assertion.", "metadata.")) and oauth[key]), None):
+        raise ValueError(f"{'sasl.oauthbearer.' + unsupported[:100]!r} is not supported: only client id and secret are")
+    client_id = _first(oauth, "client.credentials.client.id", "client.id") or options.get("clientId")
+    secret = _first(oauth, "client.credentials.client.secret", "client.secret") or options.get("clientSecret")
+    url = oauth.get("token.endpoint.url", "")
     if not _is_http(url):
         raise ValueError("OAUTHBEARER needs sasl.oauthbearer.token.endpoint.url, with https:// or http://")
     if not client_id or not secret:
         keys = "clientId and clientSecret in sasl.jaas.config, or sasl.oauthbearer.client.id and .client.secret"
         raise ValueError(f"OAUTHBEARER needs {keys}")
     extensions = {key.removeprefix("extension_"): one for key, one in options.items() if key.startswith("extension_")}
-    extensions |= {key.strip(): one for key, one in re.findall(r"([^,=]+)=([^,]*)", own.get("extensions", "")[:10_000])}
+    extensions |= {
+        key.strip(): one for key, one in re.findall(r"([^,=]+)=([^,]*)", oauth.get("extensions", "")[:10_000])
+    }
     trust = {"ssl.ca.location": values.get("https.ca.location", ""), "ssl.ca.pem": values.get("https.ca.pem", "")}
     tls = provider_context(trust | dict(options)) if urlsplit(url).scheme == "https" else None
-    scope = own.get("scope") or options.get("scope", "")
-    return ClientCredentials(url, tls, client_id, secret, scope, extensions, own.get("header.urlencode") == "true")
+    scope = oauth.get("scope") or options.get("scope", "")
+    return ClientCredentials(url, tls, client_id, secret, scope, extensions, oauth.get("header.urlencode") == "true")
 
 
 def _is_http(url: str) -> bool:

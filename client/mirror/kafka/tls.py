@@ -98,17 +98,17 @@ def _trust(context: ssl.SSLContext, values: Mapping[str, str]) -> None:
 def _identify(context: ssl.SSLContext, values: Mapping[str, str]) -> None:
     inline = ("ssl.keystore.key", "ssl.keystore.certificate.chain", "ssl.key.pem", "ssl.certificate.pem")
     files = ("ssl.keystore.location", "ssl.key.location", "ssl.certificate.location")
-    given = [key for key in (*inline, *files) if values.get(key)]
-    if not given:
+    given_keys = [key for key in (*inline, *files) if values.get(key)]
+    if not given_keys:
         return
-    stores = [_store(values, key, "ssl.keystore.password", "ssl.key.password") for key in given]
-    private = next((store.key for store in stores if store.key is not None), None)
+    stores = [_store(values, key, "ssl.keystore.password", "ssl.key.password") for key in given_keys]
+    private_key = next((store.key for store in stores if store.key is not None), None)
     chain = list(dict.fromkeys(one for store in stores for one in store.certificates))
-    if private is None or not chain:
-        raise ValueError(f"there is no {'certificate' if private else 'private key'} in {' or '.join(given)}")
+    if private_key is None or not chain:
+        raise ValueError(f"there is no {'certificate' if private_key else 'private key'} in {' or '.join(given_keys)}")
     # Python takes a key only from a file. It is encrypted there, with a password that is nowhere else.
     password = secrets.token_hex(32).encode()
-    pem = private.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, serialization.BestAvailableEncryption(password))
+    pem = private_key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, serialization.BestAvailableEncryption(password))
     try:
         with tempfile.TemporaryDirectory() as folder:
             path = Path(folder) / "client.pem"
@@ -116,9 +116,9 @@ def _identify(context: ssl.SSLContext, values: Mapping[str, str]) -> None:
             context.load_cert_chain(path, password=password)
     except ssl.SSLError as error:
         cause = (error.reason or "not readable").lower().replace("_", " ")
-        raise ValueError(f"key and certificate of {' and '.join(given)} cannot be used: {cause}") from None
+        raise ValueError(f"key and certificate of {' and '.join(given_keys)} cannot be used: {cause}") from None
     except OSError as error:
-        raise ValueError(f"the key of {given[0]} needs a folder for temporary files: {error.strerror}") from None
+        raise ValueError(f"the key of {given_keys[0]} needs a folder for temporary files: {error.strerror}") from None
 
 
 def _store(values: Mapping[str, str], key: str, *password_keys: str) -> _Store:
@@ -153,8 +153,8 @@ def _binary_store(data: bytes, password: bytes | None) -> _Store:
     try:
         return _Store([x509.load_der_x509_certificate(data)])
     except ValueError:
-        private, own, others = pkcs12.load_key_and_certificates(data, password)
-        return _Store(others if own is None else [own, *others], private)
+        private, leaf, chain = pkcs12.load_key_and_certificates(data, password)
+        return _Store(chain if leaf is None else [leaf, *chain], private)
 
 
 def _pem_store(data: bytes, password: bytes | None) -> _Store:

@@ -48,47 +48,50 @@ class ConvertedConfig(NamedTuple):
 
 def converted_config(settings: Mapping[str, KafkaSetting], replication_factor: int) -> ConvertedConfig:
     """Return the settings for CreateTopic."""
-    found, values = ConvertedConfig(TopicConfig(), []), dict(settings)
+    converted, values = ConvertedConfig(TopicConfig(), []), dict(settings)
     for name in _REPLACING:
         if _DIFFERENCE in values and values.get(name, KafkaSetting(_NO_LIMIT)).value == _NO_LIMIT:
             values[name] = values[_DIFFERENCE]
     for name, setting in _SETTINGS.items():  # the policy comes before retention
         given = values.get(name)
-        deletes = found.config.cleanup_policy not in {CLEANUP_POLICY_COMPACT, CLEANUP_POLICY_NONE}
+        deletes = converted.config.cleanup_policy not in {CLEANUP_POLICY_COMPACT, CLEANUP_POLICY_NONE}
         if given is None or (not given.is_own and (name in _ONLY_OWN or (name in _RETENTION and not deletes))):
             continue
         try:
-            _convert(found, setting, given, replication_factor)
+            _convert(converted, setting, given, replication_factor)
         except (ValueError, KeyError):
-            found.notes.append(f"{_shown(name, given)} is unknown here: the default holds.")
+            converted.notes.append(f"{_shown(name, given)} is unknown here: the default holds.")
     for name, given in sorted(values.items()):
         is_recompressed = name == "compression.type" and given.value != "producer"
         if (given.is_own or is_recompressed) and name not in _SETTINGS and name not in _OF_BROKERS:
-            _keep(found.config, name, given)
+            _keep(converted.config, name, given)
             if name != _DIFFERENCE:
-                found.notes.append(f"{_shown(name, given)} has no effect here.")
-    return found
+                converted.notes.append(f"{_shown(name, given)} has no effect here.")
+    return converted
 
 
-def _convert(found: ConvertedConfig, setting: TopicSetting, given: KafkaSetting, replication_factor: int) -> None:
-    config, is_duration = found.config, setting.type is SettingType.DURATION
-    asked = _number(setting, given.value.strip())
-    value = _nearest(setting, asked, config, replication_factor)
+def _convert(converted: ConvertedConfig, setting: TopicSetting, given: KafkaSetting, replication_factor: int) -> None:
+    config, is_duration = converted.config, setting.type is SettingType.DURATION
+    requested = _number(setting, given.value.strip())
+    value = _nearest(setting, requested, config, replication_factor)
     if is_duration and value >= 0:
         getattr(config, setting.field).FromMilliseconds(value)
     elif not is_duration and (value or given.is_own or setting.type is not SettingType.BOOLEAN):
         setattr(config, setting.field, value)
     if given.is_own:
         config.explicit.append(setting.field)
-    if value == asked and value >= 0:
+    if value == requested and value >= 0:
         return
     if is_duration:
-        is_unlimited, is_shown_so = not 0 <= asked <= MAX_DURATION_MS, value < 0 and asked == setting.kafka_unlimited
+        is_unlimited, is_shown_unchanged = (
+            not 0 <= requested <= MAX_DURATION_MS,
+            value < 0 and requested == setting.kafka_unlimited,
+        )
     else:
-        is_unlimited, is_shown_so = setting.type is SettingType.BYTE_LIMIT and asked < 0, asked == -1
+        is_unlimited, is_shown_unchanged = setting.type is SettingType.BYTE_LIMIT and requested < 0, requested == -1
     if not is_unlimited:
-        found.notes.append(f"{_shown(setting.kafka_name, given)} is out of range here: {value} holds.")
-    if not is_shown_so:
+        converted.notes.append(f"{_shown(setting.kafka_name, given)} is out of range here: {value} holds.")
+    if not is_shown_unchanged:
         _keep(config, setting.kafka_name, given)
 
 
@@ -102,21 +105,21 @@ def _number(setting: TopicSetting, text: str) -> float:
     return float(text) if setting.type is SettingType.RATIO else int(text)
 
 
-def _nearest(setting: TopicSetting, asked: float, config: TopicConfig, replication_factor: int) -> float:
+def _nearest(setting: TopicSetting, requested: float, config: TopicConfig, replication_factor: int) -> float:
     """Return the nearest value within the limits. For a duration, -1 means no limit."""
     if setting.type in {SettingType.CHOICE, SettingType.BOOLEAN}:
-        return asked
+        return requested
     if setting.type is SettingType.RATIO:
-        return 1.0 if math.isnan(asked) else min(max(asked, 0.0), 1.0)
+        return 1.0 if math.isnan(requested) else min(max(requested, 0.0), 1.0)
     if setting.type is SettingType.BYTE_LIMIT:  # here 0 is no limit
-        return 0 if asked < 0 else min(max(1, asked), 2**63 - 1)
+        return 0 if requested < 0 else min(max(1, requested), 2**63 - 1)
     if setting.type is SettingType.DURATION:
-        if setting.default is None and not 0 <= asked <= MAX_DURATION_MS:
+        if setting.default is None and not 0 <= requested <= MAX_DURATION_MS:
             return -1
         floor = config.min_compaction_lag.ToMilliseconds() if setting.name == "max_compaction_lag_ms" else 0
-        return min(max(asked, setting.least, floor), MAX_DURATION_MS)
+        return min(max(requested, setting.least, floor), MAX_DURATION_MS)
     most = replication_factor if setting.type is SettingType.REPLICA_COUNT else setting.most
-    return max(min(asked, most), setting.least)
+    return max(min(requested, most), setting.least)
 
 
 def _keep(config: TopicConfig, name: str, given: KafkaSetting) -> None:

@@ -75,16 +75,20 @@ async def _describe(
     for name, topic in topics.items():
         _check(name, topic, verifies=verifies)
     cluster.topics = {name: everything[name] for name in (*cluster.topics, *topics) if name in everything}
-    found = {}
+    result = {}
     for names in chunks(list(topics), TOPICS_PER_REQUEST):
-        told = await _settings(cluster, names) if with_settings else dict.fromkeys(names, "they were not asked for")
-        for name, settings in told.items():
+        settings_by_topic = (
+            await _settings(cluster, names) if with_settings else dict.fromkeys(names, "they were not asked for")
+        )
+        for name, settings in settings_by_topic.items():
             topic_id, partitions = topics[name].topic_id, max(topics[name].leaders) + 1
             replicas = max(1, topics[name].replication_factor)
             problem, values = (settings, {}) if isinstance(settings, str) else ("", settings)
             config, notes = converted_config(values, replicas)
-            found[name] = SourceTopic(name, topic_id, partitions, replicas, config, notes, problem, is_of_service(name))
-    return found
+            result[name] = SourceTopic(
+                name, topic_id, partitions, replicas, config, notes, problem, is_of_service(name)
+            )
+    return result
 
 
 def _check(name: str, topic: TopicMetadata, *, verifies: bool) -> None:

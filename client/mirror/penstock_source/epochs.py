@@ -1,4 +1,6 @@
-"""Checks whether the logs of a mirror's Penstock source have diverged from what was read of them (rule 61).
+"""Checks whether the logs of a mirror's Penstock source have diverged from what was read of them.
+
+See rule 61 of docs/replication-rules.md.
 
 It asks leaders where earlier leader epochs end, as Kafka's OffsetForLeaderEpoch does. Penstock's Consume stream has no
 request for that. But if it is asked for an offset beyond any log, it refuses with DIVERGED, and that error contains the
@@ -35,23 +37,23 @@ class DivergenceChecker:
     async def faults(self, address: str, positions: Sequence[LedPosition], timeout_ms: int) -> list[SourceFault | None]:
         """Return for each position a fault if this node's log has diverged or could not be checked, else None."""
         ends: dict[int, EpochEnd | SourceFault] = {}
-        asked: dict[int, StoredCursor] = {}
+        cursors: dict[int, StoredCursor] = {}
         for index, (at, leader_epoch) in enumerate(positions):
             if epoch_of(at) in {NO_EPOCH, leader_epoch}:  # a leader has all that it wrote itself
                 continue
-            topic_id, known = self._ends.get(at.partition, (b"", None))
-            if known is not None and topic_id == at.topic_id and known[:2] == (leader_epoch, at.leader_epoch):
-                ends[index] = known
+            topic_id, cached = self._ends.get(at.partition, (b"", None))
+            if cached is not None and topic_id == at.topic_id and cached[:2] == (leader_epoch, at.leader_epoch):
+                ends[index] = cached
             else:
-                asked[index] = StoredCursor(at.topic_id, at.partition, _ABOVE_EVERY_LOG, epoch_of(at), leader_epoch)
-        await self._ask(address, list(asked.values()), timeout_ms)
-        silent = unavailable(f"its leader at {address} has not answered within {timeout_ms} ms")
-        for index, cursor in asked.items():
-            end = ends[index] = silent if cursor.error is None else _end_of(cursor, cursor.error)
+                cursors[index] = StoredCursor(at.topic_id, at.partition, _ABOVE_EVERY_LOG, epoch_of(at), leader_epoch)
+        await self._ask(address, list(cursors.values()), timeout_ms)
+        timeout_fault = unavailable(f"its leader at {address} has not answered within {timeout_ms} ms")
+        for index, cursor in cursors.items():
+            end = ends[index] = timeout_fault if cursor.error is None else _end_of(cursor, cursor.error)
             if isinstance(end, EpochEnd):
                 self._ends[cursor.partition] = cursor.topic_id, end
         return [
-            divergence(position, said) if isinstance(said := ends.get(index), EpochEnd) else said
+            divergence(position, answer) if isinstance(answer := ends.get(index), EpochEnd) else answer
             for index, (position, _) in enumerate(positions)
         ]
 

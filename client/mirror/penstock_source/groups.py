@@ -32,18 +32,18 @@ _SLOWNESS_FACTOR = 3
 async def read_groups(caller: AdminCaller, group_ids: Collection[str] | None) -> list[SourceGroup]:
     """Return those of these groups that exist, by id. None means all that the user may see. Raises PenstockError."""
     listed = {} if group_ids is not None else {one.group_id: one.members for one in await list_groups(caller, None)}
-    found: dict[str, SourceGroup] = {}
+    groups: dict[str, SourceGroup] = {}
 
     async def read(group_id: str) -> None:
         try:
             members = listed[group_id] if group_ids is None else await _members(caller, group_id)
-            found[group_id] = await _with_offsets(caller, group_id, members, settled=group_ids is not None)
+            groups[group_id] = await _with_offsets(caller, group_id, members, settled=group_ids is not None)
         except UnknownGroupError:
             return
 
     wanted = sorted(set(listed if group_ids is None else group_ids))
     await for_each(wanted, read, min(GROUPS_AT_ONCE, len(wanted)))
-    return [found[group_id] for group_id in wanted if group_id in found]
+    return [groups[group_id] for group_id in wanted if group_id in groups]
 
 
 async def _members(caller: AdminCaller, group_id: str) -> int:
