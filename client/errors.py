@@ -259,18 +259,18 @@ def access_denied(user: str, operation: str, name: str, resource_type: str = "TO
 
 def naming(operation: str, error: PenstockError) -> PenstockError:
     """Rewrite a denial of DESCRIBE as one of `operation`, which implies DESCRIBE, so that one new ACL is enough."""
-    refused = error.metadata
-    if not isinstance(error, AccessDeniedError) or refused.get("operation") != "DESCRIBE":
+    denial = error.metadata
+    if not isinstance(error, AccessDeniedError) or denial.get("operation") != "DESCRIBE":
         return error
-    return access_denied(refused["user"], operation, refused["resource"], refused["resource_type"])
+    return access_denied(denial["user"], operation, denial["resource"], denial["resource_type"])
 
 
 def with_name(error: PenstockError, topic_id: bytes, topic: str) -> PenstockError:
     """Put the topic's name into an error that has only its id. Nodes hide names from users who may not see them."""
-    refused = error.metadata
-    if not isinstance(error, AccessDeniedError) or refused.get("resource") != topic_id.hex():
+    denial = error.metadata
+    if not isinstance(error, AccessDeniedError) or denial.get("resource") != topic_id.hex():
         return error
-    return access_denied(refused["user"], refused["operation"], topic)
+    return access_denied(denial["user"], denial["operation"], topic)
 
 
 def denied_topic(error: PenstockError | None) -> str | None:

@@ -206,23 +206,23 @@ def _watch_skipping(finalizer: Any) -> None:
 def _close_before_signal(number: int, /) -> None:
     """Close the producers if uvicorn raises a signal that ends the process. No signal ends a container's PID 1."""
     is_uvicorn = sys._getframe(1).f_globals.get("__name__") == "uvicorn.server"  # noqa: SLF001 - it is documented
-    ends = signal.getsignal(number) is signal.SIG_DFL
+    is_fatal = signal.getsignal(number) is signal.SIG_DFL
     if is_uvicorn and os.getpid() > 1 and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
         # systemd and Ctrl-C signal each process, and the parent then sends SIGTERM to its workers.
         _watched.add("uvicorn")
-        hold_back(signal.SIGTERM, (lambda _: None) if ends else lambda again: _close_and_die(again, UVICORN_S))
-    if not (is_uvicorn and ends and os.getpid() > 1):
+        hold_back(signal.SIGTERM, (lambda _: None) if is_fatal else lambda again: _close_and_die(again, UVICORN_S))
+    if not (is_uvicorn and is_fatal and os.getpid() > 1):
         _raise_signal(number)
         return
-    here = [one for one in _running() if one.loop is asyncio._get_running_loop()]  # noqa: SLF001 - asyncio exports it
-    if any(one.is_busy() for one in here):  # they need this loop to go on
-        for one in here:
+    on_this_loop = [one for one in _running() if one.loop is asyncio._get_running_loop()]  # noqa: SLF001 - asyncio exports it
+    if any(one.is_busy() for one in on_this_loop):  # they need this loop to go on
+        for one in on_this_loop:
             _LastTask(one.close(UVICORN_S, EXITING))
         ending = threading.Thread(target=_close_and_die, args=(number, UVICORN_S, list(_open)), daemon=True)
         ending.start()  # the program may block the loop from now on
         _LastTask(asyncio.to_thread(ending.join))
     else:
-        for one in here:
+        for one in on_this_loop:
             _give_up(one, EXITING)
         _close_and_die(number, UVICORN_S)
 
@@ -256,9 +256,11 @@ def _child_ends() -> None:
 
 
 def _close_after_threads() -> None:
-    own = threading.current_thread()
-    while others := [one for one in threading.enumerate() if one is not own and not one.daemon and one.is_alive()]:
-        others[0].join()
+    this_thread = threading.current_thread()
+    while other_threads := [
+        one for one in threading.enumerate() if one is not this_thread and not one.daemon and one.is_alive()
+    ]:
+        other_threads[0].join()
     close_all()
 
 
@@ -303,9 +305,9 @@ class _ProgramHandler:
         try:
             self.handler(number, frame)
         except BaseException:
-            is_about_to = frame is not None and frame.f_code.co_name == "_exit_function"
+            is_about_to_exit = frame is not None and frame.f_code.co_name == "_exit_function"
             is_exiting = sys.modules["multiprocessing.util"].is_exiting()  # newer Pythons say so only after the threads
-            if is_about_to or is_exiting or not threading.main_thread().is_alive():
+            if is_about_to_exit or is_exiting or not threading.main_thread().is_alive():
                 close_all(TERMINATED_S)
             raise
 

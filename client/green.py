@@ -126,29 +126,29 @@ def own_running_loop() -> Iterator[None]:
     database queries and asyncio.run refuses to start.
     """
     greenlet = importlib.import_module("greenlet")
-    own, hidden, is_active = greenlet.getcurrent(), None, True
+    this_greenlet, hidden_loop, is_active = greenlet.getcurrent(), None, True
 
     def swap() -> None:
-        nonlocal hidden
+        nonlocal hidden_loop
         running = asyncio._get_running_loop()  # noqa: SLF001 - asyncio exports both for event loops
-        asyncio._set_running_loop(hidden)  # noqa: SLF001 - as above
-        hidden = running
+        asyncio._set_running_loop(hidden_loop)  # noqa: SLF001 - as above
+        hidden_loop = running
 
     def trace(event: str, greenlets: tuple[object, object]) -> None:
-        if is_active and own in greenlets:
+        if is_active and this_greenlet in greenlets:
             swap()
-        if former is not None:
-            former(event, greenlets)
+        if previous_tracer is not None:
+            previous_tracer(event, greenlets)
 
     swap()
-    former = greenlet.settrace(trace)
+    previous_tracer = greenlet.settrace(trace)
     try:
         yield
     finally:
         swap()
         is_active = False
         if greenlet.gettrace() is trace:  # else a later tracer calls this one
-            greenlet.settrace(former)
+            greenlet.settrace(previous_tracer)
 
 
 def raise_in_main(error: BaseException) -> None:

@@ -23,6 +23,7 @@ MAX_LINES = 10_000
 """The most lines that are queued. Beyond it, the background thread waits, or writes to stderr if a handler is stuck."""
 STUCK_MS = 2000
 lines: deque[SimpleNamespace] = deque()
+# `call` is the original Logger.callHandlers. `diverted` has the ids of the threads whose log lines are queued.
 _state = SimpleNamespace(call=None, diverted=[])
 _stderr = logging.StreamHandler(sys.__stderr__)
 forks.in_child(lines.clear)

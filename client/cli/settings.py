@@ -121,9 +121,9 @@ def home() -> Path:
 
     Raises DevClusterError if the user has no home directory, as in some containers.
     """
-    own = os.environ.get("PENSTOCK_HOME")
-    if own:
-        return Path(own)
+    penstock_home = os.environ.get("PENSTOCK_HOME")
+    if penstock_home:
+        return Path(penstock_home)
     state = os.environ.get("XDG_STATE_HOME")
     try:
         return (Path(state) if state else Path.home() / ".local" / "state") / "penstock"
@@ -164,27 +164,29 @@ def command(
     `changes` something says which cluster it has reached; the default is true for commands that take --dry-run or
     --yes.
     """
-    refused = set() if records else {Format.JSONL} if sheet else {Format.JSONL, Format.CSV}
+    refused_formats = set() if records else {Format.JSONL} if sheet else {Format.JSONL, Format.CSV}
     connects = "bootstrap" in options
     for_clients = (*(("address_map",) if maps_addresses else ()), "cluster_id", *OPTIONS) if connects else ()
     accepted = ("format", *options, *for_clients)
     is_change = not {"dry_run", "yes"}.isdisjoint(options) if changes is None else changes
 
     def register(function: Callable[Concatenate[Settings, P], int]) -> Callable[Concatenate[Settings, P], int]:
-        own = list(inspect.signature(function).parameters.values())[1:]
+        own_parameters = list(inspect.signature(function).parameters.values())[1:]
         context = inspect.Parameter("context", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)
 
         @functools.wraps(function)
         def call(*, context: typer.Context, **arguments: Any) -> int:
             given = {option: arguments.pop(option) for option in accepted}
             settings = replace(_merge(context, given), changes=is_change)
-            if settings.format in refused:
+            if settings.format in refused_formats:
                 raise typer.BadParameter(f"--format {settings.format} does not apply to `{context.command_path}`")
             with settings.tls() if connects else nullcontext():
                 return function(settings, **arguments)  # type: ignore[call-arg]  # as typer parsed them
 
-        named = [parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in own]
-        signature = inspect.Signature([context, *named, *parameters_for(accepted, records=records, sheet=sheet)])
+        keyword_parameters = [parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in own_parameters]
+        signature = inspect.Signature(
+            [context, *keyword_parameters, *parameters_for(accepted, records=records, sheet=sheet)]
+        )
         call.__signature__ = signature  # type: ignore[attr-defined]  # typer reads it
         app.command(name)(call)
         return function
@@ -193,11 +195,13 @@ def command(
 
 
 def _merge(context: typer.Context, given: dict[str, Any]) -> Settings:
-    before = Settings(**context.obj)
+    outer_settings = Settings(**context.obj)
     for field in fields(Settings):
-        if field.name not in given and getattr(before, field.name) != field.default:
+        if field.name not in given and getattr(outer_settings, field.name) != field.default:
             option = "bootstrap-server" if field.name == "bootstrap" else field.name.replace("_", "-")
             raise typer.BadParameter(f"--{option} does not apply to `{context.command_path}`")
     if given.get("format") is not None:
         given["format"] = Format(given["format"])
-    return replace(before, **{name: value for name, value in given.items() if value != getattr(Settings(), name)})
+    return replace(
+        outer_settings, **{name: value for name, value in given.items() if value != getattr(Settings(), name)}
+    )

@@ -87,9 +87,9 @@ class TopicCopier:
 
     async def _transaction(self) -> None:
         clock = asyncio.get_running_loop().time
-        copied, until = 0, clock() + TRANSACTION_S
+        copied, deadline_s = 0, clock() + TRANSACTION_S
         async with self._producer.transaction(self._consumer) as tx:
-            while clock() < until and not self._is_stopped:
+            while clock() < deadline_s and not self._is_stopped:
                 self._pause_those_ahead()
                 self._queue.add(await self._consumer.poll(POLL_RECORDS, POLL_S))
                 records = self._queue.take(self._parts, self._is_read)
@@ -97,9 +97,14 @@ class TopicCopier:
                 copied += len(records)
                 if not self._queue and all(map(self._is_read, self._parts)):
                     break
-            reached = {at: offset for at, offset in self._reached().items() if offset > self._offsets.get(at, -1)}
+            reached = {
+                partition: offset
+                for partition, offset in self._reached().items()
+                if offset > self._offsets.get(partition, -1)
+            }
             await tx.commit_offsets(
-                self._consumer, {TopicPartition(self._source, at): to for at, to in reached.items()}
+                self._consumer,
+                {TopicPartition(self._source, partition): next_offset for partition, next_offset in reached.items()},
             )
         self._offsets |= reached
         self.copied += copied
@@ -126,17 +131,17 @@ class TopicCopier:
     def _reached(self) -> dict[int, int]:
         """Return the offset of the next record to copy, of each partition."""
         return {
-            at: self._consumer.position(TopicPartition(self._source, at)) if waiting is None else waiting
-            for _, at in self._consumer.assignment()
-            for waiting in [self._queue.next_offset(at)]
+            index: self._consumer.position(TopicPartition(self._source, index)) if waiting is None else waiting
+            for _, index in self._consumer.assignment()
+            for waiting in [self._queue.next_offset(index)]
         }
 
     def _is_read(self, partition: int) -> bool:
         """Return whether a partition's range was read to its end, so that the merge need not wait for it."""
         source_partition = TopicPartition(self._source, partition)
         is_assigned = source_partition in self._consumer.assignment()
-        at = self._consumer.position(source_partition) if is_assigned else self._offsets.get(partition, 0)
-        return partition not in self._parts or at >= self._parts[partition].stop
+        position = self._consumer.position(source_partition) if is_assigned else self._offsets.get(partition, 0)
+        return partition not in self._parts or position >= self._parts[partition].stop
 
 
 # ---- Finds or creates the topic that a copy is written to.
@@ -163,13 +168,13 @@ async def find_target(
     Raises InvalidRequestError if it exists with another number of partitions than wanted.
     """
     try:
-        found = await admin.describe_topic(name)
+        existing = await admin.describe_topic(name)
     except UnknownTopicError:
         return await _create(admin, source, name, partitions, validate_only=validate_only)
-    if partitions not in (None, len(found.partitions)):
-        text = f"topic {name!r} exists, and has {len(found.partitions)} partitions instead of {partitions}"
+    if partitions not in (None, len(existing.partitions)):
+        text = f"topic {name!r} exists, and has {len(existing.partitions)} partitions instead of {partitions}"
         raise InvalidRequestError(Reason.INVALID_ARGUMENT, text)
-    return CopyTargetTopic(found, is_new=False)
+    return CopyTargetTopic(existing, is_new=False)
 
 
 async def _create(
@@ -177,7 +182,7 @@ async def _create(
 ) -> CopyTargetTopic:
     config = {setting: getattr(source.config, setting) for setting in TopicConfig.__dataclass_fields__}
     del config["mirror"], config["restoring"]  # they say who fills the source, and would keep this copy out
-    later = {setting: config.pop(setting) for setting in LATER if setting in config}
+    deferred = {setting: config.pop(setting) for setting in LATER if setting in config}
     notes = []
     if "delete" not in source.config.cleanup_policy and (source.config.retention_ms or source.config.retention_bytes):
         del config["retention_ms"], config["retention_bytes"]  # only programs for Kafka may set them there
@@ -185,7 +190,7 @@ async def _create(
     created = await admin.create_topic(
         name, partitions or len(source.partitions), source.replication_factor, config, validate_only=validate_only
     )
-    changed = [f"--config {setting}={value}" for setting, value in later.items()
+    changed = [f"--config {setting}={value}" for setting, value in deferred.items()
                if value != getattr(created.config, setting)]  # fmt: skip
     text = f"some settings of {source.name} would change or refuse old records. Set them when the copy is complete: "
     text += command_line("penstock topic alter", name, options=" ".join(changed))

@@ -71,9 +71,9 @@ class KeyDistribution:
 
 def spread_of(tally: KeyCounter, logs: Iterable[LogSize], shown_keys: int, *, is_complete: bool) -> KeyDistribution:
     """Turn the counts into shares. If all records were read (`is_complete`), `logs` supply only the sizes in bytes."""
-    read = tally.partitions
+    counts = tally.partitions
     if is_complete:
-        logs = [one._replace(records=read[one.partition].read if one.partition in read else 0) for one in logs]
+        logs = [one._replace(records=counts[one.partition].read if one.partition in counts else 0) for one in logs]
     logs = list(logs)
     total = max(1, sum(records for _, records, _ in logs))
     records, size = tally.records or 1, tally.size or 1
@@ -84,12 +84,13 @@ def spread_of(tally: KeyCounter, logs: Iterable[LogSize], shown_keys: int, *, is
         )
         for one in heavy.heaviest(shown_keys)
     ]
+    # The keys after the first `shown_keys` are heavy only in bytes. They stay if their records are large.
     keys[shown_keys:] = [one for one in keys[shown_keys:] if one.size_share >= 2 * one.records_share]
     return KeyDistribution(
-        tuple(PartitionShare(at, count, held, count / total) for at, count, held in logs),
+        tuple(PartitionShare(partition, count, size_bytes, count / total) for partition, count, size_bytes in logs),
         tuple(keys),
         max(heavy.missing_records / records, heavy.missing_size / size),
-        sum(one.read for one in read.values()),
+        sum(one.read for one in counts.values()),
         is_complete,
         tally.keyless / records,
         different.count,
@@ -136,9 +137,9 @@ def advise(topic: str, spread: KeyDistribution, name: Callable[[bytes], str]) ->
     """Return the findings, the most important first. `name` formats a key."""
     if not spread.records:
         return [KeySkewAdvice(KeySkewFinding.EMPTY, "there are no records yet")]
-    found = [*_heavy(spread, name)] or [*_uneven(spread)]
-    found += [*_idle(spread), *_elsewhere(topic, spread), *_keyless(spread)]
-    return found or [KeySkewAdvice(KeySkewFinding.EVEN, "the keys are spread well: nothing to do")]
+    findings = [*_heavy(spread, name)] or [*_uneven(spread)]
+    findings += [*_idle(spread), *_elsewhere(topic, spread), *_keyless(spread)]
+    return findings or [KeySkewAdvice(KeySkewFinding.EVEN, "the keys are spread well: nothing to do")]
 
 
 def percent(share: float) -> str:
@@ -160,12 +161,12 @@ def _heavy(spread: KeyDistribution, name: Callable[[bytes], str]) -> Iterator[Ke
     """Find keys that make their partition a bottleneck: with such a key, it has BUSY times the average load."""
     if len(spread.partitions) == 1:
         return
-    least = (BUSY - 1) / (len(spread.partitions) - 1)
-    keys = [one for one in spread.keys if one.partition is not None and _weight(one) >= least]
+    min_share = (BUSY - 1) / (len(spread.partitions) - 1)
+    keys = [one for one in spread.keys if one.partition is not None and _weight(one) >= min_share]
     keys = [one for one in keys if _weight(one) * 2 >= max(map(_weight, keys))][:SHOWN_KEYS]
     if not keys:
         return
-    texts = [f"key `{name(key.key)}` has {_most(key)}" for key in keys]
+    texts = [f"key `{name(key.key)}` has {_share_text(key)}" for key in keys]
     where = named(sorted({key.partition for key in keys if key.partition is not None}))
     yield KeySkewAdvice(
         KeySkewFinding.HEAVY_KEY,
@@ -178,25 +179,25 @@ def _weight(key: HeavyKeyShare) -> float:
     return max(key.records_share, key.size_share)
 
 
-def _most(key: HeavyKeyShare) -> str:
+def _share_text(key: HeavyKeyShare) -> str:
     if key.records_share * 2 >= key.size_share:
         return f"{percent(key.records_share)} of the records"
     return f"{percent(key.size_share)} of the bytes"
 
 
 def _uneven(spread: KeyDistribution) -> Iterator[KeySkewAdvice]:
-    most = max(spread.partitions, key=lambda one: one.records)
-    times = most.share * len(spread.partitions)
+    top = max(spread.partitions, key=lambda one: one.records)
+    times = top.share * len(spread.partitions)
     is_known = spread.records >= FEW_RECORDS and spread.keyless_share < 0.5  # producers fill one batch after the other
-    if times >= UNEVEN and is_known and _most_possible(spread) == len(spread.partitions):
+    if times >= UNEVEN and is_known and _usable_partitions(spread) == len(spread.partitions):
         yield KeySkewAdvice(
             KeySkewFinding.UNEVEN,
-            f"partition {most.partition} has {times:.1f} times the average, and no single key is the cause: busy keys "
+            f"partition {top.partition} has {times:.1f} times the average, and no single key is the cause: busy keys "
             "meet there by chance, or producers name the partition. Another number of partitions spreads the keys anew",
         )
 
 
-def _most_possible(spread: KeyDistribution) -> int:
+def _usable_partitions(spread: KeyDistribution) -> int:
     """How many partitions can have records."""
     partitions = len(spread.partitions)
     return partitions if spread.keyless_share else min(partitions, spread.different_keys)
@@ -206,7 +207,7 @@ def _idle(spread: KeyDistribution) -> Iterator[KeySkewAdvice]:
     idle = [one.partition for one in spread.partitions if not one.records]
     if not idle:
         return
-    if spread.is_complete and _most_possible(spread) < len(spread.partitions):
+    if spread.is_complete and _usable_partitions(spread) < len(spread.partitions):
         count = spread.different_keys
         text = f"there {'is' if count == 1 else 'are'} only {count} different key{'s' * (count != 1)}"
         yield KeySkewAdvice(KeySkewFinding.FEW_KEYS, f"{text}, so {named(idle)} cannot get records. Choose a finer key")

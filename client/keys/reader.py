@@ -56,7 +56,7 @@ class _KeySampleReader:
         """Read these windows, at the same time."""
         clock = asyncio.get_running_loop().time
         await self._consumer.assign({TopicPartition(self._topic, at): one.start for at, one in windows.items()})
-        heard = clock()
+        last_batch_s = clock()
         while windows:
             batches = await self._consumer.poll_batches(timeout=POLL_S)
             for batch in batches:
@@ -65,10 +65,10 @@ class _KeySampleReader:
                 self._consumer.pause(TopicPartition(self._topic, partition))
                 self._on_read(len(windows.pop(partition)))
             if batches:
-                heard = clock()
-            elif clock() > heard + self._timeout_s:
-                late = ", ".join(map(str, sorted(windows)))
-                text = f"nothing came from partition {late} of {self._topic!r} for {self._timeout_s:g} s"
+                last_batch_s = clock()
+            elif clock() > last_batch_s + self._timeout_s:
+                silent_partitions = ", ".join(map(str, sorted(windows)))
+                text = f"nothing came from partition {silent_partitions} of {self._topic!r} for {self._timeout_s:g} s"
                 raise RequestTimeoutError(Reason.NOT_SERVING, f"{text}; see `penstock cluster health`")
 
     def _position(self, partition: int) -> int:

@@ -40,27 +40,27 @@ class PartitionSamplePlan(NamedTuple):
 
 def select(extents: Iterable[PartitionBounds], wanted: int | None) -> dict[int, PartitionSamplePlan]:
     """Return what to read of each partition that has offsets: about `wanted` records in all, or all if it is None."""
-    filled = [extent for extent in extents if extent.start < extent.end]
-    total = sum(extent.records for extent in filled)
+    non_empty = [bounds for bounds in extents if bounds.start < bounds.end]
+    total = sum(bounds.records for bounds in non_empty)
     share = 1.0 if wanted is None else wanted / max(1, total)
-    count = min(MOST_WINDOWS, max(LEAST_WINDOWS, WINDOWS // max(1, len(filled))))
-    return {extent.partition: _selection(extent, share, count) for extent in filled}
+    count = min(MOST_WINDOWS, max(LEAST_WINDOWS, WINDOWS // max(1, len(non_empty))))
+    return {bounds.partition: _selection(bounds, share, count) for bounds in non_empty}
 
 
-def _selection(extent: PartitionBounds, share: float, count: int) -> PartitionSamplePlan:
-    length = extent.end - extent.start
-    share = max(share, LEAST_RECORDS / max(1, extent.records))
+def _selection(bounds: PartitionBounds, share: float, count: int) -> PartitionSamplePlan:
+    length = bounds.end - bounds.start
+    share = max(share, LEAST_RECORDS / max(1, bounds.records))
     if share >= 1 or length < 2 * count:
-        return PartitionSamplePlan((range(extent.start, extent.end),), 1)
-    windows = tuple(_windows(extent, max(1, round(length * share / count)), count))
+        return PartitionSamplePlan((range(bounds.start, bounds.end),), 1)
+    windows = tuple(_windows(bounds, max(1, round(length * share / count)), count))
     return PartitionSamplePlan(windows, length / sum(map(len, windows)))
 
 
-def _windows(extent: PartitionBounds, size: int, count: int) -> Iterator[range]:
+def _windows(bounds: PartitionBounds, size: int, count: int) -> Iterator[range]:
     """Divide the partition into `count` parts, and choose a window somewhere in each."""
-    length = extent.end - extent.start
+    length = bounds.end - bounds.start
     for number in range(count):
-        begin, end = (extent.start + length * boundary // count for boundary in (number, number + 1))
+        begin, end = (bounds.start + length * boundary // count for boundary in (number, number + 1))
         begin += int((number + 1) * _GOLDEN % 1 * (end - begin - size + 1))
         yield range(begin, min(begin + size, end))
 

@@ -66,11 +66,11 @@ class HeavyKeySketch:
                 keys[identity] = (records * weight, size * weight, partition)
                 new_keys.append(key)
                 continue
-            before, bytes_before, where = known
-            if where not in (partition, SEVERAL):
-                where = SEVERAL
+            records_before, bytes_before, key_partition = known
+            if key_partition not in (partition, SEVERAL):
+                key_partition = SEVERAL
                 new_keys.append(key)
-            keys[identity] = (before + records * weight, bytes_before + size * weight, where)
+            keys[identity] = (records_before + records * weight, bytes_before + size * weight, key_partition)
         while len(self._keys) > self._capacity:
             self._drop_light()
         return new_keys
@@ -221,8 +221,8 @@ class KeyCounter:
             if headers:
                 size += sum(len(name) + len(content or b"") for name, content in headers)
             if key in counted:
-                before, bytes_before = counted[key]
-                counted[key] = before + 1, bytes_before + size
+                records_before, bytes_before = counted[key]
+                counted[key] = records_before + 1, bytes_before + size
             else:
                 counted[key] = 1, size
         total = self.partitions.setdefault(partition, PartitionSampleCounts())

@@ -228,10 +228,10 @@ class DevCluster:
             data_dir = self.data_dir(node.node_id)
             shutil.rmtree(data_dir, ignore_errors=True)
             folder.mkdir(exist_ok=True)
-            founds = node in self.plan.voters and not (folder / "replaced").exists()
-            founding = "--new-cluster" if founds else "--join"
+            is_founder = node in self.plan.voters and not (folder / "replaced").exists()
+            mode_option = "--new-cluster" if is_founder else "--join"
             options = ["--data-dir", str(data_dir), "--node-id", str(node.node_id)]
-            command = [*self.program, "format", *options, "--cluster-id", self.plan.cluster_id, founding]
+            command = [*self.program, "format", *options, "--cluster-id", self.plan.cluster_id, mode_option]
             quiet = subprocess.DEVNULL
             process = subprocess.Popen(command, stdout=quiet, stderr=subprocess.PIPE, text=True)  # noqa: S603  ours
             running.append((node, process))
@@ -247,10 +247,10 @@ class DevCluster:
         settings = security.settings_of(self.home, node.node_id) if self.plan.secure else ""
         text = node_config(self.plan, node, self.data_dir(node.node_id)) + settings
         file, planned = folder / "node.toml", folder / "node.toml.planned"
-        former = planned.read_text() if planned.exists() and file.exists() else None
-        if former == text:
+        last_planned = planned.read_text() if planned.exists() and file.exists() else None
+        if last_planned == text:
             return
-        if former is not None and file.read_text(errors="replace") != former:
+        if last_planned is not None and file.read_text(errors="replace") != last_planned:
             file.replace(folder / "node.toml.former")
         file.write_text(text)
         planned.write_text(text)
@@ -324,11 +324,11 @@ class DevCluster:
     def stop(self, node_ids: Collection[int] | None = None, timeout_s: float = STOP_TIMEOUT_S) -> list[int]:
         """Stop these nodes (default: all) with SIGTERM, after `timeout_s` with SIGKILL. Returns the ids killed."""
         running = [n for n in (self.node_ids if node_ids is None else node_ids) if self.signal(n, signal.SIGTERM)]
-        late = self._wait_gone(running, timeout_s)
-        for node_id in late:
+        still_running = self._wait_gone(running, timeout_s)
+        for node_id in still_running:
             self.signal(node_id, signal.SIGKILL)
-        self._check_gone(late)
-        return late
+        self._check_gone(still_running)
+        return still_running
 
     def _check_gone(self, killed: Collection[int]) -> None:
         if left := self._wait_gone(killed, GONE_TIMEOUT_S):

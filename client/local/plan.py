@@ -100,10 +100,15 @@ class ClusterPlan:
         The gRPC client ports follow after the Kafka and peer ports of all nodes. A Kafka port forwards gRPC clients
         there.
         """
-        behind = base_port + 2 * len(self.nodes)
+        first_client_port = base_port + 2 * len(self.nodes)
         nodes = [
-            replace(node, kafka_port=base_port + 2 * at, peer_port=base_port + 2 * at + 1, client_port=behind + at)
-            for at, node in enumerate(self.nodes)
+            replace(
+                node,
+                kafka_port=base_port + 2 * index,
+                peer_port=base_port + 2 * index + 1,
+                client_port=first_client_port + index,
+            )
+            for index, node in enumerate(self.nodes)
         ]
         return replace(self, nodes=tuple(nodes))
 

@@ -28,13 +28,13 @@ def free_ports(count: int) -> list[Port]:
     The ports are reserved until this program ends or has found _MOST_RESERVED more: no other program gets them from
     this function, although nothing listens on them yet.
     """
-    found: set[Port] = set()
+    ports: set[Port] = set()
     for _ in range(_ATTEMPTS):
-        if len(found) == count:
-            return sorted(found)
+        if len(ports) == count:
+            return sorted(ports)
         port = _FIRST + secrets.randbelow(_LAST - _FIRST)
         if not port_in_use(port) and _reserve(port):
-            found.add(port)
+            ports.add(port)
     raise OSError(f"cannot find {count} free ports between {_FIRST} and {_LAST}")
 
 
@@ -43,20 +43,20 @@ def ports_from(first: Port, count: int, besides: Collection[Port] = ()) -> list[
 
     Those in `besides` are not free.
     """
-    found: list[Port] = []
+    ports: list[Port] = []
     for port in range(first, first + _ATTEMPTS):
-        if len(found) == count:
-            return found
+        if len(ports) == count:
+            return ports
         if port not in besides and not port_in_use(port) and _reserve(port):
-            found.append(port)
+            ports.append(port)
     raise OSError(f"cannot find {count} free ports from {first} on")
 
 
 def _reserve(port: Port) -> bool:
     """Reserve a port. Returns False if another program has reserved it, or this one has before."""
-    if port in _reserved or (mark := _system.reserve_port(port)) is None:
+    if port in _reserved or (descriptor := _system.reserve_port(port)) is None:
         return False
-    _reserved[port] = mark
+    _reserved[port] = descriptor
     if len(_reserved) > _MOST_RESERVED:
         os.close(_reserved.pop(next(iter(_reserved))))
     return True

@@ -31,8 +31,10 @@ def prepare(home: Path, host: str, node_ids: Iterable[int]) -> None:
     now, path = datetime.now(UTC).replace(microsecond=0), (home / FOLDER).absolute()
     folder = CertificateFolder(path, now, CertificateLifetimes(LIFETIME, AUTHORITY_LIFETIME))
     folder.add([NodeHostnames(node_id, (host,)) for node_id in node_ids], [ADMINISTRATOR])
-    both = (path / f"{ADMINISTRATOR}-key.pem").read_bytes() + (path / f"{ADMINISTRATOR}.pem").read_bytes()
-    replace_file(path / "kafka.pem", both, 0o600)
+    key_and_certificate = (path / f"{ADMINISTRATOR}-key.pem").read_bytes() + (
+        path / f"{ADMINISTRATOR}.pem"
+    ).read_bytes()
+    replace_file(path / "kafka.pem", key_and_certificate, 0o600)
     replace_file(path / KAFKA_SETTINGS, _kafka_settings(path).encode(), 0o600)
 
 

@@ -134,10 +134,12 @@ class ConsoleProducer:
         size: int | None,
     ) -> None:
         self.tally = DeliveryCounters()
+        """The counts of sent, acknowledged and failed records."""
         self._target = target
         self._entries = entries
         self._reading = reading
         self._size = size
+        """The size of the input in bytes, or None if it is not known, as for a pipe."""
 
     def run(self) -> InputStoppedError | None:
         """Send everything and wait for all acknowledgements. Returns why reading stopped early, or None."""
@@ -163,14 +165,14 @@ class ConsoleProducer:
                 raise self._stopped(reason) from reason
 
     def _stopped(self, reason: BaseException) -> InputStoppedError:
-        tally = self.tally
+        counters = self.tally
         if isinstance(reason, InputStoppedError):
             return reason
-        position = tally.next if tally.sent else None
+        position = counters.next if counters.sent else None
         if isinstance(reason, InputError) and reason.line is not None:
             return InputStoppedError(f"{reason}; this line and the rest were not sent", position)
         why = str(reason) if isinstance(reason, InputError) else "interrupted"
-        location = f" after {self._reading.place(tally.last_line)}" if tally.last_line else ""
+        location = f" after {self._reading.place(counters.last_line)}" if counters.last_line else ""
         return InputStoppedError(why + location, position)
 
     def _progress(self) -> tuple[int, str]:
@@ -264,8 +266,10 @@ def how_to_go_on(tally: DeliveryCounters, stopped: InputStoppedError, progress: 
     if failed is not None and failed < position:
         text += f"; to repeat also what was not acknowledged, with {_rest(failed, progress)}"
         position = failed
-    twice = position.number <= tally.last_acknowledged
-    return text + ("; some records after it are in the topic already, and will be there twice." if twice else ".")
+    has_duplicates = position.number <= tally.last_acknowledged
+    return text + (
+        "; some records after it are in the topic already, and will be there twice." if has_duplicates else "."
+    )
 
 
 def _rest(position: InputPosition, progress: InputProgress) -> str:
@@ -278,19 +282,19 @@ def _rest(position: InputPosition, progress: InputProgress) -> str:
     return f"--from-line {position.line}{instead}"
 
 
-def _failure_lines(tally: DeliveryCounters, progress: InputProgress) -> Iterable[str]:
-    for line, error in tally.shown:
+def _failure_lines(counters: DeliveryCounters, progress: InputProgress) -> Iterable[str]:
+    for line, error in counters.shown:
         yield f"{progress.place(line)}: {error}"
-    hidden = tally.failed + tally.unknown - len(tally.shown)
+    hidden = counters.failed + counters.unknown - len(counters.shown)
     if hidden:
         yield f"and {hidden:,} more"
 
 
-def _error_of(tally: DeliveryCounters, stopped: InputStoppedError | None, progress: InputProgress) -> dict[str, Any]:
+def _error_of(counters: DeliveryCounters, stopped: InputStoppedError | None, progress: InputProgress) -> dict[str, Any]:
     if stopped:
         location = {} if stopped.position is None else _location_fields(stopped.position, progress)
         return {"reason": "INPUT", "message": str(stopped), "metadata": location}
-    line, error = tally.shown[0]
+    line, error = counters.shown[0]
     document = error_document(error)
     return document | {"metadata": document["metadata"] | {"line": str(line)}}
 
@@ -311,7 +315,7 @@ SHOWN_CHARACTERS = 1_000
 def show_first(target: ProduceDestination, entries: Iterable[InputRecord | None], progress: InputProgress) -> int:
     """Show the first records, and what is wrong with the input. Nothing is sent."""
     settings = target.settings
-    first: list[InputRecord] = []
+    first_records: list[InputRecord] = []
     count, problem = 0, None
     try:
         for entry in entries:
@@ -319,19 +323,19 @@ def show_first(target: ProduceDestination, entries: Iterable[InputRecord | None]
                 continue
             count += 1
             if count <= SHOWN:
-                first.append(target.placed(entry))
+                first_records.append(target.placed(entry))
             if count == SHOWN and not settings.is_json:
-                show(settings, {}, _table(first))  # at once, because the rest may take minutes
+                show(settings, {}, _table(first_records))  # at once, because the rest may take minutes
     except InputError as error:
         problem = str(error)
     say_notes(progress)
     if settings.is_json:
         document = {"topic": target.topic, "dry_run": True, "records": count, "skipped_blank": progress.skipped}
-        wrong = {"error": {"reason": "INPUT", "message": problem, "metadata": {}}} if problem else {}
-        show(settings, document | {"first": [_document(entry) for entry in first]} | wrong)
+        error_fields = {"error": {"reason": "INPUT", "message": problem, "metadata": {}}} if problem else {}
+        show(settings, document | {"first": [_document(entry) for entry in first_records]} | error_fields)
     else:
         if count < SHOWN:
-            show(settings, {}, _table(first))
+            show(settings, {}, _table(first_records))
         if problem:
             say(f"penstock: {problem}")
         would = "before it " if problem else ""
@@ -454,7 +458,7 @@ def produce(  # noqa: PLR0913  the options of the command
     if topic is not None and name is not None:  # with --topic, the first argument is a file already
         files = [Path(name), *(files or ())]
         name = None
-    wanted = one_topic(name, topic)
+    topic_name = one_topic(name, topic)
     for option, value, choices in (("--acks", acks, ACKS), ("--compression", compression, COMPRESSIONS)):
         if value not in choices:
             raise typer.BadParameter(f"{value!r} is not one of {', '.join(choices)}", param_hint=option)
@@ -494,12 +498,12 @@ def produce(  # noqa: PLR0913  the options of the command
         },
     )
     progress = InputProgress()
-    target = ProduceDestination(settings, wanted, partition, options)
+    target = ProduceDestination(settings, topic_name, partition, options)
     if settings.dry_run:
         return show_first(target, source.entries(progress), progress)
     producer = ConsoleProducer(target, source.entries(progress), progress, size_of(source.files))
     stopped = producer.run()
-    summarize(settings, producer.tally, wanted, stopped, progress)
+    summarize(settings, producer.tally, topic_name, stopped, progress)
     return EXIT_FAILED if stopped or producer.tally.failed or producer.tally.unknown else EXIT_OK
 
 

@@ -66,8 +66,8 @@ def list_(
     """
 
     async def once(admin: Admin) -> int:
-        found = await admin.list_subjects(prefix, include_deleted=deleted)
-        show(settings, _list_document(found), _list_table(found))
+        subjects = await admin.list_subjects(prefix, include_deleted=deleted)
+        show(settings, _list_document(subjects), _list_table(subjects))
         return EXIT_OK
 
     return ask(settings, once)
@@ -89,14 +89,16 @@ def show_(
     """
     if (subject is None) == (schema_id is None) or (schema_id is not None and version is not None):
         raise typer.BadParameter("name a subject, as in `orders-value`, or give --id")
-    wanted = cast("str | int", subject if schema_id is None else schema_id)
+    subject_or_id = cast("str | int", subject if schema_id is None else schema_id)
 
     async def once(admin: Admin) -> int:
-        found = await admin.get_schema(wanted, version, include_deleted=schema_id is not None or version is not None)
+        schema = await admin.get_schema(
+            subject_or_id, version, include_deleted=schema_id is not None or version is not None
+        )
         if settings.format in {Format.JSON, Format.TSV}:
-            show(settings, _document(found))
+            show(settings, _document(schema))
         else:
-            print(_readable(found.text).rstrip("\n"))
+            print(_readable(schema.text).rstrip("\n"))
         return EXIT_OK
 
     return ask(settings, once)
@@ -111,14 +113,18 @@ def register(
     \b
     Example: penstock schema register order.avsc --subject orders-value
     """
-    text, kind, references = _given(file, type_, reference)
+    text, kind, references = _read_schema(file, type_, reference)
 
     async def once(admin: Admin) -> int:
         if settings.dry_run:
-            found = await admin.check_schema(subject, text, format=kind, references=references)
-            return _report(settings, file, subject, found)
-        made = await admin.register_schema(subject, text, format=kind, references=references)
-        show(settings, _document(made), f"{file} is version {made.version} of {subject}, with id {made.id}")
+            schema_check = await admin.check_schema(subject, text, format=kind, references=references)
+            return _report(settings, file, subject, schema_check)
+        registered = await admin.register_schema(subject, text, format=kind, references=references)
+        show(
+            settings,
+            _document(registered),
+            f"{file} is version {registered.version} of {subject}, with id {registered.id}",
+        )
         return EXIT_OK
 
     return ask(settings, once)
@@ -138,12 +144,12 @@ def check(
     \b
     Example: penstock schema check order.avsc --subject orders-value
     """
-    text, kind, references = _given(file, type_, reference)
+    text, kind, references = _read_schema(file, type_, reference)
 
     async def once(admin: Admin) -> int:
-        found = await admin.check_schema(subject, text, version=version, format=kind, references=references)
-        is_new = found.is_compatible and not await _has_versions(admin, subject)
-        return _report(settings, file, subject, found, is_new=is_new)
+        schema_check = await admin.check_schema(subject, text, version=version, format=kind, references=references)
+        is_new = schema_check.is_compatible and not await _has_versions(admin, subject)
+        return _report(settings, file, subject, schema_check, is_new=is_new)
 
     return ask(settings, once)
 
@@ -199,8 +205,8 @@ def delete(
 
     async def once(admin: Admin) -> int:
         deleted = await admin.delete_schemas(subject, version, permanent=permanent)
-        told = f"{subject}: deleted {'for good ' if permanent else ''}{_versions(deleted)}"
-        show(settings, {"subject": subject, "deleted": deleted, "permanent": permanent}, told)
+        message = f"{subject}: deleted {'for good ' if permanent else ''}{_versions(deleted)}"
+        show(settings, {"subject": subject, "deleted": deleted, "permanent": permanent}, message)
         return EXIT_OK
 
     return ask(settings, once)
@@ -209,7 +215,7 @@ def delete(
 # -- inside
 
 
-def _given(
+def _read_schema(
     file: Path, type_: SchemaFormatChoice | None, references: list[str] | None
 ) -> tuple[str, SchemaFormat, list[SchemaReference]]:
     """Return the text, format and references of the schema in `file`. A bad file is a usage error."""
@@ -241,36 +247,38 @@ async def _has_versions(admin: Admin, subject: str) -> bool:
     return any(one.subject == subject for one in (await admin.list_subjects(subject)).subjects)
 
 
-def _report(settings: Settings, file: Path, subject: str, found: SchemaCheck, *, is_new: bool = False) -> int:
+def _report(settings: Settings, file: Path, subject: str, schema_check: SchemaCheck, *, is_new: bool = False) -> int:
     document = {
         "subject": subject,
-        "compatible": found.is_compatible,
-        "compatibility": found.compatibility,
-        "problems": [{name: getattr(one, name) for name in type(one).__dataclass_fields__} for one in found.problems],
+        "compatible": schema_check.is_compatible,
+        "compatibility": schema_check.compatibility,
+        "problems": [
+            {name: getattr(one, name) for name in type(one).__dataclass_fields__} for one in schema_check.problems
+        ],
     }
-    level = found.compatibility.upper()
-    if found.is_compatible:
+    level = schema_check.compatibility.upper()
+    if schema_check.is_compatible:
         why = "which has no versions yet, so any schema does" if is_new else level
         show(settings, document, f"{file} fits {subject} ({why})")
         return EXIT_OK
-    rows = [(one.version, one.path or None, one.rule, one.message) for one in found.problems]
+    rows = [(one.version, one.path or None, one.rule, one.message) for one in schema_check.problems]
     show(settings, document, f"{file} does not fit {subject} ({level}):", OutputTable(PROBLEM_COLUMNS, rows))
     return EXIT_FAILED
 
 
-def _document(found: SchemaVersion) -> dict[str, Any]:
+def _document(schema: SchemaVersion) -> dict[str, Any]:
     return {
-        "subject": found.subject,
-        "version": found.version,
-        "id": found.id,
-        "type": found.format,
-        "schema": found.text,
-        "references": [{"name": r.name, "subject": r.subject, "version": r.version} for r in found.references],
-        "deleted": found.deleted,
+        "subject": schema.subject,
+        "version": schema.version,
+        "id": schema.id,
+        "type": schema.format,
+        "schema": schema.text,
+        "references": [{"name": r.name, "subject": r.subject, "version": r.version} for r in schema.references],
+        "deleted": schema.deleted,
     }
 
 
-def _list_document(found: SubjectList) -> dict[str, Any]:
+def _list_document(listing: SubjectList) -> dict[str, Any]:
     subjects = [
         {
             "subject": one.subject,
@@ -281,14 +289,14 @@ def _list_document(found: SubjectList) -> dict[str, Any]:
                 for each in one.versions
             ],
         }
-        for one in found.subjects
+        for one in listing.subjects
     ]
-    return {"compatibility": found.compatibility, "subjects": subjects}
+    return {"compatibility": listing.compatibility, "subjects": subjects}
 
 
-def _list_table(found: SubjectList) -> OutputTable:
+def _list_table(listing: SubjectList) -> OutputTable:
     rows = []
-    for one in found.subjects:
+    for one in listing.subjects:
         last = one.versions[-1]
         level = one.compatibility if one.own_compatibility else f"{one.compatibility} (default)"
         rows.append((one.subject, len(one.versions), last.version, last.id, last.format, level))

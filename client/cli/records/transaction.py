@@ -58,14 +58,14 @@ def list_(
     async def once(admin: Admin) -> int:
         states = cast("list[TransactionState]", [one.value for one in state]) if state else None
         shortest_ms = None if longer_than is None else int(longer_than * 1000)
-        found = await admin.list_transactions(states, min_duration_ms=shortest_ms)
-        document: dict[str, Any] = {"transactions": [_summary_document(one) for one in found.transactions]}
-        if found.errors:
-            document["errors"] = [error_document(error) for error in found.errors]
-        show(settings, document, OutputTable(COLUMNS, [_row(one) for one in found.transactions]))
-        for error in () if settings.is_json else found.errors:
+        listing = await admin.list_transactions(states, min_duration_ms=shortest_ms)
+        document: dict[str, Any] = {"transactions": [_summary_document(one) for one in listing.transactions]}
+        if listing.errors:
+            document["errors"] = [error_document(error) for error in listing.errors]
+        show(settings, document, OutputTable(COLUMNS, [_row(one) for one in listing.transactions]))
+        for error in () if settings.is_json else listing.errors:
             say(f"penstock: {error}")
-        return EXIT_FAILED if found.errors else EXIT_OK
+        return EXIT_FAILED if listing.errors else EXIT_OK
 
     return ask(settings, once)
 
@@ -77,18 +77,18 @@ def describe(settings: Settings, names: Names) -> int:
     \b
     Example: penstock transaction describe billing-1
     """
-    wanted = list(dict.fromkeys(names))
+    unique_names = list(dict.fromkeys(names))
 
     async def once(admin: Admin) -> int:
-        found: dict[str, TransactionDescription] = {}
+        by_name: dict[str, TransactionDescription] = {}
 
         async def add(name: str) -> None:
-            found[name] = await admin.describe_transaction(name)
+            by_name[name] = await admin.describe_transaction(name)
 
-        errors = await each(wanted, add)
-        shown = [found[name] for name in wanted if name in found]
-        document = with_errors({"transactions": [_document(one) for one in shown]}, errors)
-        show(settings, document, *(part for one in shown for part in _parts(one)))
+        errors = await each(unique_names, add)
+        descriptions = [by_name[name] for name in unique_names if name in by_name]
+        document = with_errors({"transactions": [_document(one) for one in descriptions]}, errors)
+        show(settings, document, *(part for one in descriptions for part in _parts(one)))
         return finish(settings, errors)
 
     return ask(settings, once)
@@ -103,20 +103,20 @@ def abort(settings: Settings, names: Names) -> int:
     \b
     Example: penstock transaction abort billing-1 --yes
     """
-    wanted = list(dict.fromkeys(names))
+    unique_names = list(dict.fromkeys(names))
     if not settings.dry_run:
-        confirm(settings, f"Abort the open transactions of {', '.join(wanted)}?")
+        confirm(settings, f"Abort the open transactions of {', '.join(unique_names)}?")
 
     async def once(admin: Admin) -> int:
         states: dict[str, str] = {}
 
         async def act(name: str) -> None:
-            before = (await admin.describe_transaction(name)).summary.state
-            if before == "open" and not settings.dry_run:
+            state_before = (await admin.describe_transaction(name)).summary.state
+            if state_before == "open" and not settings.dry_run:
                 await admin.abort_transaction(name)
-            states[name] = before
+            states[name] = state_before
 
-        errors = await each(wanted, act)
+        errors = await each(unique_names, act)
         aborted = [name for name, state in states.items() if state == "open"]
         document = {"aborted": [] if settings.dry_run else aborted, "dry_run": settings.dry_run}
         verb = "would be aborted" if settings.dry_run else "was aborted"

@@ -225,16 +225,16 @@ def list_(settings: Settings, place: Place) -> int:
 
     async def once() -> int:
         repository = BackupRepository(place)
-        found, damaged = await repository.manifests()
+        manifests, damaged = await repository.manifests()
         for error in damaged:
             say(f"penstock: {error.name}: {error.problem}")
         owner, holds = await repository.owner(), await repository.held()
-        held = [one.name for one in found if one.name in holds]
+        held = [one.name for one in manifests if one.name in holds]
         notes = [f"Backup {name} is never pruned; {holds[name]} says why." for name in held]
         if owner is not None:
             notes.append(f"This location has the only copy of old records of cluster {owner}. Delete nothing by hand.")
-        document = {"backups": [_document(one) for one in found], "tiers_of": owner, "held": held}
-        show(settings, document, OutputTable(COLUMNS, [_row(one) for one in found]), *notes)
+        document = {"backups": [_document(one) for one in manifests], "tiers_of": owner, "held": held}
+        show(settings, document, OutputTable(COLUMNS, [_row(one) for one in manifests]), *notes)
         return EXIT_FAILED if damaged else EXIT_OK
 
     return asyncio.run(once())
@@ -252,39 +252,41 @@ def verify(settings: Settings, place: Place, *, name: Name = None) -> int:
 
     async def once() -> int:
         repository = BackupRepository(place)
-        found, damaged = ([await repository.find(name)], []) if name else await repository.manifests()
-        if not found and not damaged:
+        manifests, damaged = ([await repository.find(name)], []) if name else await repository.manifests()
+        if not manifests and not damaged:
             raise BackupError(f"{place} has no backup")
-        read = 0
+        read_bytes = 0
 
         def done(size: int) -> None:
-            nonlocal read
-            read += size
+            nonlocal read_bytes
+            read_bytes += size
 
-        total = sum({one.name: one.size for manifest in found for one in manifest.segments}.values())
-        with ProgressBar(lambda: (read, f"{size_text(read)} read"), total):
-            unreadable = await damaged_objects(repository, found, done)
+        total = sum({one.name: one.size for manifest in manifests for one in manifest.segments}.values())
+        with ProgressBar(lambda: (read_bytes, f"{size_text(read_bytes)} read"), total):
+            unreadable = await damaged_objects(repository, manifests, done)
         if unreadable:  # a service may have pruned some of the backups meanwhile
-            left = await repository.names()
-            found = [manifest for manifest in found if manifest.name in left]
-            needed = {path for manifest in found for path in manifest.objects}
+            remaining = await repository.names()
+            manifests = [manifest for manifest in manifests if manifest.name in remaining]
+            needed = {path for manifest in manifests for path in manifest.objects}
             damaged += [one for one in unreadable if one.name in needed]
-            if not found:
+            if not manifests:
                 raise BackupError("all that was to be verified has been pruned meanwhile: name a backup that stays")
         names = {one.name for one in damaged}
-        whole = [manifest.name for manifest in found if names.isdisjoint(manifest.objects)]
+        intact = [manifest.name for manifest in manifests if names.isdisjoint(manifest.objects)]
         document = {
-            "backups": [manifest.name for manifest in found],
-            "bytes": read,
+            "backups": [manifest.name for manifest in manifests],
+            "bytes": read_bytes,
             "damaged": [
                 {"object": one.name, "problem": one.problem, "lost": [lost._asdict() for lost in one.lost]}
                 for one in damaged
             ],
-            "newest_whole": whole[-1] if whole else None,
+            "newest_whole": intact[-1] if intact else None,
         }
-        newest = f"damaged; the newest whole one is {whole[-1]}" if whole else "damaged; none is whole"
-        summary = f"{count_text(len(found), 'backup')}, {size_text(read)}: " + (newest if damaged else "no damage")
-        show(settings, document, *([_damage_table(damaged, found)] if damaged else []), summary)
+        newest = f"damaged; the newest whole one is {intact[-1]}" if intact else "damaged; none is whole"
+        summary = f"{count_text(len(manifests), 'backup')}, {size_text(read_bytes)}: " + (
+            newest if damaged else "no damage"
+        )
+        show(settings, document, *([_damage_table(damaged, manifests)] if damaged else []), summary)
         return EXIT_FAILED if damaged else EXIT_OK
 
     return asyncio.run(once())

@@ -32,7 +32,7 @@ class BenchmarkProgressPrinter:
     """A callback that prints each second's throughput and the p99 latency to standard error, if that is a terminal."""
 
     def __init__(self) -> None:
-        self._shown = sys.stderr.isatty()
+        self._is_terminal = sys.stderr.isatty()
         self._before = ("", 0.0, 0, 0)
         """Stage, seconds, records and bytes of the last line."""
 
@@ -43,11 +43,11 @@ class BenchmarkProgressPrinter:
         if stage != progress.stage or tally.done < records:
             seconds, records, size = 0.0, 0, 0
         self._before = (progress.stage, progress.elapsed_s, tally.done, tally.bytes)
-        if not self._shown:
+        if not self._is_terminal:
             return
-        took = max(1e-9, progress.elapsed_s - seconds)
-        text = f"{progress.stage} {progress.elapsed_s:4.0f} s {(tally.done - records) / took:12,.0f} records/s"
-        text += f" {(tally.bytes - size) / took / MB:8,.1f} MB/s"
+        interval_s = max(1e-9, progress.elapsed_s - seconds)
+        text = f"{progress.stage} {progress.elapsed_s:4.0f} s {(tally.done - records) / interval_s:12,.0f} records/s"
+        text += f" {(tally.bytes - size) / interval_s / MB:8,.1f} MB/s"
         if tally.latency.count:
             text += f"   p99 {tally.latency.percentile(99):,.1f} ms"
         failed = tally.failed + tally.unknown
@@ -56,19 +56,19 @@ class BenchmarkProgressPrinter:
 
 def parts(report: BenchmarkReport) -> list[OutputTable | str]:
     """Return the report as lines and tables."""
-    shown: list[OutputTable | str] = [_headline(report), "", OutputTable(("what", "value"), _rows(report))]
+    output: list[OutputTable | str] = [_headline(report), "", OutputTable(("what", "value"), _rows(report))]
     if report.latencies:
         columns = ("latency", "samples", *(f"{name}_ms" for name in PERCENTILES), "max_ms")
-        shown += ["", OutputTable(columns, [_latency_row(latency) for latency in report.latencies])]
-    shown += ["", OutputTable(("process", "cpu_s", "cpus", "memory_mib", "note"), _usage_rows(report))]
+        output += ["", OutputTable(columns, [_latency_row(latency) for latency in report.latencies])]
+    output += ["", OutputTable(("process", "cpu_s", "cpus", "memory_mib", "note"), _usage_rows(report))]
     if report.latencies and report.latencies[-1].histogram.count:
         last = report.latencies[-1]
-        shown += ["", OutputTable((f"{last.start} to {last.end}", "samples", "percent", "bar"), _bars(last.histogram))]
+        output += ["", OutputTable((f"{last.start} to {last.end}", "samples", "percent", "bar"), _bars(last.histogram))]
     failures = [(reason, count) for reason, count in report.tally.failures.items()]
     failures += [("OUTCOME_UNKNOWN", report.tally.unknown)] if report.tally.unknown else []
     failures += [(f"{reason} in the warm-up", count) for reason, count in report.warmup_failures.items()]
     failures += [("not consumed", report.not_consumed)] if report.not_consumed else []
-    return [*shown, "", OutputTable(("failed", "records"), failures)] if failures else shown
+    return [*output, "", OutputTable(("failed", "records"), failures)] if failures else output
 
 
 def write_histogram(report: BenchmarkReport, file: TextIO) -> None:
@@ -84,15 +84,15 @@ def write_histogram(report: BenchmarkReport, file: TextIO) -> None:
 
 def _headline(report: BenchmarkReport) -> str:
     plan = report.plan
-    where = f"{plan.topic}: {_many(plan.partitions, 'partition')}, {_many(report.replication, 'replica')}"
+    where = f"{plan.topic}: {_count_text(plan.partitions, 'partition')}, {_count_text(report.replication, 'replica')}"
     if report.verb == "consume":
         return f"consume, {report.form}, {where}"
     pace = "as fast as possible" if plan.rate is None else f"{plan.rate:,g} records/s"
-    load = f"{_many(plan.producers, 'producer')}, {plan.record_bytes:,} B records, {pace}"
+    load = f"{_count_text(plan.producers, 'producer')}, {plan.record_bytes:,} B records, {pace}"
     return f"{report.verb}, {where}; acks {plan.options.get('acks', 'all')}; {load}"
 
 
-def _many(count: int, noun: str) -> str:
+def _count_text(count: int, noun: str) -> str:
     return f"{count:,} {noun}{'s' * (count != 1)}"
 
 
@@ -109,8 +109,8 @@ def _rows(report: BenchmarkReport) -> list[tuple[Cell, ...]]:
 def _latency_row(latency: LatencyMeasurement) -> tuple[Cell, ...]:
     histogram = latency.histogram
     figures = [histogram.percentile(percent) for percent in PERCENTILES.values()] + [histogram.max_us / 1000]
-    shown = [f"{figure:,.2f}" if histogram.count else None for figure in figures]
-    return (f"{latency.start} to {latency.end}", histogram.count, *shown)
+    cells = [f"{figure:,.2f}" if histogram.count else None for figure in figures]
+    return (f"{latency.start} to {latency.end}", histogram.count, *cells)
 
 
 def _usage_rows(report: BenchmarkReport) -> list[tuple[Cell, ...]]:
@@ -131,6 +131,7 @@ def _bars(histogram: LatencyHistogram) -> list[tuple[Cell, ...]]:
             f"< {upper_us / 1000:,.3f} ms",
             count,
             f"{100 * count / histogram.count:7.3f}",
+            # The double negation rounds up, so that any count above 0 gets a bar.
             "#" * -(-BAR_WIDTH * count // most),
         )
         for upper_us, count in powers

@@ -64,7 +64,7 @@ Parts: TypeAlias = dict[str, str]
 
 async def from_cluster(admin: Admin, errors: dict[str, str]) -> Parts:
     """Ask the cluster. Adds why a part is missing to `errors`."""
-    asked: Mapping[str, Callable[[], Awaitable[Any]]] = {
+    fetchers: Mapping[str, Callable[[], Awaitable[Any]]] = {
         "cluster.json": admin.describe_cluster,
         "health.json": admin.health,
         "brokers.json": admin.broker_usage,
@@ -74,7 +74,7 @@ async def from_cluster(admin: Admin, errors: dict[str, str]) -> Parts:
         "transactions.json": admin.list_transactions,
     }
     parts = {}
-    for name, fetch in asked.items():
+    for name, fetch in fetchers.items():
         try:
             parts[name] = json.dumps(_plain(await fetch()), indent=1, ensure_ascii=False)
         except PenstockError as error:
@@ -189,13 +189,13 @@ def bundle(
     if path.exists():
         say(f"penstock: {path} exists already")
         return EXIT_FAILED
-    found, addresses = _of_dev_cluster(settings.servers())
-    found |= {f"files/{number}-{file.name}": file for number, file in enumerate(files or (), start=1)}
+    paths, addresses = _of_dev_cluster(settings.servers())
+    paths |= {f"files/{number}-{file.name}": file for number, file in enumerate(files or (), start=1)}
     addresses |= {f"metrics/{number}.txt": url for number, url in enumerate(metrics or (), start=1)}
 
     async def once(admin: Admin) -> int:
         errors: dict[str, str] = {}
-        parts = await from_cluster(admin, errors) | await from_addresses(addresses, errors) | from_files(found, errors)
+        parts = await from_cluster(admin, errors) | await from_addresses(addresses, errors) | from_files(paths, errors)
         parts["environment.json"] = json.dumps(environment(), indent=1)
         parts["missing.json"] = json.dumps(errors, indent=1, ensure_ascii=False)
         _write(path, parts)

@@ -93,9 +93,9 @@ def up(  # noqa: PLR0913  the options of the command
     folder = _folder(data_dir)
     cluster = DevCluster.find(folder)
     if cluster is None:
-        first = base_port or DEFAULT_BASE_PORT
-        plan = make_plan(range(first, first + 2 * (nodes or DEFAULT_NODES)), auto_create_topics=True)
-        cluster = DevCluster.create(folder, plan.with_kafka(first))
+        first_port = base_port or DEFAULT_BASE_PORT
+        plan = make_plan(range(first_port, first_port + 2 * (nodes or DEFAULT_NODES)), auto_create_topics=True)
+        cluster = DevCluster.create(folder, plan.with_kafka(first_port))
     with cluster.locked():
         _fit(cluster, nodes, base_port)
         _secure(cluster, secure)
@@ -187,24 +187,24 @@ def _add_schemas(cluster: DevCluster) -> None:
     """Choose the ports of the schema registry anew at each start, because other programs often use them too."""
     plan = cluster.plan
     if not any(cluster.is_running(node_id) for node_id in cluster.node_ids):
-        others = {port for node in plan.nodes for port in (node.kafka_port, node.client_port, node.peer_port)}
-        cluster.save_plan(plan.with_schemas(ports_from(SCHEMAS_PORT, len(plan.nodes), others)))
+        taken_ports = {port for node in plan.nodes for port in (node.kafka_port, node.client_port, node.peer_port)}
+        cluster.save_plan(plan.with_schemas(ports_from(SCHEMAS_PORT, len(plan.nodes), taken_ports)))
 
 
 def _add_metrics(cluster: DevCluster) -> None:
     """Choose the ports for metrics anew at each start, as `_add_schemas` does."""
     plan = cluster.plan
     if not any(cluster.is_running(node_id) for node_id in cluster.node_ids):
-        others = {port for node in plan.nodes for port in node.ports if port != node.metrics_port}
-        cluster.save_plan(plan.with_metrics(ports_from(METRICS_PORT, len(plan.nodes), others)))
+        taken_ports = {port for node in plan.nodes for port in node.ports if port != node.metrics_port}
+        cluster.save_plan(plan.with_metrics(ports_from(METRICS_PORT, len(plan.nodes), taken_ports)))
 
 
 def _add_console(cluster: DevCluster) -> None:
     """Choose the ports of the web console anew at each start, as `_add_schemas` does."""
     plan = cluster.plan
     if not any(cluster.is_running(node_id) for node_id in cluster.node_ids):
-        others = {port for node in plan.nodes for port in node.ports if port != node.console_port}
-        cluster.save_plan(plan.with_console(ports_from(CONSOLE_PORT, len(plan.nodes), others)))
+        taken_ports = {port for node in plan.nodes for port in node.ports if port != node.console_port}
+        cluster.save_plan(plan.with_console(ports_from(CONSOLE_PORT, len(plan.nodes), taken_ports)))
 
 
 def _registry(plan: ClusterPlan) -> list[str]:
@@ -229,25 +229,29 @@ def _console(plan: ClusterPlan) -> list[str]:
 
 def _fit(cluster: DevCluster, nodes: int | None, base_port: int | None) -> None:
     """Check the options against the existing cluster. Other ports can be chosen while no node runs."""
-    present = len(cluster.plan.nodes)
-    if nodes is not None and nodes != present:
-        raise DevClusterError(f"the cluster in {cluster.home} has {present} nodes; `penstock dev reset` removes it")
-    first = cluster.plan.nodes[0].kafka_port or cluster.plan.nodes[0].client_port
+    node_count = len(cluster.plan.nodes)
+    if nodes is not None and nodes != node_count:
+        raise DevClusterError(f"the cluster in {cluster.home} has {node_count} nodes; `penstock dev reset` removes it")
+    first_port = cluster.plan.nodes[0].kafka_port or cluster.plan.nodes[0].client_port
     is_running = any(cluster.is_running(node_id) for node_id in cluster.node_ids)
-    if base_port is None or base_port == first:
+    if base_port is None or base_port == first_port:
         if not is_running:
-            _add_kafka(cluster, first)
+            _add_kafka(cluster, first_port)
         return
     if is_running:
         raise DevClusterError("the cluster is running; stop it with `penstock dev down` to change its ports")
     cluster.save_plan(cluster.plan.on_ports_from(base_port))
 
 
-def _add_kafka(cluster: DevCluster, first: int) -> None:
+def _add_kafka(cluster: DevCluster, first_port: int) -> None:
     """Give a cluster of an earlier version ports for Kafka's clients, if the additional ones are free."""
-    plan = cluster.plan.with_kafka(first)
-    are_alike = [node.peer_port for node in plan.nodes] == [node.peer_port for node in cluster.plan.nodes]
-    if not cluster.plan.nodes[0].kafka_port and are_alike and not any(port_in_use(n.client_port) for n in plan.nodes):
+    plan = cluster.plan.with_kafka(first_port)
+    keeps_peer_ports = [node.peer_port for node in plan.nodes] == [node.peer_port for node in cluster.plan.nodes]
+    if (
+        not cluster.plan.nodes[0].kafka_port
+        and keeps_peer_ports
+        and not any(port_in_use(n.client_port) for n in plan.nodes)
+    ):
         cluster.save_plan(plan)
 
 

@@ -61,15 +61,15 @@ def copy(
         raise typer.BadParameter(f"{compression!r} is not one of {', '.join(COMPRESSIONS)}", param_hint="--compression")
 
     async def once(admin: Admin) -> int:
-        found = await admin.describe_topic(source)
-        written = await find_target(admin, found, target, partitions, validate_only=settings.dry_run)
-        for note in written.notes:
+        source_topic = await admin.describe_topic(source)
+        destination = await find_target(admin, source_topic, target, partitions, validate_only=settings.dry_run)
+        for note in destination.notes:
             say(note)
-        endpoints = TopicCopyEndpoints(found, written.topic)
+        endpoints = TopicCopyEndpoints(source_topic, destination.topic)
         if settings.dry_run:
-            left = await _parts(admin, endpoints)
-            return _show(settings, endpoints, _length(left), is_complete=False)
-        if not written.is_new:
+            remaining = await _parts(admin, endpoints)
+            return _show(settings, endpoints, _length(remaining), is_complete=False)
+        if not destination.is_new:
             await _check_untouched(settings, admin, endpoints)
         return await _copy(settings, admin, endpoints, cast("CompressionName", compression), follow=follow)
 
@@ -152,10 +152,10 @@ def _on_signals(stop: Callable[[], None]) -> None:
 async def _committed(admin: Admin, endpoints: TopicCopyEndpoints) -> dict[int, int]:
     """Return how far the copy is in each partition. The result is empty if the copy has not begun."""
     try:
-        found = await admin.group_offsets(endpoints.name)
+        offsets = await admin.group_offsets(endpoints.name)
     except UnknownGroupError:
         return {}
-    return {partition.partition: committed.offset for partition, committed in found.items()}
+    return {partition.partition: committed.offset for partition, committed in offsets.items()}
 
 
 async def _parts(admin: Admin, endpoints: TopicCopyEndpoints) -> dict[int, range]:

@@ -40,32 +40,32 @@ async def deletions_by(admin: Admin, planned: TopicDescription) -> DeletionWarni
     (ms, size, finished_ms, compacts), name = _limits(planned.config), planned.name
     if (ms, size, finished_ms, compacts) == (inf, inf, inf, False):
         return None
-    led = {one.partition: one.leader for one in planned.partitions if one.leader is not None}
+    leaders = {one.partition: one.leader for one in planned.partitions if one.leader is not None}
     lines: list[str] = []
-    figures: dict[str, Any] = {"records": None, "bytes": None, "is_known": len(led) == len(planned.partitions)}
-    why = f"{len(planned.partitions) - len(led)} partition(s) have no leader, and may lose all records"
+    figures: dict[str, Any] = {"records": None, "bytes": None, "is_known": len(leaders) == len(planned.partitions)}
+    why = f"{len(planned.partitions) - len(leaders)} partition(s) have no leader, and may lose all records"
     try:
-        old_ms, old_size, old_finished_ms, compacted = _limits((await admin.describe_topic(name)).config)
+        old_ms, old_size, old_finished_ms, was_compacted = _limits((await admin.describe_topic(name)).config)
         lines += ["what its queues have finished, even if a group has not read it"] * (finished_ms < old_finished_ms)
-        if not ((begins := compacts and not compacted) or ms < old_ms or size < old_size or lines):
+        if not ((starts_compacting := compacts and not was_compacted) or ms < old_ms or size < old_size or lines):
             return None
-        if begins or ms < old_ms:
-            young = Timestamp(max(0, SystemClock().wall_ms() - int(min(ms, MAX_DURATION_MS)) + MARGIN_MS))
-            positions: tuple[Place, ...] = "earliest", "latest" if begins else young, "latest"
-            starts, kept, ends = [await offsets_at(admin, name, position, led) for position in positions]
-            count = figures["records"] = sum(kept[index] - starts[index] for index in led)
-            how = "all but the latest of each key" if begins else "by their age"
+        if starts_compacting or ms < old_ms:
+            cutoff = Timestamp(max(0, SystemClock().wall_ms() - int(min(ms, MAX_DURATION_MS)) + MARGIN_MS))
+            positions: tuple[Place, ...] = "earliest", "latest" if starts_compacting else cutoff, "latest"
+            starts, kept, ends = [await offsets_at(admin, name, position, leaders) for position in positions]
+            count = figures["records"] = sum(kept[index] - starts[index] for index in leaders)
+            how = "all but the latest of each key" if starts_compacting else "by their age"
             lines += [f"up to {count:,} of {sum(ends.values()) - sum(starts.values()):,} records, {how}"] * (count > 0)
         if size < old_size:
-            nodes = await admin.list_logs(led.values(), topics=[name])
-            logs = [log for one in nodes for log in one.logs if led.get(log.partition) == one.node_id]
+            nodes = await admin.list_logs(leaders.values(), topics=[name])
+            logs = [log for one in nodes for log in one.logs if leaders.get(log.partition) == one.node_id]
             sizes = [log.size_bytes + log.tier_bytes for log in logs]
             count = figures["bytes"] = sum(max(0, one - int(size)) for one in sizes)
             more = ", and what is older than retention_ms behind them" if ms < inf else ""
             lines += [f"up to {count:,} of {sum(sizes):,} bytes, by the size of the partitions{more}"] * (count > 0)
-            if len(sizes) < len(led):
-                silent = len(planned.partitions) - len(sizes)
-                figures["is_known"], why = False, f"no leader tells the size of {silent} partition(s)"
+            if len(sizes) < len(leaders):
+                unsized = len(planned.partitions) - len(sizes)
+                figures["is_known"], why = False, f"no leader tells the size of {unsized} partition(s)"
     except PenstockError as error:
         figures["is_known"], why = False, error.message
     lines = [f"this change deletes from topic {name} {line}" for line in lines]

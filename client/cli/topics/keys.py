@@ -242,19 +242,19 @@ def keys(
       penstock topic keys orders
       penstock topic keys orders --all --format json
     """
-    wanted = one_topic(name, topic)
+    topic_name = one_topic(name, topic)
 
     async def once(admin: Admin) -> int:
-        described = await admin.describe_topic(wanted)
+        described = await admin.describe_topic(topic_name)
         counted = await count(settings, admin, described, None if all_ else sample)
         spread = spread_of(counted.tally, counted.logs, top, is_complete=counted.is_complete)
-        advice = advise(wanted, spread, key_text)
+        advice = advise(topic_name, spread, key_text)
         if settings.format is Format.CSV:
             print("\n".join(csv_lines(spread)))
         elif settings.format is Format.TSV:
             show(settings, {}, plain_table(spread))
         else:
-            show(settings, document(wanted, spread, advice), *picture(wanted, spread, advice, *terminal()))
+            show(settings, document(topic_name, spread, advice), *picture(topic_name, spread, advice, *terminal()))
         return EXIT_OK
 
     return ask(settings, once)
@@ -292,10 +292,12 @@ async def moved_keys(
     different, heavy = counted.tally.different, counted.tally.heavy
     if not different.count:
         return None
-    present = len(topic.partitions)
-    share = different.share_moved(present, partitions)
+    partition_count = len(topic.partitions)
+    share = different.share_moved(partition_count, partitions)
     selected = [(one.key, different.selected.get(one.key)) for one in heavy.heaviest(_EXAMPLES)]
-    moved = [name for name, key in selected if key and key.partition_of(present) != key.partition_of(partitions)]
+    moved = [
+        name for name, key in selected if key and key.partition_of(partition_count) != key.partition_of(partitions)
+    ]
     example = f", such as `{key_text(moved[0])}`," if moved else ""
     text = (
         f"{topic.name} has records with keys. New records of {percent(share)} of the keys{example} would go to another "

@@ -48,20 +48,20 @@ def reassign(  # noqa: PLR0913  the options of the command
       penstock topic reassign orders --partition 0 --to 4,1,2
       penstock topic reassign orders --cancel
     """
-    wanted = one_topic(name, topic)
+    topic_name = one_topic(name, topic)
     if (to is None) != cancel:
         raise typer.BadParameter("give either --to or --cancel")
     target = _node_ids(to or "")
 
     async def once(admin: Admin) -> int:
-        present = (await admin.describe_topic(wanted)).partitions
-        chosen = sorted(set(partition)) if partition else range(len(present))
-        names = [TopicPartition(wanted, index) for index in chosen]
+        described = (await admin.describe_topic(topic_name)).partitions
+        chosen = sorted(set(partition)) if partition else range(len(described))
+        names = [TopicPartition(topic_name, index) for index in chosen]
         if cancel:
-            moving = [TopicPartition(wanted, one.partition) for one in present if one.target]
+            moving = [TopicPartition(topic_name, one.partition) for one in described if one.target]
             return await _cancel(settings, admin, names if partition else moving, wait=wait, named=bool(partition))
-        exact = len(names) == 1
-        replicas = {one: target if exact else _rotated(target, one.partition) for one in names}
+        is_single = len(names) == 1
+        replicas = {one: target if is_single else _rotated(target, one.partition) for one in names}
         return await carry_out(settings, admin, await admin.plan_replicas(replicas), wait=wait)
 
     return ask(settings, once)
@@ -149,13 +149,13 @@ def elect_leaders(
         raise typer.BadParameter("--partition needs one topic")
 
     async def once(admin: Admin) -> int:
-        asked: list[TopicPartition] | None = None
+        partitions: list[TopicPartition] | None = None
         if wanted:
-            found = [await admin.describe_topic(one) for one in wanted]
-            asked = [
-                TopicPartition(one.name, index) for one in found for index in (partition or range(len(one.partitions)))
+            topics = [await admin.describe_topic(one) for one in wanted]
+            partitions = [
+                TopicPartition(one.name, index) for one in topics for index in (partition or range(len(one.partitions)))
             ]
-        results = await admin.elect_preferred_leaders(asked)
+        results = await admin.elect_preferred_leaders(partitions)
         refused = [one for one in results if one.error is not None]
         count = len(results) - len(refused)
         line = f"{count} partition{'s' * (count != 1)} led by the preferred leader"

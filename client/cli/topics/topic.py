@@ -83,13 +83,13 @@ class MissingReplicas:
 
 async def missing_replicas(admin: Admin, topics: Sequence[TopicDescription]) -> dict[bytes, list[MissingReplicas]]:
     """Return the replicas that are out of sync, by topic id and sorted by node. If there are none, no call is made."""
-    found = {topic.topic_id: _behind(topic) for topic in topics}
-    if not any(found.values()):
-        return {topic_id: [] for topic_id in found}
+    behind_by_topic = {topic.topic_id: _behind(topic) for topic in topics}
+    if not any(behind_by_topic.values()):
+        return {topic_id: [] for topic_id in behind_by_topic}
     brokers = await _brokers(admin)
     return {
         topic_id: [_missing_on_node(node, brokers.get(node), behind[node]) for node in sorted(behind)]
-        for topic_id, behind in found.items()
+        for topic_id, behind in behind_by_topic.items()
     }
 
 
@@ -183,18 +183,18 @@ def create(  # noqa: PLR0913  the options of the command
     \b
     Example: penstock topic create orders --partitions 3 --config min_insync_replicas=2
     """
-    wanted = one_topic(name, topic)
+    topic_name = one_topic(name, topic)
     values, assignments = parse_config(config), parse_assignments(replica_assignment)
 
     async def once(admin: Admin) -> int:
         try:
             created = await admin.create_topic(
-                wanted, partitions, replication_factor, values, assignments, validate_only=settings.dry_run
+                topic_name, partitions, replication_factor, values, assignments, validate_only=settings.dry_run
             )
         except TopicExistsError:
             if not if_not_exists:
                 raise
-            created = await admin.describe_topic(wanted)
+            created = await admin.describe_topic(topic_name)
             _show_changed(settings, created, "already exists", dry="already exists")
             return EXIT_OK
         missing = await _missing(admin, created)
@@ -241,26 +241,26 @@ def describe(
     wanted = [*(names or ()), *(topic or ())]
 
     async def once(admin: Admin) -> int:
-        found: list[TopicDescription] = []
+        topics: list[TopicDescription] = []
 
         async def add(name: str) -> None:
-            found.append(await admin.describe_topic(name))
+            topics.append(await admin.describe_topic(name))
 
         errors = await each(wanted, add)
         if not wanted:
-            found.extend(await admin.list_topics())
-        bounds = {one.name: await _offsets(admin, one) for one in found} if offsets else {}
-        sizes = await PartitionLogSizes.of(admin, found, all_replicas=replicas)
-        missing = await missing_replicas(admin, found)
+            topics.extend(await admin.list_topics())
+        bounds = {one.name: await _offsets(admin, one) for one in topics} if offsets else {}
+        sizes = await PartitionLogSizes.of(admin, topics, all_replicas=replicas)
+        missing = await missing_replicas(admin, topics)
         documents = [
             {
                 **_described(one, bounds.get(one.name), sizes, replicas=replicas),
                 "missing_replicas": [lack.document() for lack in missing[one.topic_id]],
             }
-            for one in found
+            for one in topics
         ]
         parts: list[OutputTable | str] = []
-        for one in found:
+        for one in topics:
             parts += _topic_parts(one, bounds.get(one.name), sizes)
             parts += [f"  {_mirror_line(one.config.mirror)}"] if one.config.mirror else []
             parts += [f"  {lack.line()}" for lack in missing[one.topic_id]]
@@ -299,7 +299,7 @@ def alter(  # noqa: PLR0913  the options of the command
       penstock topic alter orders --config retention_ms=86400000 --reset retention_bytes
       penstock topic alter orders --replication-factor 3 --wait
     """
-    wanted, values = one_topic(name, topic), parse_config(config)
+    topic_name, values = one_topic(name, topic), parse_config(config)
     changes_settings = bool(values or reset)
     if not changes_settings and replication_factor is None:
         raise typer.BadParameter("nothing to change: give --config, --reset or --replication-factor")
@@ -308,16 +308,16 @@ def alter(  # noqa: PLR0913  the options of the command
 
     async def once(admin: Admin) -> int:
         if replication_factor is not None:
-            plan = await admin.plan_replication_factor(wanted, replication_factor)
+            plan = await admin.plan_replication_factor(topic_name, replication_factor)
             return await carry_out(settings, admin, plan, wait=wait)
-        changed = await admin.alter_topic(wanted, values, reset=reset or (), validate_only=True)
+        changed = await admin.alter_topic(topic_name, values, reset=reset or (), validate_only=True)
         deleted = await deletions_by(admin, changed)
         if deleted is not None and (not settings.dry_run or settings.format is Format.TSV):
             say(deleted.text)
         if not settings.dry_run:
             if deleted is not None:
                 confirm_on_terminal(settings, "Deleted records do not come back. Change the settings?")
-            changed = await admin.alter_topic(wanted, values, reset=reset or ())
+            changed = await admin.alter_topic(topic_name, values, reset=reset or ())
         _show_changed(settings, changed, "changed", dry="could be changed", more=deleted)
         return EXIT_OK
 
@@ -340,16 +340,16 @@ def add_partitions(
     """
     from penstock.client.cli.topics.keys import moved_keys  # noqa: PLC0415  it loads the consumer
 
-    wanted = one_topic(name, topic)
+    topic_name = one_topic(name, topic)
 
     async def once(admin: Admin) -> int:
-        present = await admin.describe_topic(wanted)
-        changed = await admin.add_partitions(wanted, partitions, validate_only=True)
+        present = await admin.describe_topic(topic_name)
+        changed = await admin.add_partitions(topic_name, partitions, validate_only=True)
         moved = None if settings.yes else await moved_keys(settings, admin, present, partitions)
         if not settings.dry_run:
             if moved is not None:
                 _confirm_moved(settings, moved)
-            changed = await admin.add_partitions(wanted, partitions)
+            changed = await admin.add_partitions(topic_name, partitions)
         missing = await _missing(admin, changed)
         _show_changed(settings, changed, "extended", dry="could be extended", more=moved, missing=missing)
         return EXIT_OK
@@ -425,8 +425,8 @@ def _described(
     topic: TopicDescription, bounds: Mapping[int, tuple[int, int]] | None, sizes: PartitionLogSizes, *, replicas: bool
 ) -> dict[str, Any]:
     document = topic_document(topic, bounds)
-    for shown, partition in zip(document["partitions"], topic.partitions, strict=True):
-        shown.update(sizes.fields(topic, partition, replicas=replicas))
+    for fields, partition in zip(document["partitions"], topic.partitions, strict=True):
+        fields.update(sizes.fields(topic, partition, replicas=replicas))
     records, size = sizes.totals(topic)
     return {**document, "size_bytes": size, "record_count": records}
 

@@ -46,19 +46,27 @@ def trim(  # noqa: PLR0913  the options of the command
       penstock topic trim orders --before -7d
       penstock topic trim orders --partition 0 --before-offset 1200 --yes
     """
-    wanted = one_topic(name, topic)
+    topic_name = one_topic(name, topic)
     point = _point(before, before_offset, before_time, everything=everything)
 
     async def once(admin: Admin) -> int:
-        former = await admin.list_offsets(wanted, "earliest", partitions=partition)
-        goals = list((await offsets_at(admin, wanted, point, partition)).values())
+        old_starts = await admin.list_offsets(topic_name, "earliest", partitions=partition)
+        new_starts = list((await offsets_at(admin, topic_name, point, partition)).values())
         if settings.dry_run:
-            latest = await admin.list_offsets(wanted, "latest", partitions=partition)  # after the goals: ends grow
-            return _show(settings, former, [_could(goal, one) for goal, one in zip(goals, latest, strict=True)])
-        going = sum(max(0, goal - one.offset) for goal, one in zip(goals, former, strict=True))
-        confirm(settings, f"Permanently delete {going} offsets from {len(goals)} partition(s) of {wanted}?")
-        points = {one.partition: goal for one, goal in zip(former, goals, strict=True)}
-        return _show(settings, former, await admin.trim_topic(wanted, points))
+            latest = await admin.list_offsets(topic_name, "latest", partitions=partition)  # after the goals: ends grow
+            return _show(
+                settings,
+                old_starts,
+                [_dry_run_result(new_start, one) for new_start, one in zip(new_starts, latest, strict=True)],
+            )
+        deleted_count = sum(
+            max(0, new_start - one.offset) for new_start, one in zip(new_starts, old_starts, strict=True)
+        )
+        confirm(
+            settings, f"Permanently delete {deleted_count} offsets from {len(new_starts)} partition(s) of {topic_name}?"
+        )
+        points = {one.partition: new_start for one, new_start in zip(old_starts, new_starts, strict=True)}
+        return _show(settings, old_starts, await admin.trim_topic(topic_name, points))
 
     return ask(settings, once)
 
@@ -79,7 +87,7 @@ def _point(before: str | None, before_offset: int | None, before_time: str | Non
     return given[0]
 
 
-def _could(goal: int, latest: PartitionOffset) -> TrimmedPartition:
+def _dry_run_result(goal: int, latest: PartitionOffset) -> TrimmedPartition:
     """Return the result that trimming up to `goal` would have, for --dry-run."""
     if goal <= latest.offset:
         return TrimmedPartition(latest.topic, latest.partition, goal)
@@ -90,21 +98,21 @@ def _could(goal: int, latest: PartitionOffset) -> TrimmedPartition:
 def _show(settings: Settings, before: Sequence[PartitionOffset], after: Sequence[TrimmedPartition]) -> int:
     documents: list[dict[str, Any]] = []
     rows: list[Sequence[Cell]] = []
-    gone = 0
-    for former, one in zip(before, after, strict=True):
-        start = None if one.log_start_offset is None else max(former.offset, one.log_start_offset)
-        gone += 0 if start is None else start - former.offset
-        document: dict[str, Any] = {"partition": one.partition, "former_start_offset": former.offset}
+    deleted_count = 0
+    for old_start, one in zip(before, after, strict=True):
+        start = None if one.log_start_offset is None else max(old_start.offset, one.log_start_offset)
+        deleted_count += 0 if start is None else start - old_start.offset
+        document: dict[str, Any] = {"partition": one.partition, "former_start_offset": old_start.offset}
         document["log_start_offset"] = start
         if one.error is not None:
             document["error"] = error_document(one.error)
         documents.append(document)
-        rows.append((one.topic, one.partition, former.offset, start, one.error.reason.name if one.error else None))
+        rows.append((one.topic, one.partition, old_start.offset, start, one.error.reason.name if one.error else None))
     errors = [one.error for one in after if one.error is not None]
     verb = "could be trimmed" if settings.dry_run else "trimmed"
-    head = f"topic {before[0].topic} {verb}: {gone} offsets" if before else "there are no partitions to trim"
+    head = f"topic {before[0].topic} {verb}: {deleted_count} offsets" if before else "there are no partitions to trim"
     table = OutputTable(("topic", "partition", "former_start", "start", "error"), rows)
-    document = {"partitions": documents, "offsets": gone, "dry_run": settings.dry_run}
+    document = {"partitions": documents, "offsets": deleted_count, "dry_run": settings.dry_run}
     show(settings, document, *([table] if settings.format is Format.TSV else [head, table]))
     if not settings.is_json:
         for error in errors:
