@@ -31,37 +31,39 @@ class StaleMetadataRead:
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
         names = _by_name(facts)
-        told: dict[str, list[Description]] = defaultdict(list)
+        descriptions_by_topic: dict[str, list[Description]] = defaultdict(list)
         for description in facts.metadata.descriptions:
-            told[description.topic].append(description)
-        for name, descriptions in told.items():
+            descriptions_by_topic[description.topic].append(description)
+        for name, descriptions in descriptions_by_topic.items():
             if name in names:
                 yield from self._of_topic(facts, names[name], descriptions)
 
-    def _of_topic(self, facts: Facts, topic: "_Topic", told: list[Description]) -> Iterator[Anomaly]:
+    def _of_topic(self, facts: Facts, topic: "_Topic", descriptions: list[Description]) -> Iterator[Anomaly]:
         """Check each description, in order, against the last changes that were acknowledged to its process before."""
-        topic.learn(told)
-        last: dict[tuple[int, str], Change] = {}
+        topic.learn(descriptions)
+        last_changes: dict[tuple[int, str], Change] = {}
         acknowledged = sorted((one for one in topic.changes if one.outcome == OK), key=lambda one: one.completed)
-        done = 0
-        for description in sorted(told, key=lambda one: one.began):
-            while done < len(acknowledged) and acknowledged[done].completed < description.began:
-                last[acknowledged[done].process, acknowledged[done].f] = acknowledged[done]
-                done += 1
-            for f, missing in _JUDGES.items():
-                change = last.get((description.process, f))
-                what = None if change is None else missing(topic, change, description)
+        next_change = 0
+        for description in sorted(descriptions, key=lambda one: one.began):
+            while next_change < len(acknowledged) and acknowledged[next_change].completed < description.began:
+                last_changes[acknowledged[next_change].process, acknowledged[next_change].f] = acknowledged[next_change]
+                next_change += 1
+            for f, find_unseen in _UNSEEN_CHANGE_FINDERS.items():
+                change = last_changes.get((description.process, f))
+                what = None if change is None else find_unseen(topic, change, description)
                 if change is not None and what is not None:
                     yield self._anomaly(facts, change, description, what)
 
-    def _anomaly(self, facts: Facts, change: Change, told: Description, what: str) -> Anomaly:
-        shown = f"{told.topic_id} with {told.partitions} partitions" if told.topic_id else "no topic"
-        message = f"{facts.processes[told.process]} {what}, and was later told of {shown}"
+    def _anomaly(self, facts: Facts, change: Change, description: Description, what: str) -> Anomaly:
+        described = (
+            f"{description.topic_id} with {description.partitions} partitions" if description.topic_id else "no topic"
+        )
+        message = f"{facts.processes[description.process]} {what}, and was later told of {described}"
         operations = (
             Operation(f"op {change.op}: {change.f}", change.invoked, change.completed),
-            Operation(f"line {told.line}: describe_topic", told.began, told.ended),
+            Operation(f"line {description.line}: describe_topic", description.began, description.ended),
         )
-        return Anomaly(self.kind, message, told.topic, None, operations)
+        return Anomaly(self.kind, message, description.topic, None, operations)
 
 
 class _Topic:
@@ -93,7 +95,7 @@ class _Topic:
                 self.known[description.topic_id] = min(earlier, description.ended)
 
     def may_be_deleted(self, change: Change, told: Description) -> bool:
-        """Whether the topic may have been deleted between a change and an answer."""
+        """Whether the topic may have been deleted between a change and the description `told`."""
         count = bisect_right(self._deletions, told.ended)
         return count > 0 and self._latest[count - 1] >= change.invoked
 
@@ -105,24 +107,25 @@ def _by_name(facts: Facts) -> dict[str, _Topic]:
     return dict(topics)
 
 
-def _not_created(topic: _Topic, created: Change, told: Description) -> str | None:
-    if topic.may_be_deleted(created, told):
+def _not_created(topic: _Topic, created: Change, answer: Description) -> str | None:
+    if topic.may_be_deleted(created, answer):
         return None
-    if told.topic_id == created.topic_id and told.partitions >= created.partitions:
+    if answer.topic_id == created.topic_id and answer.partitions >= created.partitions:
         return None
     return f"had created {created.topic} as {created.topic_id} with {created.partitions} partitions"
 
 
-def _not_grown(topic: _Topic, grown: Change, told: Description) -> str | None:
-    if topic.may_be_deleted(grown, told) or (told.topic_id is not None and told.partitions >= grown.partitions):
+def _not_grown(topic: _Topic, grown: Change, answer: Description) -> str | None:
+    if topic.may_be_deleted(grown, answer) or (answer.topic_id is not None and answer.partitions >= grown.partitions):
         return None
     return f"had grown {grown.topic} to {grown.partitions} partitions"
 
 
-def _not_deleted(topic: _Topic, deleted: Change, told: Description) -> str | None:
-    if told.topic_id is None or topic.known.get(told.topic_id, NEVER) >= deleted.invoked:
+def _not_deleted(topic: _Topic, deleted: Change, answer: Description) -> str | None:
+    if answer.topic_id is None or topic.known.get(answer.topic_id, NEVER) >= deleted.invoked:
         return None
     return f"had deleted {deleted.topic}"
 
 
-_JUDGES = {"create_topic": _not_created, "add_partitions": _not_grown, "delete_topic": _not_deleted}
+_UNSEEN_CHANGE_FINDERS = {"create_topic": _not_created, "add_partitions": _not_grown, "delete_topic": _not_deleted}
+"""For each kind of change: a function that describes the change if an answer does not show it, or else returns None."""

@@ -22,23 +22,24 @@ def check(history: Path) -> Verdict:
 
 def judge(facts: Facts) -> Verdict:
     """Check the facts of a history."""
-    shown: list[Anomaly] = []
-    found: dict[str, int] = {}
-    for one in CHECKS:
-        anomalies = one().find(facts)
+    listed: list[Anomaly] = []
+    counts_by_kind: dict[str, int] = {}
+    for rule_class in CHECKS:
+        anomalies = rule_class().find(facts)
         examples = list(islice(anomalies, EXAMPLES))
         if examples:
-            shown += examples
-            found[one.kind] = len(examples) + sum(1 for _ in anomalies)
-    allowed = {one.kind: one().count(facts) for one in ALLOWANCES}
+            listed += examples
+            counts_by_kind[rule_class.kind] = len(examples) + sum(1 for _ in anomalies)
+    allowed = {rule_class.kind: rule_class().count(facts) for rule_class in ALLOWANCES}
     reasons = tuple(_reasons(facts))
-    valid = False if shown else None if reasons else True
+    # None means that the verdict is unknown.
+    valid = False if listed else None if reasons else True
     counts = {
         function: {kind: kinds[kind] for kind in ("ok", "fail", "info")}
         for function, kinds in facts.counts.items()
         if any(kinds.values())
     }
-    return Verdict(valid, tuple(shown), found, {name: n for name, n in allowed.items() if n}, counts, reasons)
+    return Verdict(valid, tuple(listed), counts_by_kind, {name: n for name, n in allowed.items() if n}, counts, reasons)
 
 
 def _reasons(facts: Facts) -> list[str]:
@@ -47,7 +48,7 @@ def _reasons(facts: Facts) -> list[str]:
         reasons.append("the history is incomplete: its last line is cut off")
     if not facts.writes.acknowledged:
         reasons.append("nothing was acknowledged by all in-sync replicas")
-    unread = [str(facts.spots[spot]) for spot in _due_spots(facts) if not facts.is_complete(spot)]
+    unread = [str(facts.spots[spot]) for spot in _spots_to_read(facts) if not facts.is_complete(spot)]
     if unread:
         more = f" and {len(unread) - NAMED} more" if len(unread) > NAMED else ""
         where = ", ".join(unread[:NAMED]) + more
@@ -56,7 +57,7 @@ def _reasons(facts: Facts) -> list[str]:
     return reasons + [f"queue {name} was not drained, or its dead letters were not read" for name in unfinished]
 
 
-def _due_spots(facts: Facts) -> list[int]:
+def _spots_to_read(facts: Facts) -> list[int]:
     """Return the numbers ("spots") of partitions that may have records and that certainly were not deleted."""
     writes = facts.writes
     written = {spot for spot, outcome in zip(writes.spots, writes.outcomes, strict=True) if outcome != FAIL}

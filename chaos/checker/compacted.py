@@ -23,7 +23,9 @@ class CompactedLog:
         self.rows: dict[int, list[tuple[int, int]]] = defaultdict(list)
         """Offset and row of each write with a known offset, by key. Sorted by offset after `finish`."""
         self._unplaced: dict[int, list[int]] = defaultdict(list)
+        """The rows of the writes whose offset is unknown, by key."""
         self._gone_from = array("d")
+        """For each offset: the time from which its record may be missing."""
         self._stays = bytearray()
         self._writes = Writes()
 
@@ -45,23 +47,23 @@ class CompactedLog:
         self._stays.extend(bytes(max(0, last + 1 - len(seen))))
         for key, placed in self.rows.items():
             placed.sort()
-            if key == UNKNOWN:
+            if key == UNKNOWN:  # records without a key are never compacted
                 for offset, _ in placed:
                     self._gone_from[offset], self._stays[offset] = NEVER, True
                 continue
-            self._judge(placed, self._unplaced.get(key, []))
+            self._set_removal_times(placed, self._unplaced.get(key, []))
 
-    def _judge(self, placed: list[tuple[int, int]], unplaced: list[int]) -> None:
+    def _set_removal_times(self, placed: list[tuple[int, int]], unplaced: list[int]) -> None:
         """Determine when each write of a key may be removed."""
         writes = self._writes
-        earliest = min((writes.invoked[row] for row in unplaced), default=NEVER)
+        replaced_from = min((writes.invoked[row] for row in unplaced), default=NEVER)
         is_latest = True
         has_unplaced_tombstone = any(writes.tombstones[row] for row in unplaced)
         for offset, row in reversed(placed):
             is_tombstone = bool(writes.tombstones[row])
-            self._gone_from[offset] = min(earliest, writes.invoked[row] if is_tombstone else NEVER)
+            self._gone_from[offset] = min(replaced_from, writes.invoked[row] if is_tombstone else NEVER)
             self._stays[offset] = is_latest and not is_tombstone and not has_unplaced_tombstone
-            earliest, is_latest = min(earliest, writes.invoked[row]), False
+            replaced_from, is_latest = min(replaced_from, writes.invoked[row]), False
 
     def stays(self, offset: int) -> bool:
         """Whether the record at an offset must be there at the end."""
@@ -69,7 +71,7 @@ class CompactedLog:
 
     def lacking(self, first: int, end: int, ended: float) -> int | None:
         """Return an offset in [first, end) whose record could not be removed yet when a poll ended, or None."""
-        found = self._gone_from[first:end]
-        if not found or max(found) <= ended:
+        removal_times = self._gone_from[first:end]
+        if not removal_times or max(removal_times) <= ended:
             return None
-        return next(offset for offset, gone_from in enumerate(found, first) if gone_from > ended)
+        return next(offset for offset, gone_from in enumerate(removal_times, first) if gone_from > ended)

@@ -18,6 +18,7 @@ class Course:
 
     def __init__(self) -> None:
         self.answers: list[Entry] = []
+        """The nodes' health reports."""
         self.faults = Faults()
         self.repairs: dict[int, float] = {}
         """When the healing of each lasting fault began, by its id. Clients must make progress during such a fault."""
@@ -71,13 +72,13 @@ class Course:
             self._waits[who] = now if is_served else since, now
 
     def _view(self, entry: Entry, now: float) -> None:
-        self._version, short = entry["version"], set()
+        self._version, lagging_nodes = entry["version"], set()
         if entry["controller"] not in (None, self._controller):
             self._controller = entry["controller"]
             self.changes.append((now, "the controller"))
         for topic, topic_id, partition, leader, _, epoch, isr, _, replicas in entry["partitions"]:
-            count = epoch - self._epochs.get((topic_id, partition), epoch)
+            new_epochs = epoch - self._epochs.get((topic_id, partition), epoch)
             self._epochs[topic_id, partition] = epoch
-            self.changes += [(now, f"the leader or ISR of {topic}-{partition}")] * count
-            short |= (set(replicas) - set(isr)) | (set(replicas[:1]) - {leader})
-        self.short.append((now, short))
+            self.changes += [(now, f"the leader or ISR of {topic}-{partition}")] * new_epochs
+            lagging_nodes |= (set(replicas) - set(isr)) | (set(replicas[:1]) - {leader})
+        self.short.append((now, lagging_nodes))

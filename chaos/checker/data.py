@@ -1,6 +1,7 @@
 """Finds changed, duplicate and invented records in the history of a chaos run. `missing` finds the missing ones.
 
-A "spot" is the number that `Facts` gives to one partition of one topic. The numbered rules are in
+A "spot" is the number that `Facts` gives to one partition of one topic. A "claim" is a record that a poll returned.
+A write has the flag ONCE if it is idempotent, and SURVIVES if it has acks=all. The numbered rules are in
 docs/replication-rules.md.
 """
 
@@ -30,20 +31,25 @@ class InconsistentOffsets:
         yield from self._acknowledgements(facts)
 
     def _reads(self, facts: Facts) -> Iterator[Anomaly]:
-        known = set()
+        reported = set()
         for claim in facts.contradicted:
             log = facts.logs[claim.spot]
-            former, key = log.values[claim.offset], (claim.spot, claim.offset, claim.value)
-            if former == claim.value or key in known:
+            first_value, key = log.values[claim.offset], (claim.spot, claim.offset, claim.value)
+            if first_value == claim.value or key in reported:
                 continue
-            known.add(key)
-            first = log.polls[claim.offset]
+            reported.add(key)
+            first_poll = log.polls[claim.offset]
             message = (
-                f"{facts.spots[claim.spot]}@{claim.offset} is {former} as {facts.reader(first)} read it, "
+                f"{facts.spots[claim.spot]}@{claim.offset} is {first_value} as {facts.reader(first_poll)} read it, "
                 f"and {claim.value} as {facts.reader(claim.poll)} read it"
             )
             yield at(
-                facts, self.kind, message, claim.spot, facts.poll_operation(first), facts.poll_operation(claim.poll)
+                facts,
+                self.kind,
+                message,
+                claim.spot,
+                facts.poll_operation(first_poll),
+                facts.poll_operation(claim.poll),
             )
 
     def _acknowledgements(self, facts: Facts) -> Iterator[Anomaly]:
@@ -56,13 +62,13 @@ class InconsistentOffsets:
             if offset < len(log) and log.values[offset] != NOTHING:
                 if log.values[offset] != value:
                     poll = log.polls[offset]
-                    found = f"{facts.reader(poll)} read {log.values[offset]} there"
-                    yield self._anomaly(facts, row, f"{value} was acknowledged at {where}, {found}", poll)
+                    what_was_read = f"{facts.reader(poll)} read {log.values[offset]} there"
+                    yield self._anomaly(facts, row, f"{value} was acknowledged at {where}, {what_was_read}", poll)
                 continue
-            other = unread.setdefault((spot, offset), row)
-            if other != row:
-                message = f"{writes.values[other]} and {value} were both acknowledged at {where}"
-                yield at(facts, self.kind, message, spot, facts.write_operation(other), facts.write_operation(row))
+            first_row = unread.setdefault((spot, offset), row)
+            if first_row != row:
+                message = f"{writes.values[first_row]} and {value} were both acknowledged at {where}"
+                yield at(facts, self.kind, message, spot, facts.write_operation(first_row), facts.write_operation(row))
 
     def _anomaly(self, facts: Facts, row: int, message: str, poll: int) -> Anomaly:
         operations = facts.write_operation(row), facts.poll_operation(poll)
@@ -102,14 +108,14 @@ class Duplicate:
 
     def _acknowledged_at(self, facts: Facts, row: int) -> set[int]:
         writes = facts.writes
-        promised = writes.outcomes[row] == OK and writes.flags[row] & SURVIVES
-        return {writes.offsets[row]} if promised else set()
+        must_survive = writes.outcomes[row] == OK and writes.flags[row] & SURVIVES
+        return {writes.offsets[row]} if must_survive else set()
 
     def _anomaly(self, facts: Facts, row: int, offsets: list[int], polls: list[Operation]) -> Anomaly:
         spot = facts.writes.spots[row]
-        first, *others = offsets
+        lowest, *others = offsets
         message = (
-            f"{facts.writes.values[row]}, which {facts.writer(row)} wrote once, is at {facts.spots[spot]}@{first} "
+            f"{facts.writes.values[row]}, which {facts.writer(row)} wrote once, is at {facts.spots[spot]}@{lowest} "
             f"and at {', '.join(f'@{offset}' for offset in others)}"
         )
         return at(facts, self.kind, message, spot, facts.write_operation(row), *polls)
@@ -142,11 +148,11 @@ class Invented:
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
-        known = set()
+        reported = set()
         for claim in facts.unsent + facts.misplaced:
             key = (claim.spot, claim.offset, claim.value)
-            if key not in known:
-                known.add(key)
+            if key not in reported:
+                reported.add(key)
                 yield self._anomaly(facts, claim)
 
     def _anomaly(self, facts: Facts, claim: Claim) -> Anomaly:

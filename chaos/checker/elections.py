@@ -43,15 +43,23 @@ class MetadataBack:
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
-        for one in facts.metadata.versions_back:
-            of_node = (fault for fault in facts.course.faults.result() if one.later.node in fault.nodes)
-            if not any(fault.inject <= one.later.ended and fault.healed >= one.former.began for fault in of_node):
-                yield from _anomalies(self.kind, [one])
+        for conflict in facts.metadata.versions_back:
+            node_faults = (fault for fault in facts.course.faults.result() if conflict.later.node in fault.nodes)
+            if not any(
+                fault.inject <= conflict.later.ended and fault.healed >= conflict.former.began for fault in node_faults
+            ):
+                yield from _anomalies(self.kind, [conflict])
 
 
-def _anomalies(kind: str, found: Iterable[Disagreement]) -> Iterator[Anomaly]:
-    for one in found:
-        yield Anomaly(kind, one.what, one.topic, one.partition, (_operation(one.former), _operation(one.later)))
+def _anomalies(kind: str, disagreements: Iterable[Disagreement]) -> Iterator[Anomaly]:
+    for conflict in disagreements:
+        yield Anomaly(
+            kind,
+            conflict.what,
+            conflict.topic,
+            conflict.partition,
+            (_operation(conflict.former), _operation(conflict.later)),
+        )
 
 
 def _operation(view: View) -> Operation:

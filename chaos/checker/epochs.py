@@ -30,33 +30,34 @@ class EpochMismatch:
         yield from self._reads(facts)
         writes = facts.writes
         for row in writes.acknowledged:
-            spot, offset, named = writes.spots[row], writes.offsets[row], writes.epochs[row]
+            spot, offset, acked = writes.spots[row], writes.offsets[row], writes.epochs[row]
             log = facts.logs[spot]
-            if named == UNKNOWN or offset >= len(log) or log.values[offset] != writes.values[row]:
+            if acked == UNKNOWN or offset >= len(log) or log.values[offset] != writes.values[row]:
                 continue
-            read = log.epochs[offset]
-            if read != UNKNOWN and (named < read or (named > read and not writes.flags[row] & ONCE)):
+            read_epoch = log.epochs[offset]
+            # The flag ONCE marks an idempotent write.
+            if read_epoch != UNKNOWN and (acked < read_epoch or (acked > read_epoch and not writes.flags[row] & ONCE)):
                 message = (
-                    f"{writes.values[row]} at {facts.spots[spot]}@{offset} was acknowledged in leader epoch {named}, "
-                    f"and is of epoch {read} as it was read"
+                    f"{writes.values[row]} at {facts.spots[spot]}@{offset} was acknowledged in leader epoch {acked}, "
+                    f"and is of epoch {read_epoch} as it was read"
                 )
                 poll = facts.poll_operation(log.polls[offset])
                 yield at(facts, self.kind, message, spot, facts.write_operation(row), poll)
 
     def _reads(self, facts: Facts) -> Iterator[Anomaly]:
-        known = set()
+        reported = set()
         for claim in facts.contradicted:
             log, key = facts.logs[claim.spot], (claim.spot, claim.offset, claim.epoch)
-            if log.values[claim.offset] != claim.value or key in known:
+            if log.values[claim.offset] != claim.value or key in reported:
                 continue
-            known.add(key)
-            first = log.polls[claim.offset]
+            reported.add(key)
+            first_poll = log.polls[claim.offset]
             message = (
                 f"{claim.value} at {facts.spots[claim.spot]}@{claim.offset} is of leader epoch "
-                f"{log.epochs[claim.offset]} as {facts.reader(first)} read it, and of {claim.epoch} as "
+                f"{log.epochs[claim.offset]} as {facts.reader(first_poll)} read it, and of {claim.epoch} as "
                 f"{facts.reader(claim.poll)} read it"
             )
-            operations = facts.poll_operation(first), facts.poll_operation(claim.poll)
+            operations = facts.poll_operation(first_poll), facts.poll_operation(claim.poll)
             yield at(facts, self.kind, message, claim.spot, *operations)
 
 

@@ -101,7 +101,7 @@ class Facts:
         if spot not in self._complete:
             end = self.final_ends.get(spot)
             ranges = [self.final_ranges.get((spot, isolation), []) for isolation in (UNCOMMITTED, COMMITTED)]
-            self._complete[spot] = end is not None and all(_covers(found, self.start(spot), end) for found in ranges)
+            self._complete[spot] = end is not None and all(_covers(polled, self.start(spot), end) for polled in ranges)
         return self._complete[spot]
 
     def start(self, spot: int) -> int:
@@ -111,10 +111,10 @@ class Facts:
         """
         if self._starts is None:
             self._starts = {}
-            told = [(answer.spot, answer.offset) for answer in self.starts]
-            told += [(trim.spot, trim.highest) for trim in self.trims if trim.outcome != FAIL]
-            for one, offset in told:
-                self._starts[one] = max(offset, self._starts.get(one, 0))
+            known_starts = [(answer.spot, answer.offset) for answer in self.starts]
+            known_starts += [(trim.spot, trim.highest) for trim in self.trims if trim.outcome != FAIL]
+            for number, offset in known_starts:
+                self._starts[number] = max(offset, self._starts.get(number, 0))
         return self._starts.get(spot, 0)
 
     def compacted(self, spot: int) -> CompactedLog | None:
@@ -133,8 +133,8 @@ class Facts:
     def last_epochs(self) -> dict[int, int]:
         """Return the highest leader epoch that the history has of each partition. Call it when all is read."""
         if self._last_epochs is None:
-            shown = self.metadata.last_epochs
-            last = {spot: shown.get(name, UNKNOWN) for spot, name in enumerate(self.spots.names)}
+            epochs_in_views = self.metadata.last_epochs
+            last = {spot: epochs_in_views.get(name, UNKNOWN) for spot, name in enumerate(self.spots.names)}
             for spot, log in enumerate(self.logs):
                 last[spot] = max(last[spot], max(log.epochs, default=UNKNOWN))
             for answer in (*self.ends, *self.starts):

@@ -57,9 +57,9 @@ class CommitSkip:
             yield from self._seen(facts, share)
 
     def _seen(self, facts: Facts, share: Share) -> Iterator[Anomaly]:
-        reach = _FinishedOffset(facts.groups.passed.get(share, []), facts.start(share.spot))
+        finished = _FinishedOffset(facts.groups.passed.get(share, []), facts.start(share.spot))
         for seen in sorted(_seen_of(facts, share), key=lambda seen: seen.at):
-            reached = reach.at(seen.at)
+            reached = finished.at(seen.at)
             if seen.offset > reached:
                 found = f"{seen.who} found {seen.offset} of {_name(facts, share)} committed"
                 text = f"{found}, but nobody had finished {reached}"
@@ -82,9 +82,11 @@ class CommitRegressed:
         commits = by_share(one for one in facts.groups.commits if one.outcome == OK and one.granted != NEVER_GRANTED)
         for share in _shares(facts):
             seen = list(_seen_of(facts, share))
-            known = sorted([*seen, *(_done(facts, commit) for commit in commits.get(share, []))], key=_granted)
-            granted = [one.granted for one in known]
-            highest = list(accumulate(known, _higher))
+            by_generation = sorted(
+                [*seen, *(_seen_in_commit(facts, commit) for commit in commits.get(share, []))], key=_granted
+            )
+            granted = [one.granted for one in by_generation]
+            highest = list(accumulate(by_generation, _higher))
             for one in seen:
                 count = bisect_left(granted, one.granted)
                 if count and highest[count - 1].offset > one.offset:
@@ -111,21 +113,21 @@ class GroupLost:
         """See Check."""
         groups = facts.groups
         drained = {drain.group for drain in groups.drains if drain.drained}
-        there = _records(facts)
+        offset_rows = _records(facts)
         for group, topics in groups.topics.items():
             for spot, (topic, _) in enumerate(facts.spots.names):
                 if topic in topics and not facts.is_deletable(spot):
                     share = Share(group, spot)
                     committed = groups.committed.get(share)
                     end = _IN_THE_END if group in drained else committed.offset if committed is not None else 0
-                    yield from self._of(facts, share, there[spot], end)
+                    yield from self._of(facts, share, offset_rows[spot], end)
 
-    def _of(self, facts: Facts, share: Share, there: dict[int, int], end: int) -> Iterator[Anomaly]:
+    def _of(self, facts: Facts, share: Share, offset_rows: dict[int, int], end: int) -> Iterator[Anomaly]:
         handed = facts.groups.handed.get(share, bytearray())
-        for offset in sorted(there):
+        for offset in sorted(offset_rows):
             if offset >= end or (offset < len(handed) and handed[offset]) or facts.may_be_gone(share.spot, offset):
                 continue
-            row = there[offset]
+            row = offset_rows[offset]
             operations = (facts.write_operation(row),) if row != UNKNOWN else ()
             yield at(facts, self.kind, f"no member got {_name(facts, share)}@{offset}", share.spot, *operations)
 
@@ -138,7 +140,7 @@ def _granted(one: _Seen) -> int:
     return one.granted
 
 
-def _done(facts: Facts, commit: Commit) -> _Seen:
+def _seen_in_commit(facts: Facts, commit: Commit) -> _Seen:
     who = facts.processes[commit.process]
     return _Seen(commit.offset, commit.at, commit.granted, who, operation_of(commit), "committed")
 
@@ -148,18 +150,18 @@ class _FinishedOffset:
 
     def __init__(self, passed: list[Passed], start: int) -> None:
         self._passed = sorted(passed)
-        self._done = bytearray(max((one.end for one in passed), default=0) + 1)
-        self._taken = 0
+        self._seen_in_commit = bytearray(max((one.end for one in passed), default=0) + 1)
+        self._next_index = 0
         self._reached = start
 
     def at(self, when: float) -> int:
         """Return the offset below which everything was finished at this time."""
-        while self._taken < len(self._passed) and self._passed[self._taken].at <= when:
-            _, first, end = self._passed[self._taken]
-            self._done[first:end] = b"\1" * (end - first)
-            self._taken += 1
-        if self._reached < len(self._done) and self._done[self._reached]:
-            self._reached = self._done.index(0, self._reached)
+        while self._next_index < len(self._passed) and self._passed[self._next_index].at <= when:
+            _, first, end = self._passed[self._next_index]
+            self._seen_in_commit[first:end] = b"\1" * (end - first)
+            self._next_index += 1
+        if self._reached < len(self._seen_in_commit) and self._seen_in_commit[self._reached]:
+            self._reached = self._seen_in_commit.index(0, self._reached)
         return self._reached
 
 
@@ -182,14 +184,14 @@ def _shares(facts: Facts) -> list[Share]:
 
 def _records(facts: Facts) -> dict[int, dict[int, int]]:
     """Return, by spot, the offsets of records that must stay, with their rows in Writes if known."""
-    there: dict[int, dict[int, int]] = {spot: {} for spot in range(len(facts.spots))}
+    offset_rows: dict[int, dict[int, int]] = {spot: {} for spot in range(len(facts.spots))}
     for spot, log in enumerate(facts.logs):
         for offset, flags in enumerate(log.seen):
             if flags & FINAL and log.values[offset] != NOTHING:
-                there[spot][offset] = facts.writes.rows.get(log.values[offset], UNKNOWN)
+                offset_rows[spot][offset] = facts.writes.rows.get(log.values[offset], UNKNOWN)
     for row in facts.writes.acknowledged:
-        there[facts.writes.spots[row]].setdefault(facts.writes.offsets[row], row)
-    return there
+        offset_rows[facts.writes.spots[row]].setdefault(facts.writes.offsets[row], row)
+    return offset_rows
 
 
 def _name(facts: Facts, share: Share) -> str:

@@ -34,12 +34,12 @@ class DualOwner:
             yield from self._in_one_generation(facts, holdings)
 
     def _at_one_time(self, facts: Facts, holdings: list[Holding]) -> Iterator[Anomaly]:
-        furthest: list[Holding] = []
+        last_proved: list[Holding] = []
         """The holding with the latest proof of ownership, and the latest one among those of other members."""
         for holding in holdings:
             if holding.proved <= holding.began:
                 continue
-            for former in furthest:
+            for former in last_proved:
                 if former.member != holding.member and former.proved > holding.began:
                     text = (
                         f"{_who(facts, former)} had {_what(facts, former)} up to {former.proved:.3f} s, and "
@@ -47,7 +47,7 @@ class DualOwner:
                     )
                     yield _anomaly(facts, self.kind, text, former, holding)
                     break
-            furthest = _two_furthest([*furthest, holding])
+            last_proved = _two_last_proved([*last_proved, holding])
 
     def _in_one_generation(self, facts: Facts, holdings: list[Holding]) -> Iterator[Anomaly]:
         granted: dict[int, Holding] = {}
@@ -73,21 +73,21 @@ class ZombieCommit:
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
         for share, commits in by_share(facts.groups.commits).items():
-            later = _Later(facts.groups.holdings.get(share, []))
+            by_generation = _Later(facts.groups.holdings.get(share, []))
             for commit in commits:
                 if commit.outcome != OK:
                     continue
-                if (why := self._why(facts, commit, later)) is not None:
+                if (why := self._why(facts, commit, by_generation)) is not None:
                     who = facts.processes[commit.process]
                     text = f"{who} committed {commit.offset} of {_share(facts, share)}: {why}"
                     yield at(facts, self.kind, text, share.spot, operation_of(commit))
 
-    def _why(self, facts: Facts, commit: Commit, later: "_Later") -> str | None:
+    def _why(self, facts: Facts, commit: Commit, by_generation: "_Later") -> str | None:
         if commit.granted == NEVER_GRANTED:
             return "it never owned it"
         if not commit.is_held:
             return "it did not own it any more"
-        owner = later.owner(commit.granted, commit.at)
+        owner = by_generation.owner(commit.granted, commit.at)
         if owner is None:
             return None
         return (
@@ -103,11 +103,15 @@ class ReleasedTooSoon:
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
-        for found in facts.groups.ran_on:
-            who, where = facts.processes[found.process], _share(facts, found.share)
-            text = f"{who} released {where}, but its handler of {found.offset} ended later"
+        for handler in facts.groups.ran_on:
+            who, where = facts.processes[handler.process], _share(facts, handler.share)
+            text = f"{who} released {where}, but its handler of {handler.offset} ended later"
             yield at(
-                facts, self.kind, text, found.share.spot, Operation(f"line {found.line}: handed", found.began, found.at)
+                facts,
+                self.kind,
+                text,
+                handler.share.spot,
+                Operation(f"line {handler.line}: handed", handler.began, handler.at),
             )
 
 
@@ -122,10 +126,10 @@ class GenerationBack:
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
-        for found in facts.groups.backward:
-            operation = Operation(f"line {found.line}: group_assigned", found.at, found.at)
-            group = facts.groups.groups[found.group]
-            yield Anomaly(self.kind, f"{found.message}, in group {group}", operations=(operation,))
+        for assignment in facts.groups.backward:
+            operation = Operation(f"line {assignment.line}: group_assigned", assignment.at, assignment.at)
+            group = facts.groups.groups[assignment.group]
+            yield Anomaly(self.kind, f"{assignment.message}, in group {group}", operations=(operation,))
 
 
 class GroupStalled:
@@ -162,8 +166,8 @@ class _Later:
     def owner(self, granted: int, before: float) -> Holding | None:
         """Return the first owner of a generation after `granted`, if it got its assignment before the time `before`."""
         index = bisect_left(self._granted, granted + 1)
-        found = self._first[index] if index < len(self._first) else None
-        return found if found is not None and found.began < before else None
+        holding = self._first[index] if index < len(self._first) else None
+        return holding if holding is not None and holding.began < before else None
 
 
 def _earlier(one: Holding, other: Holding) -> Holding:
@@ -181,7 +185,7 @@ def operation_of_holding(holding: Holding) -> Operation:
     return Operation(f"line {holding.line}: group_assigned", holding.began, holding.began)
 
 
-def _two_furthest(holdings: list[Holding]) -> list[Holding]:
+def _two_last_proved(holdings: list[Holding]) -> list[Holding]:
     """Return the holding with the latest proof of ownership, and the latest one among those of other members."""
     ordered = sorted(holdings, key=lambda holding: -holding.proved)
     others = [holding for holding in ordered if holding.member != ordered[0].member]

@@ -48,7 +48,7 @@ def ingest(path: Path) -> Facts:
 
 
 def _read(lines: Iterable[str], facts: Facts, handlers: dict[str, Handler]) -> None:
-    last = 0.0
+    last_time = 0.0
     for number, line in enumerate(lines, 1):
         facts.line = number
         entry = _parse(line)
@@ -56,9 +56,9 @@ def _read(lines: Iterable[str], facts: Facts, handlers: dict[str, Handler]) -> N
             facts.is_cut_off = True
             return
         time = entry["time"]
-        if not time >= last:
-            raise Malformed(f"its time is {time!r}, but that of the line before is {last}")
-        last = time
+        if not time >= last_time:
+            raise Malformed(f"its time is {time!r}, but that of the line before is {last_time}")
+        last_time = time
         handlers[entry["f"]](entry)
         facts.course.feed(entry, number)
 
@@ -80,10 +80,17 @@ def _handlers(facts: Facts, reads: ReadsReader, groups: GroupsReader, queues: Qu
 
     writes, metadata = WritesReader(facts), MetadataReader(facts)
     transactions = TransactionsReader(facts, writes)
-    own: dict[str, Handler]
-    own = {"trim": TrimsReader(facts).trim, "poll": poll, "remade": remade, "remade_told": lambda _: None}
-    own |= {"send": send, "health": lambda _: None, **queues.handlers}
-    return {**writes.handlers, **reads.handlers, **metadata.handlers, **groups.handlers, **transactions.handlers, **own}
+    extra_handlers: dict[str, Handler]
+    extra_handlers = {"trim": TrimsReader(facts).trim, "poll": poll, "remade": remade, "remade_told": lambda _: None}
+    extra_handlers |= {"send": send, "health": lambda _: None, **queues.handlers}
+    return {
+        **writes.handlers,
+        **reads.handlers,
+        **metadata.handlers,
+        **groups.handlers,
+        **transactions.handlers,
+        **extra_handlers,
+    }
 
 
 def _parse(line: str) -> Entry | None:

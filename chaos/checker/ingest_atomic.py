@@ -38,12 +38,14 @@ class TransactionsReader:
             self._succeed(transaction, entry)
             return
         transaction.outcome = FAIL if kind == "fail" else INFO
-        for row in transaction.rows:  # readers of uncommitted records may get them
+        # Readers at read_uncommitted may get even aborted records, so each write's outcome is unknown.
+        for row in transaction.rows:
             self._facts.writes.end(row, INFO, entry["time"])
 
     def _begin(self, entry: Entry) -> Transaction:
         if not entry["writes"]:
             raise Malformed("a transaction without values")
+        # Transactional writes have acks=all (SURVIVES) and are idempotent (ONCE).
         rows = [
             self._writes.add({**entry, "topic": topic, "partition": partition}, value, SURVIVES | ONCE)
             for topic, partition, value in entry["writes"]
@@ -63,6 +65,6 @@ class TransactionsReader:
 
 def note_copies(facts: Facts, read: dict[str, Any]) -> None:
     """Note which copies the reading at the end of the run found at read_committed, in a topic that a group fills."""
-    shown = facts.transactions.copies.shown[read["topic"]]
+    locations = facts.transactions.copies.shown[read["topic"]]
     for offset, value, _ in read["records"]:
-        shown.setdefault(value, []).append((read["partition"], offset))
+        locations.setdefault(value, []).append((read["partition"], offset))

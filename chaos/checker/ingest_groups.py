@@ -30,7 +30,7 @@ from penstock.chaos.checker.partition_logs import FARTHEST
 from penstock.chaos.checker.writes import FAIL, INFO, OK
 from penstock.chaos.history import Entry
 
-_ENDS = {"ok": OK, "fail": FAIL, "info": INFO}
+_OUTCOMES = {"ok": OK, "fail": FAIL, "info": INFO}
 Reposition = Callable[[int, int, int | None], None]
 """A callback that gets a process, a spot, and the position where reading continues, or None if that is unknown."""
 
@@ -182,7 +182,7 @@ class GroupsReader:
         if commits is None:
             raise Malformed(f"op {op} is not a commit in progress")
         for commit in commits:
-            commit.outcome, commit.completed = _ENDS[kind], entry["time"]
+            commit.outcome, commit.completed = _OUTCOMES[kind], entry["time"]
 
     def offset(self, entry: Entry) -> None:
         """Handle a committed offset that the coordinator reported at the end of the run."""
@@ -260,19 +260,19 @@ class GroupsReader:
         offset = natural({"offset": offset}, "offset")
         holding = member.latest.get(spot)
         if holding is None:
-            most, granted, first = UNKNOWN_POSITION, NEVER_GRANTED, offset
+            highest_allowed, granted, first = UNKNOWN_POSITION, NEVER_GRANTED, offset
         else:
-            most, granted = max(holding.read_to, holding.position), holding.granted
+            highest_allowed, granted = max(holding.read_to, holding.position), holding.granted
             first = max(holding.committed_to, holding.position, 0)
             holding.committed_to = max(holding.committed_to, offset)
         if first < min(offset, FARTHEST):
             self._groups.passed[share].append(Passed(at, first, min(offset, FARTHEST)))
-        return Commit(share, process, entry["op"], offset, granted, spot in member.held, most, at)
+        return Commit(share, process, entry["op"], offset, granted, spot in member.held, highest_allowed, at)
 
 
 def by_share(commits: Iterable[Commit]) -> dict[Share, list[Commit]]:
     """Return the commits of each share."""
-    found: dict[Share, list[Commit]] = defaultdict(list)
+    commits_by_share: dict[Share, list[Commit]] = defaultdict(list)
     for commit in commits:
-        found[commit.share].append(commit)
-    return found
+        commits_by_share[commit.share].append(commit)
+    return commits_by_share

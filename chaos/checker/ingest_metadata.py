@@ -6,7 +6,7 @@ from penstock.chaos.checker.metadata import Change, Description, Disagreement, P
 from penstock.chaos.checker.writes import FAIL, INFO, OK
 from penstock.chaos.history import Entry
 
-_ENDS = {"ok": OK, "fail": FAIL, "info": INFO}
+_OUTCOMES = {"ok": OK, "fail": FAIL, "info": INFO}
 
 
 class MetadataReader:
@@ -24,7 +24,7 @@ class MetadataReader:
         """The last view of each node, without overlapping ones."""
         self._epochs: dict[int, dict[PartitionKey, int]] = {}
         """Leader epochs in the last view of each node."""
-        self._told: set[object] = set()
+        self._reported: set[object] = set()
         """Disagreements that were found already: every later view shows them again."""
         changes = ("create_topic", "delete_topic", "add_partitions", "alter_topic")
         self.handlers = dict.fromkeys(changes, self.change) | {
@@ -54,7 +54,7 @@ class MetadataReader:
         ended = self._under_way.pop(op, None)
         if ended is None or ended.f != function:
             raise Malformed(f"op {op} is not a {function} in progress")
-        ended.outcome, ended.completed = _ENDS[kind], entry["time"]
+        ended.outcome, ended.completed = _OUTCOMES[kind], entry["time"]
         if kind == "ok" and function == "create_topic":
             ended.topic_id = text(entry, "topic_id")
 
@@ -66,8 +66,10 @@ class MetadataReader:
         topic_id = text(entry, "topic_id") if exists else None
         partitions = natural(entry, "partitions") if exists else 0
         began = moment(entry, "began")
-        found = Description(text(entry, "topic"), process, topic_id, partitions, began, entry["time"], self._facts.line)
-        self._metadata.descriptions.append(found)
+        description = Description(
+            text(entry, "topic"), process, topic_id, partitions, began, entry["time"], self._facts.line
+        )
+        self._metadata.descriptions.append(description)
 
     def view(self, entry: Entry) -> None:
         """Handle a node's view."""
@@ -75,13 +77,15 @@ class MetadataReader:
         view = View(
             natural(entry, "node"), natural(entry, "version"), moment(entry, "began"), entry["time"], self._facts.line
         )
-        content = entry["hash"]
-        if content is not None:
-            former, seen = self._hashes.setdefault(view.version, (content, view))
-            if former != content and (view.version, content) not in self._told:
-                self._told.add((view.version, content))
-                what = f"version {view.version} is {former} on node {seen.node} and {content} on node {view.node}"
-                self._metadata.diverged.append(Disagreement(seen, view, what))
+        digest = entry["hash"]
+        if digest is not None:
+            first_hash, first_view = self._hashes.setdefault(view.version, (digest, view))
+            if first_hash != digest and (view.version, digest) not in self._reported:
+                self._reported.add((view.version, digest))
+                what = (
+                    f"version {view.version} is {first_hash} on node {first_view.node} and {digest} on node {view.node}"
+                )
+                self._metadata.diverged.append(Disagreement(first_view, view, what))
         epochs: dict[PartitionKey, int] = {}
         names: dict[PartitionKey, str] = {}
         for topic, topic_id, partition, leader, leader_epoch, *_ in entry["partitions"]:
@@ -90,37 +94,39 @@ class MetadataReader:
             if last.get((topic, partition), -1) < leader_epoch:
                 last[topic, partition] = leader_epoch
             if leader is not None:
-                self._lead(view, (topic_id, partition, leader_epoch), leader, topic)
-        self._succeed(view, epochs, names)
+                self._check_leader(view, (topic_id, partition, leader_epoch), leader, topic)
+        self._compare_with_previous(view, epochs, names)
 
-    def _lead(self, view: View, key: tuple[str, int, int], leader: int, topic: str) -> None:
+    def _check_leader(self, view: View, key: tuple[str, int, int], leader: int, topic: str) -> None:
         former, seen = self._leaders.setdefault(key, (leader, view))
-        if former != leader and (key, leader) not in self._told:
-            self._told.add((key, leader))
+        if former != leader and (key, leader) not in self._reported:
+            self._reported.add((key, leader))
             what = (
                 f"in leader epoch {key[2]} of {topic}-{key[1]} node {former} leads according to node {seen.node}, "
                 f"and node {leader} according to node {view.node}"
             )
             self._metadata.two_leaders.append(Disagreement(seen, view, what, topic, key[1]))
 
-    def _succeed(self, view: View, epochs: dict[PartitionKey, int], names: dict[PartitionKey, str]) -> None:
+    def _compare_with_previous(
+        self, view: View, epochs: dict[PartitionKey, int], names: dict[PartitionKey, str]
+    ) -> None:
         """Compare a node's view with its previous one."""
-        former = self._views.get(view.node)
-        if former is not None and former.ended >= view.began:
+        previous = self._views.get(view.node)
+        if previous is not None and previous.ended >= view.began:
             return  # they overlap, so their order is not known
-        if former is not None and view.version < former.version:
-            what = f"node {view.node} had version {former.version}, and later {view.version}"
-            self._metadata.versions_back.append(Disagreement(former, view, what))
-        elif former is not None:
-            self._compare_epochs(former, view, epochs, names)
+        if previous is not None and view.version < previous.version:
+            what = f"node {view.node} had version {previous.version}, and later {view.version}"
+            self._metadata.versions_back.append(Disagreement(previous, view, what))
+        elif previous is not None:
+            self._compare_epochs(previous, view, epochs, names)
         self._views[view.node], self._epochs[view.node] = view, epochs
 
     def _compare_epochs(
-        self, former: View, view: View, epochs: dict[PartitionKey, int], names: dict[PartitionKey, str]
+        self, previous: View, view: View, epochs: dict[PartitionKey, int], names: dict[PartitionKey, str]
     ) -> None:
         before = self._epochs[view.node]
         for key, epoch in epochs.items():
             if epoch < before.get(key, epoch):
                 topic, partition = names[key], key[1]
                 what = f"node {view.node} had leader epoch {before[key]} of {topic}-{partition}, and later {epoch}"
-                self._metadata.epochs_back.append(Disagreement(former, view, what, topic, partition))
+                self._metadata.epochs_back.append(Disagreement(previous, view, what, topic, partition))

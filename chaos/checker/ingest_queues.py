@@ -70,13 +70,14 @@ class QueuesReader:
         since = began + moment(entry, "waited_s") if has_receipt else began
         for topic, partition, offset, value, number in entry["jobs"]:
             job, row = self._job(topic, partition, offset), facts.writes.rows.get(value)
-            its_since = since if row is None else max(since, min(at, facts.writes.invoked[row]))
-            delivery = Delivery(job, value, int(number), worker, has_receipt, its_since, at, lease_s, facts.line)
+            # A lease cannot have begun before its record was sent.
+            lease_since = since if row is None else max(since, min(at, facts.writes.invoked[row]))
+            delivery = Delivery(job, value, int(number), worker, has_receipt, lease_since, at, lease_s, facts.line)
             self._deliveries[worker, entry["take"], job] = delivery
             queue.deliveries[job].append(delivery)
 
-    def _delivery(self, entry: Entry, named: Sequence[Any]) -> Delivery:
-        take, topic, partition, offset = named
+    def _delivery(self, entry: Entry, delivery_key: Sequence[Any]) -> Delivery:
+        take, topic, partition, offset = delivery_key
         delivery = self._deliveries.get((entry["process"], take, self._job(topic, partition, offset)))
         if delivery is None:
             raise Malformed(f"take {take} of this process had no job {topic}-{partition} at {offset}")
@@ -99,11 +100,11 @@ class QueuesReader:
             settlement.result, settlement.answered = result, moment(entry, "at")
 
     def _settlement(self, entry: Entry, row: Sequence[Any]) -> Settlement:
-        *named, action, delay_s = row
+        *delivery_key, action, delay_s = row
         if action not in ACTIONS:
             raise Malformed(f"{action!r} is none of the actions {', '.join(ACTIONS)}")
         settlement = Settlement(entry["op"], action, float(delay_s), moment(entry, "at"))
-        self._delivery(entry, named).settlements.append(settlement)
+        self._delivery(entry, delivery_key).settlements.append(settlement)
         return settlement
 
     def _handled(self, entry: Entry) -> None:

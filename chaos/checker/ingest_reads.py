@@ -127,24 +127,24 @@ class ReadsReader:
         values, epochs, seen, length = log.values, log.epochs, log.seen, len(log.values)
         records: list[Record] = read["records"]
         expected: int = read["from"]
-        in_turn = True
+        is_contiguous = True
         for offset, value, epoch in records:
             if offset != expected:
-                in_turn = False
+                is_contiguous = False
                 if offset < 0:
                     raise Malformed(f"a record at offset {offset}")
             expected = offset + 1
             if offset < length and values[offset] == value and epochs[offset] == epoch:
                 seen[offset] |= flags
             else:
-                self._news(log, Claim(spot, offset, value, epoch, row), flags)
+                self._note_new_record(log, Claim(spot, offset, value, epoch, row), flags)
                 length = len(values)
-        if in_turn and expected == read["to"]:
+        if is_contiguous and expected == read["to"]:
             self._polls.highest.append(expected - 1 if records else NO_OFFSET)
         else:
             self._note_gaps_and_disorder(row, read)
 
-    def _news(self, log: PartitionLog, claim: Claim, flags: int) -> None:
+    def _note_new_record(self, log: PartitionLog, claim: Claim, flags: int) -> None:
         """Handle a record that was not read before with this offset, value and leader epoch."""
         offset = claim.offset
         if type(claim.value) is not int or type(claim.epoch) is not int:
@@ -156,15 +156,15 @@ class ReadsReader:
                 self._facts.contradicted.append(claim)
             log.seen[offset] |= flags
         writes = self._facts.writes
-        found = writes.rows.get(claim.value)
-        if found is None:
+        write_row = writes.rows.get(claim.value)
+        if write_row is None:
             self._facts.unsent.append(claim)
             return
-        if writes.spots[found] != claim.spot:
+        if writes.spots[write_row] != claim.spot:
             self._facts.misplaced.append(claim)
-        if writes.read_spots[found] == UNKNOWN:
-            writes.read_spots[found], writes.read_offsets[found] = claim.spot, offset
-        elif (writes.read_spots[found], writes.read_offsets[found]) != (claim.spot, offset):
+        if writes.read_spots[write_row] == UNKNOWN:
+            writes.read_spots[write_row], writes.read_offsets[write_row] = claim.spot, offset
+        elif (writes.read_spots[write_row], writes.read_offsets[write_row]) != (claim.spot, offset):
             self._facts.moved.append(claim)
 
     def _same_epoch(self, log: PartitionLog, claim: Claim) -> bool:
@@ -182,15 +182,15 @@ class ReadsReader:
             polls.backwards.append(row)
         polls.outside += [Outside(row, offset) for offset in offsets if not start <= offset < end]
         inside = [offset for offset in offsets if start <= offset < end]
-        former = NO_OFFSET
+        highest = NO_OFFSET
         for offset in inside:
-            if offset <= former:
-                polls.backs.append(Back(row, former, offset))
-            former = max(former, offset)
-        after = start
+            if offset <= highest:
+                polls.backs.append(Back(row, highest, offset))
+            highest = max(highest, offset)
+        next_offset = start
         for offset in sorted(set(inside)):
-            if offset > after:
-                polls.gaps.append(Gap(row, after, offset))
-            after = offset + 1
-        if after < end:
-            polls.gaps.append(Gap(row, after, end))
+            if offset > next_offset:
+                polls.gaps.append(Gap(row, next_offset, offset))
+            next_offset = offset + 1
+        if next_offset < end:
+            polls.gaps.append(Gap(row, next_offset, end))

@@ -7,7 +7,7 @@ from penstock.chaos.checker.trims import Trim
 from penstock.chaos.checker.writes import FAIL, INFO, OK
 from penstock.chaos.history import Entry
 
-_ENDS = {"ok": OK, "fail": FAIL, "info": INFO}
+_OUTCOMES = {"ok": OK, "fail": FAIL, "info": INFO}
 
 
 class TrimsReader:
@@ -32,6 +32,6 @@ class TrimsReader:
         ended = self._under_way.pop(op, None)
         if ended is None:
             raise Malformed(f"op {op} is not a trim in progress")
-        ended.outcome, ended.completed = _ENDS[kind], entry["time"]
+        ended.outcome, ended.completed = _OUTCOMES[kind], entry["time"]
         if kind == "ok":
             ended.log_start = natural(entry, "log_start")

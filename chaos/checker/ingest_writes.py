@@ -7,7 +7,8 @@ from penstock.chaos.checker.writes import APPEND, FAIL, INFO, ONCE, SURVIVES, UN
 from penstock.chaos.history import Entry
 
 _ACKS = {"all": SURVIVES, "leader": 0, "none": 0}
-_ENDS = {"fail": FAIL, "info": INFO}
+"""The flags of a write by its acks. SURVIVES: it must not be lost once acknowledged. (ONCE marks an idempotent one.)"""
+_OUTCOMES = {"fail": FAIL, "info": INFO}
 
 
 class WritesReader:
@@ -32,9 +33,9 @@ class WritesReader:
             if op in self._sends:
                 raise Malformed(f"op {op} is invoked twice")
             flags = _ACKS[entry["acks"]] | (ONCE if entry["idempotent"] else 0)
-            added = self._sends[op] = self.add(entry, entry["value"], flags)
+            new_row = self._sends[op] = self.add(entry, entry["value"], flags)
             if "size" in entry:
-                self._describe(added, entry)
+                self._describe(new_row, entry)
             return
         row = self._sends.pop(op, None)
         if row is None:
@@ -43,7 +44,7 @@ class WritesReader:
             epoch = entry["leader_epoch"]
             self._writes.succeed(row, self._offset(entry, self._writes.flags[row]), epoch, entry["time"])
         else:
-            self._writes.end(row, _ENDS[kind], entry["time"])
+            self._writes.end(row, _OUTCOMES[kind], entry["time"])
 
     def _describe(self, row: int, entry: Entry) -> None:
         """Note the additional fields of a record that may be deleted."""
@@ -67,7 +68,7 @@ class WritesReader:
         rows = self._facts.appends.rows(number)
         if kind != "ok":
             for row in rows:
-                self._writes.end(row, _ENDS[kind], entry["time"])
+                self._writes.end(row, _OUTCOMES[kind], entry["time"])
             return
         epoch = entry.get("leader_epoch", UNKNOWN)
         for offset, row in enumerate(rows, natural(entry, "offset")):
@@ -78,10 +79,10 @@ class WritesReader:
         if not values:
             raise Malformed("an append without values")
         expected = UNKNOWN if entry["expected"] is None else natural(entry, "expected")
-        first = len(self._writes.values)
+        first_row = len(self._writes.values)
         for value in values:
             self.add(entry, value, SURVIVES | ONCE | APPEND)
-        return self._facts.appends.add_append(first, len(values), expected)
+        return self._facts.appends.add_append(first_row, len(values), expected)
 
     def add(self, entry: Entry, value: int, flags: int) -> int:
         """Add an invoked write of a value and return its row."""

@@ -26,27 +26,27 @@ def _drained(facts: Facts) -> Iterator[tuple[Queue, Drain]]:
 
 def _records(facts: Facts, queue: Queue, drain: Drain) -> dict[Job, int]:
     """Return the values of a queue's jobs: what was acknowledged, or was in the log when the queue was drained."""
-    writes, found = facts.writes, dict[Job, int]()
+    writes, values = facts.writes, dict[Job, int]()
     for spot, end in drain.ends.items():
         log = facts.logs[spot]
-        found |= {Job(spot, offset): log.values[offset] for offset in range(min(end, len(log))) if log.seen[offset]}
+        values |= {Job(spot, offset): log.values[offset] for offset in range(min(end, len(log))) if log.seen[offset]}
     for row in writes.acknowledged:
         if facts.spots[writes.spots[row]].topic in queue.topics:
-            found[Job(writes.spots[row], writes.offsets[row])] = writes.values[row]
-    return found
+            values[Job(writes.spots[row], writes.offsets[row])] = writes.values[row]
+    return values
 
 
 def _may_end_by(action: str, deliveries: Sequence[Delivery]) -> bool:
     """Whether a settlement with this action may have ended a job. With receipts, only the last delivery counts."""
-    last = max((delivery.number for delivery in deliveries), default=0)
-    return any(any(one.settled(action)) for one in deliveries if one.number == last or not one.has_receipt)
+    last_number = max((delivery.number for delivery in deliveries), default=0)
+    return any(any(one.settled(action)) for one in deliveries if one.number == last_number or not one.has_receipt)
 
 
 def _operations(queue: Queue, job: Job) -> list[Operation]:
-    found: list[Operation] = []
+    operations: list[Operation] = []
     for delivery in queue.deliveries.get(job, ()):
-        found += [delivery.operation, *(one.operation for one in delivery.settlements)]
-    return [*found, queue.letters_read] if job in queue.letters and queue.letters_read else found
+        operations += [delivery.operation, *(one.operation for one in delivery.settlements)]
+    return [*operations, queue.letters_read] if job in queue.letters and queue.letters_read else operations
 
 
 class JobLost:
@@ -85,11 +85,11 @@ class JobSettledTwice:
         """See Check."""
         for queue in facts.queues:
             for job, deliveries in queue.deliveries.items():
-                ends = [f"done by {one.worker}" for one in deliveries if one.surely(DONE)]
+                endings = [f"done by {one.worker}" for one in deliveries if one.surely(DONE)]
                 given_up = [f"given up by {one.worker}" for one in deliveries if one.surely(GIVE_UP)]
-                ends += given_up or ["a dead letter"] * (job in queue.letters)
-                if len(ends) > 1:
-                    message = f"offset {job.offset} is {' and '.join(ends)}"
+                endings += given_up or ["a dead letter"] * (job in queue.letters)
+                if len(endings) > 1:
+                    message = f"offset {job.offset} is {' and '.join(endings)}"
                     yield at(facts, self.kind, message, job.spot, *_operations(queue, job))
 
 

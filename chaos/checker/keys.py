@@ -63,42 +63,42 @@ class Resurrected:
             if log is None:
                 continue
             for isolation in range(len(ISOLATIONS)):
-                polls = _one_leader(facts, spot, isolation)
+                polls = _polls_under_one_leader(facts, spot, isolation)
                 if polls:
                     yield from self._of(facts, log, spot, isolation, polls)
 
     def _of(self, facts: Facts, log: CompactedLog, spot: int, isolation: int, polls: list[int]) -> Iterator[Anomaly]:
         writes, seen, flag = facts.writes, facts.logs[spot].seen, final_flag(isolation)
         for key, placed in log.rows.items():
-            top, last = placed[-1]
-            shown = [(kept, row) for kept, row in placed if kept < len(seen) and seen[kept] & flag]
-            if key == UNKNOWN or not writes.tombstones[last] or not shown or shown[-1][0] == top:
+            last_at, last_row = placed[-1]
+            in_reading = [(kept, row) for kept, row in placed if kept < len(seen) and seen[kept] & flag]
+            if key == UNKNOWN or not writes.tombstones[last_row] or not in_reading or in_reading[-1][0] == last_at:
                 continue
-            kept, row = shown[-1]
+            kept, row = in_reading[-1]
             message = (
                 f"the final reading of {ISOLATIONS[isolation]} has {writes.values[row]} at {facts.spots[spot]}@{kept} "
-                f"as the last of key {facts.keys[key]}, which was deleted by {writes.values[last]} at @{top}"
+                f"as the last of key {facts.keys[key]}, which was deleted by {writes.values[last_row]} at @{last_at}"
             )
             operations = [facts.poll_operation(poll) for poll in polls if facts.polls.starts[poll] <= kept][-1:]
-            yield at(facts, self.kind, message, spot, facts.write_operation(last), *operations)
+            yield at(facts, self.kind, message, spot, facts.write_operation(last_row), *operations)
 
 
-def _one_leader(facts: Facts, spot: int, isolation: int) -> list[int]:
+def _polls_under_one_leader(facts: Facts, spot: int, isolation: int) -> list[int]:
     """Return the polls of the final reading if they had one leader and were fast, else an empty list."""
     polls = facts.polls
-    found = [
+    final_polls = [
         poll
         for poll, final in enumerate(polls.finals)
         if final and polls.spots[poll] == spot and polls.isolations[poll] == isolation
     ]
-    if not found:
+    if not final_polls:
         return []
-    began, ended = min(polls.began[poll] for poll in found), max(polls.ended[poll] for poll in found)
+    began, ended = min(polls.began[poll] for poll in final_polls), max(polls.ended[poll] for poll in final_polls)
     retention = min(
         (int(value) for _, value in facts.metadata.settings(facts.spots[spot].topic, "delete_retention_ms")),
         default=DAY_MS,
     )
-    last = facts.last_epochs()[spot]
-    answers = [one for one in (*facts.starts, *facts.ends) if one.spot == spot and one.epoch == last != UNKNOWN]
-    is_one = any(one.ended <= began for one in answers) and any(one.began >= ended for one in answers)
-    return found if is_one and (ended - began) * 1000 < retention else []
+    last_epoch = facts.last_epochs()[spot]
+    answers = [one for one in (*facts.starts, *facts.ends) if one.spot == spot and one.epoch == last_epoch != UNKNOWN]
+    had_one_leader = any(one.ended <= began for one in answers) and any(one.began >= ended for one in answers)
+    return final_polls if had_one_leader and (ended - began) * 1000 < retention else []

@@ -28,11 +28,11 @@ def _jobs(facts: Facts) -> Iterator[list[Delivery]]:
 def _keys(facts: Facts) -> Iterator[tuple[str, list[Delivery]]]:
     """Return the deliveries of each key in each partition of the ordered queues."""
     for queue in facts.queues:
-        found: dict[tuple[int, str], list[Delivery]] = defaultdict(list)
+        by_key: dict[tuple[int, str], list[Delivery]] = defaultdict(list)
         for job, deliveries in queue.deliveries.items() if queue.is_ordered else ():
             if (key := facts.queues.keys.get(deliveries[0].value)) is not None:
-                found[job.spot, key] += deliveries
-        yield from ((key, deliveries) for (_, key), deliveries in found.items())
+                by_key[job.spot, key] += deliveries
+        yield from ((key, deliveries) for (_, key), deliveries in by_key.items())
 
 
 def _overlaps(deliveries: Iterable[Delivery]) -> Iterator[tuple[Delivery, Delivery]]:
@@ -50,7 +50,7 @@ def _anomaly(facts: Facts, kind: str, message: str, *parts: Delivery | Settlemen
     return at(facts, kind, message, spot, *(part.operation for part in parts))
 
 
-def _got(delivery: Delivery) -> str:
+def _describe_delivery(delivery: Delivery) -> str:
     return f"{delivery.worker} got offset {delivery.job.offset} at {delivery.at:.3f} s"
 
 
@@ -63,7 +63,7 @@ class JobHeldTwice:
         """See Check."""
         for deliveries in _jobs(facts):
             for first, second in _overlaps(deliveries):
-                message = f"{_got(second)}, which {first.worker} held until {first.end:.3f} s"
+                message = f"{_describe_delivery(second)}, which {first.worker} held until {first.end:.3f} s"
                 yield _anomaly(facts, self.kind, message, first, second)
 
 
@@ -78,7 +78,7 @@ class KeyHeldTwice:
             for first, second in _overlaps(deliveries):
                 if first.job != second.job:
                     held = f"{first.worker} held offset {first.job.offset} until {first.end:.3f} s"
-                    yield _anomaly(facts, self.kind, f"{key}: {_got(second)}, but {held}", first, second)
+                    yield _anomaly(facts, self.kind, f"{key}: {_describe_delivery(second)}, but {held}", first, second)
 
 
 class KeyOutOfOrder:
@@ -92,13 +92,13 @@ class KeyOutOfOrder:
             later: Delivery | None = None
             descending = sorted(deliveries, key=lambda delivery: (-delivery.job.offset, delivery.at))
             for _, grouped in groupby(descending, key=lambda delivery: delivery.job):
-                own = list(grouped)
-                for delivery in own:
+                of_job = list(grouped)
+                for delivery in of_job:
                     if later is not None and min(delivery.at, delivery.end) > later.at:
-                        message = f"{key}: {_got(delivery)}, after {_got(later)}"
+                        message = f"{key}: {_describe_delivery(delivery)}, after {_describe_delivery(later)}"
                         yield _anomaly(facts, self.kind, message, later, delivery)
-                if later is None or own[0].at < later.at:
-                    later = own[0]
+                if later is None or of_job[0].at < later.at:
+                    later = of_job[0]
 
 
 class SettledJobReturns:
@@ -113,11 +113,11 @@ class SettledJobReturns:
             if not closing:
                 continue
             settlement, settled = min(closing, key=lambda pair: pair[0].answered)
-            last = settled.number if settlement.result == OK and settled.has_receipt else math.inf
+            last_number = settled.number if settlement.result == OK and settled.has_receipt else math.inf
             for delivery in deliveries:
-                if delivery.since > settlement.answered or delivery.number > last:
+                if delivery.since > settlement.answered or delivery.number > last_number:
                     said = f"{settlement.action} of {settled.worker} was answered {settlement.result}"
-                    message = f"{_got(delivery)}, although {said} at {settlement.answered:.3f} s"
+                    message = f"{_describe_delivery(delivery)}, although {said} at {settlement.answered:.3f} s"
                     yield _anomaly(facts, self.kind, message, settled, settlement, delivery)
 
     def _closes(self, settlement: Settlement) -> bool:
@@ -135,12 +135,12 @@ class JobTooEarly:
             due = facts.queues.due.get(deliveries[0].value, -math.inf)
             causes: list[Settlement] = []
             for _, grouped in groupby(sorted(deliveries, key=_number), key=_number):
-                own = list(grouped)
-                for delivery in own:
+                same_number = list(grouped)
+                for delivery in same_number:
                     if delivery.at < due - CLOCKS_S:
-                        message = f"{_got(delivery)}, which was due at {due:.3f} s"
+                        message = f"{_describe_delivery(delivery)}, which was due at {due:.3f} s"
                         yield _anomaly(facts, self.kind, message, *causes, delivery)
-                for again in filter(None, (delivery.surely(AGAIN) for delivery in own)):
+                for again in filter(None, (delivery.surely(AGAIN) for delivery in same_number)):
                     due, causes = again.sent + again.delay_s, [again]
 
 
@@ -159,7 +159,9 @@ class TooManyDeliveries:
             for deliveries in queue.deliveries.values():
                 last = max(deliveries, key=_number)
                 if last.number > queue.max_deliveries:
-                    message = f"{_got(last)} as delivery {last.number}; the limit is {queue.max_deliveries}"
+                    message = (
+                        f"{_describe_delivery(last)} as delivery {last.number}; the limit is {queue.max_deliveries}"
+                    )
                     yield _anomaly(facts, self.kind, message, *deliveries)
 
 
@@ -177,7 +179,9 @@ class DeliveryNotCounted:
                     continue
                 first = counted.setdefault(delivery.number, delivery)
                 if first is not delivery:
-                    message = f"{_got(delivery)} as delivery {delivery.number}, as {first.worker} had before"
+                    message = (
+                        f"{_describe_delivery(delivery)} as delivery {delivery.number}, as {first.worker} had before"
+                    )
                     yield _anomaly(facts, self.kind, message, first, delivery)
 
 

@@ -34,12 +34,14 @@ class FalseGreen:
         """See Check."""
         course = facts.course
         for (who, began), ended in course.stalls.items():
-            own = [(fault.inject, fault.healed) for fault in course.faults.result() if host_of(who) in fault.cut_hosts]
-            own += [(at - GAP_S, at) for at in course.pauses]
+            excused = [
+                (fault.inject, fault.healed) for fault in course.faults.result() if host_of(who) in fault.cut_hosts
+            ]
+            excused += [(at - GAP_S, at) for at in course.pauses]
             for one in (one for one in course.answers if one["healthy"] and one["time"] + GAP_S <= ended):
-                since = max([began, *(end for start, end in own if start <= one["time"] + GAP_S)])
+                since = max([began, *(end for start, end in excused if start <= one["time"] + GAP_S)])
                 if (waited_s := one["began"] - since) >= BOUND_S:
-                    yield _said(self.kind, one, f"healthy when {who} had waited for {waited_s:.0f} s")
+                    yield _report_anomaly(self.kind, one, f"healthy when {who} had waited for {waited_s:.0f} s")
                     break
 
 
@@ -51,17 +53,19 @@ class FalseRed:
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
         course = facts.course
-        upsets = [(fault.inject, fault.healed) for fault in course.faults.result()]
-        upsets += [(at, at) for at in {0.0, *course.pauses, *(at for at, _ in course.changes)}]
+        disturbances = [(fault.inject, fault.healed) for fault in course.faults.result()]
+        disturbances += [(at, at) for at in {0.0, *course.pauses, *(at for at, _ in course.changes)}]
 
-        def judged(one: Entry) -> tuple[int, bool]:
-            is_calm = (end + CALM_S < one["began"] or one["time"] < start for start, end in upsets)
-            return one["node"], not one["healthy"] and all(is_calm)
+        def judged(report: Entry) -> tuple[int, bool]:
+            is_calm = (end + CALM_S < report["began"] or report["time"] < start for start, end in disturbances)
+            return report["node"], not report["healthy"] and all(is_calm)
 
-        for (_, is_false), alike in groupby(sorted(course.answers, key=lambda one: one["node"]), judged):
+        for (_, is_false), alike in groupby(sorted(course.answers, key=lambda report: report["node"]), judged):
             first, *later = alike
             if is_false and later and (red_s := later[-1]["began"] - first["time"]) >= RED_S:
-                yield _said(self.kind, first, f"{', '.join(first['reasons'])} for {red_s:.0f} s in a calm cluster")
+                yield _report_anomaly(
+                    self.kind, first, f"{', '.join(first['reasons'])} for {red_s:.0f} s in a calm cluster"
+                )
 
 
 class NoProgress:
@@ -74,7 +78,7 @@ class NoProgress:
         for fault, began, ended in _lasting(facts):
             for (who, since), until in (*facts.course.stalls.items(), *_between_steps(facts)):
                 if (waited_s := min(until, ended) - max(since, began)) > BOUND_S:
-                    yield _under(self.kind, fault, f"{who} made no progress for {waited_s:.0f} s")
+                    yield _fault_anomaly(self.kind, fault, f"{who} made no progress for {waited_s:.0f} s")
 
 
 class NoRest:
@@ -90,7 +94,7 @@ class NoRest:
                 what for at, what in facts.course.changes if 0 <= ended - at <= judged_s
             ).items():
                 if count > CHANGES_A_MINUTE * max(1.0, judged_s / 60):
-                    yield _under(self.kind, fault, f"{what} changed {count} times in the last {judged_s:.0f} s")
+                    yield _fault_anomaly(self.kind, fault, f"{what} changed {count} times in the last {judged_s:.0f} s")
 
 
 class FaultNotNamed:
@@ -101,11 +105,13 @@ class FaultNotNamed:
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
         for fault, began, ended in _lasting(facts):
-            due = [one for one in facts.course.answers if began + BOUND_S <= one["began"] and one["time"] <= ended]
+            reports = [one for one in facts.course.answers if began + BOUND_S <= one["began"] and one["time"] <= ended]
             for node in sorted({one["node"] for one in facts.course.answers}.difference(fault.nodes)):
-                named = [_names(one, fault) for one in due if one["node"] == node]
+                named = [_names_fault(one, fault) for one in reports if one["node"] == node]
                 if not named or not all(named):
-                    yield _under(self.kind, fault, f"node {node} named it in {sum(named)} of {len(named)} answers")
+                    yield _fault_anomaly(
+                        self.kind, fault, f"node {node} named it in {sum(named)} of {len(named)} answers"
+                    )
 
 
 class NoReturn:
@@ -123,7 +129,9 @@ class NoReturn:
             states += [short for at, short in course.short if ended < at <= due]
             is_back = any(short.isdisjoint(fault.nodes) for short in states)
             if is_calm and not is_back and any(one["time"] >= due for one in course.answers):
-                yield _under(self.kind, fault, f"the node lacked its share for {RETURN_S:.0f} s after the repair")
+                yield _fault_anomaly(
+                    self.kind, fault, f"the node lacked its share for {RETURN_S:.0f} s after the repair"
+                )
 
 
 class NoRepair:
@@ -133,7 +141,9 @@ class NoRepair:
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
-        return (_under(self.kind, one, one.unrepaired) for one in facts.course.faults.result() if one.unrepaired)
+        return (
+            _fault_anomaly(self.kind, one, one.unrepaired) for one in facts.course.faults.result() if one.unrepaired
+        )
 
 
 def _lasting(facts: Facts) -> Iterator[tuple[Fault, float, float]]:
@@ -144,30 +154,32 @@ def _lasting(facts: Facts) -> Iterator[tuple[Fault, float, float]]:
             yield fault, began, ended
 
 
-def _names(answer: Entry, fault: Fault) -> bool:
+def _names_fault(answer: Entry, fault: Fault) -> bool:
     return REASONS.get(fault.fault) in answer["reasons"] or not set(answer["named"]).isdisjoint(fault.nodes)
 
 
 def _between_steps(facts: Facts) -> Iterator[tuple[tuple[str, float], float]]:
     """Return the times in which groups committed nothing new and workers settled nothing, as in `Course.stalls`."""
-    steps: dict[str, dict[object, float]] = defaultdict(dict)
+    progress_times: dict[str, dict[object, float]] = defaultdict(dict)
     for commit in (commit for commit in facts.groups.commits if commit.outcome == OK):
         who = f"group {facts.groups.groups[commit.share.group]} on {facts.spots[commit.share.spot]}"
-        steps[who].setdefault(commit.offset, commit.completed)
+        progress_times[who].setdefault(commit.offset, commit.completed)
     for queue in facts.queues:
         for one in (one for deliveries in queue.deliveries.values() for one in deliveries):
             for where in (facts.spots[one.job.spot], f"host {host_of(one.worker)}"):
-                steps[f"queue {queue.name} on {where}"] |= {
+                progress_times[f"queue {queue.name} on {where}"] |= {
                     s.op: s.answered for s in one.settlements if s.result == "ok"
                 }
-    return (((who, a), b) for who, times in steps.items() for a, b in pairwise([0.0, *sorted(times.values()), inf]))
+    return (
+        ((who, a), b) for who, times in progress_times.items() for a, b in pairwise([0.0, *sorted(times.values()), inf])
+    )
 
 
-def _said(kind: str, answer: Entry, what: str) -> Anomaly:
+def _report_anomaly(kind: str, answer: Entry, what: str) -> Anomaly:
     operation = Operation(f"line {answer['line']}: health", answer["began"], answer["time"])
     return Anomaly(kind, f"node {answer['node']} said {what}", operations=(operation,))
 
 
-def _under(kind: str, fault: Fault, what: str) -> Anomaly:
+def _fault_anomaly(kind: str, fault: Fault, what: str) -> Anomaly:
     operation = Operation(f"fault {fault.id}: {fault.fault}", fault.inject, fault.healed)
     return Anomaly(kind, f"{fault.detail}; {what}", operations=(operation,))

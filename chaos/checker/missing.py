@@ -82,6 +82,7 @@ class FinalReadingsDiffer:
                 continue
             log, end = facts.logs[spot], facts.final_ends[spot]
             for offset, flags in enumerate(log.seen[:end]):
+                # FINAL has one bit for each isolation level, so this tests that exactly one of them is set.
                 if flags & FINAL not in (0, FINAL) and not facts.may_be_gone(spot, offset):
                     name = ISOLATIONS[int(flags & FINAL == FINAL_COMMITTED)]
                     message = f"{log.values[offset]} at {facts.spots[spot]}@{offset} is in the final reading of {name}"
@@ -121,7 +122,9 @@ class Dropped:
 
     def count(self, facts: Facts) -> int:
         """See Allowance."""
-        return sum(1 for due in _missing(facts, set(facts.final_spots())) if due.offset < facts.start(due.spot))
+        return sum(
+            1 for record in _missing(facts, set(facts.final_spots())) if record.offset < facts.start(record.spot)
+        )
 
 
 class Compacted:
@@ -131,8 +134,8 @@ class Compacted:
 
     def count(self, facts: Facts) -> int:
         """See Allowance."""
-        final = {spot for spot in facts.final_spots() if facts.compacted(spot) is not None}
-        return sum(1 for due in _missing(facts, final) if facts.may_be_gone(due.spot, due.offset))
+        final_spots = {spot for spot in facts.final_spots() if facts.compacted(spot) is not None}
+        return sum(1 for record in _missing(facts, final_spots) if facts.may_be_gone(record.spot, record.offset))
 
 
 def _is_read(facts: Facts, row: int) -> bool:
@@ -141,21 +144,31 @@ def _is_read(facts: Facts, row: int) -> bool:
 
 
 def _find(facts: Facts, kind: str, region: int) -> Iterator[Anomaly]:
-    final = facts.final_spots()
-    tops = {spot: _top(facts.logs[spot]) for spot in final}
-    for due in _missing(facts, set(final)):
-        if facts.may_be_gone(due.spot, due.offset):
+    """Yield the missing records of one region of the log.
+
+    Region 0 is up to the final reading's last record, 1 is from there to the log's end, and 2 is from the end on.
+    """
+    final_spots = facts.final_spots()
+    read_ends = {spot: _end_of_final_records(facts.logs[spot]) for spot in final_spots}
+    for record in _missing(facts, set(final_spots)):
+        if facts.may_be_gone(record.spot, record.offset):
             continue
-        end = facts.final_ends[due.spot]
-        found = 2 if due.offset >= end else int(due.offset >= tops[due.spot])
-        if found == region:
-            where = f"{facts.spots[due.spot]}@{due.offset}"
-            seen = f"{end}, has records up to {tops[due.spot] - 1}" if tops[due.spot] else f"{end}, has none"
-            message = f"{due.value} was {due.why} at {where}; missing from the final reading, which went to {seen}"
-            yield at(facts, kind, message, due.spot, due.operation)
+        end = facts.final_ends[record.spot]
+        its_region = 2 if record.offset >= end else int(record.offset >= read_ends[record.spot])
+        if its_region == region:
+            where = f"{facts.spots[record.spot]}@{record.offset}"
+            seen = (
+                f"{end}, has records up to {read_ends[record.spot] - 1}"
+                if read_ends[record.spot]
+                else f"{end}, has none"
+            )
+            message = (
+                f"{record.value} was {record.why} at {where}; missing from the final reading, which went to {seen}"
+            )
+            yield at(facts, kind, message, record.spot, record.operation)
 
 
-def _top(log: PartitionLog) -> int:
+def _end_of_final_records(log: PartitionLog) -> int:
     """Return the offset after the last record of the final reading."""
     for offset in range(len(log) - 1, -1, -1):
         if log.seen[offset] & FINAL:
@@ -163,17 +176,17 @@ def _top(log: PartitionLog) -> int:
     return 0
 
 
-def _missing(facts: Facts, final: set[int]) -> Iterator[_MissingRecord]:
+def _missing(facts: Facts, final_spots: set[int]) -> Iterator[_MissingRecord]:
     writes = facts.writes
     for row in writes.acknowledged:
         spot, offset = writes.spots[row], writes.offsets[row]
         log = facts.logs[spot]
-        if spot not in final or (offset < len(log) and log.seen[offset] & FINAL) or _is_elsewhere(facts, row):
+        if spot not in final_spots or (offset < len(log) and log.seen[offset] & FINAL) or _is_elsewhere(facts, row):
             continue
         if offset >= len(log) or log.values[offset] in (NOTHING, writes.values[row]):
             why = f"acknowledged to {facts.writer(row)}"
             yield _MissingRecord(spot, offset, writes.values[row], why, facts.write_operation(row))
-    for spot in final:
+    for spot in final_spots:
         yield from _read_and_missing(facts, spot)
 
 
@@ -196,6 +209,7 @@ def _is_left_out(facts: Facts, spot: int, offset: int) -> bool:
 def _is_elsewhere(facts: Facts, row: int) -> bool:
     """Whether the final reading has the record at another offset: then it is a duplicate, not a loss."""
     writes = facts.writes
+    # The flag ONCE marks an idempotent write.
     if not writes.flags[row] & ONCE or writes.read_spots[row] != writes.spots[row]:
         return False
     log, read_offset = facts.logs[writes.spots[row]], writes.read_offsets[row]

@@ -36,9 +36,11 @@ class PartitionLog:
         self.values = array("q")
         self.epochs = array("i")
         self.seen = bytearray()
+        """The flags of each offset: READ, FINAL_UNCOMMITTED and FINAL_COMMITTED."""
         self.polls = array("i")
         """Row in Polls of the first read."""
         self._known: array[int] | None = None
+        """For each offset: how many offsets below it were read."""
 
     def __len__(self) -> int:
         return len(self.values)
@@ -63,5 +65,5 @@ class PartitionLog:
             for flags in self.seen:
                 count += flags & READ
                 self._known.append(count)
-        top = len(self.seen)
-        return self._known[min(end, top)] - self._known[min(first, top)] if end > first else 0
+        length = len(self.seen)
+        return self._known[min(end, length)] - self._known[min(first, length)] if end > first else 0

@@ -1,6 +1,7 @@
 """Checks the order in which one consumer process reads a partition in a chaos run: no skips and no repetitions.
 
 A process is one client with one position in each partition, which moves with each poll and is set by `assign`.
+A "jump" is a poll that did not begin at that position. A "gap" is a range of offsets that a poll passed over.
 """
 
 from collections.abc import Iterator
@@ -27,11 +28,13 @@ class PollSkip:
             if facts.compacted(facts.polls.spots[gap.poll]) is not None:
                 continue
             if not facts.polls.finals[gap.poll] and facts.skipped(gap.poll, gap.first, gap.end):
-                yield _poll(facts, self.kind, gap.poll, f"did not get the records from {gap.first} to {gap.end - 1}")
+                yield _poll_anomaly(
+                    facts, self.kind, gap.poll, f"did not get the records from {gap.first} to {gap.end - 1}"
+                )
         for jump in facts.polls.jumps:
             start = facts.polls.starts[jump.poll]
             if not jump.assigned and facts.skipped(jump.poll, jump.expected, start):
-                yield _poll(facts, self.kind, jump.poll, f"stood at {jump.expected}, and went on at {start}")
+                yield _poll_anomaly(facts, self.kind, jump.poll, f"stood at {jump.expected}, and went on at {start}")
 
 
 class NonmonotonicPoll:
@@ -45,11 +48,12 @@ class NonmonotonicPoll:
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
         for back in facts.polls.backs:
-            yield _poll(facts, self.kind, back.poll, f"got {back.offset} after {back.former}")
+            yield _poll_anomaly(facts, self.kind, back.poll, f"got {back.offset} after {back.former}")
         for jump in facts.polls.jumps:
+            # The poll began below the process's position, and returned a record below that position.
             if not jump.assigned and NO_OFFSET < jump.lowest < jump.expected > facts.polls.starts[jump.poll]:
                 text = f"had read up to {jump.expected}, and got {jump.lowest} again"
-                yield _poll(facts, self.kind, jump.poll, text)
+                yield _poll_anomaly(facts, self.kind, jump.poll, text)
 
 
 class PositionError:
@@ -66,14 +70,14 @@ class PositionError:
         polls = facts.polls
         for poll, offset in polls.outside:
             text = f"read from {polls.starts[poll]} to {polls.ends[poll]}, and got {offset}"
-            yield _poll(facts, self.kind, poll, text)
+            yield _poll_anomaly(facts, self.kind, poll, text)
         for poll in polls.backwards:
-            yield _poll(facts, self.kind, poll, f"went from {polls.starts[poll]} back to {polls.ends[poll]}")
+            yield _poll_anomaly(facts, self.kind, poll, f"went from {polls.starts[poll]} back to {polls.ends[poll]}")
         for jump in polls.jumps:
             start = polls.starts[jump.poll]
             repeated = NO_OFFSET < jump.lowest < jump.expected > start
             if not (jump.assigned or repeated or facts.skipped(jump.poll, jump.expected, start)):
-                yield _poll(facts, self.kind, jump.poll, f"stood at {jump.expected}, and went on at {start}")
+                yield _poll_anomaly(facts, self.kind, jump.poll, f"stood at {jump.expected}, and went on at {start}")
 
 
 class ResetOnAssignment:
@@ -86,7 +90,7 @@ class ResetOnAssignment:
         for jump in facts.polls.jumps:
             if jump.assigned:
                 text = f"should have read from {jump.expected}, but read from {facts.polls.starts[jump.poll]}"
-                yield _poll(facts, self.kind, jump.poll, text)
+                yield _poll_anomaly(facts, self.kind, jump.poll, text)
 
 
 class BrokenRead:
@@ -106,7 +110,7 @@ class BrokenRead:
             yield Anomaly(self.kind, message, operations=(operation,))
 
 
-def _poll(facts: Facts, kind: str, poll: int, what: str) -> Anomaly:
+def _poll_anomaly(facts: Facts, kind: str, poll: int, what: str) -> Anomaly:
     spot = facts.polls.spots[poll]
     message = f"{facts.reader(poll)} {what}, in {facts.spots[spot]}"
     return at(facts, kind, message, spot, facts.poll_operation(poll))

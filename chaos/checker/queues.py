@@ -125,11 +125,12 @@ class Queue:
         """Sort the deliveries and find their ends. Call it when the whole history is read."""
         for deliveries in self.deliveries.values():
             deliveries.sort(key=lambda delivery: delivery.at)
-            closing: dict[str, float] = {}
+            closed_at_by_worker: dict[str, float] = {}
             for delivery in deliveries:
-                delivery.end = min(_end_of(delivery), closing.get(delivery.worker, math.inf))
+                delivery.end = min(_end_of(delivery), closed_at_by_worker.get(delivery.worker, math.inf))
+                # Without a receipt, a settlement may also end later deliveries to the same worker.
                 for one in () if delivery.has_receipt else delivery.settled(DONE, GIVE_UP):
-                    closing.setdefault(delivery.worker, one.sent)
+                    closed_at_by_worker.setdefault(delivery.worker, one.sent)
 
 
 @dataclass(slots=True)
@@ -151,10 +152,10 @@ def _end_of(delivery: Delivery) -> float:
 
     A handler that the library lets run holds its job in any case.
     """
-    promised, let_go = delivery.since + delivery.lease_s, math.inf
+    lease_end, settled_at = delivery.since + delivery.lease_s, math.inf
     for one in delivery.settlements:
         if one.result == OK and delivery.has_receipt:
-            promised = max(promised, one.sent + (delivery.lease_s if one.action == EXTEND else 0.0))
+            lease_end = max(lease_end, one.sent + (delivery.lease_s if one.action == EXTEND else 0.0))
         if one.action != EXTEND:
-            let_go = min(let_go, one.sent)
-    return max(min(promised, let_go), delivery.handled)
+            settled_at = min(settled_at, one.sent)
+    return max(min(lease_end, settled_at), delivery.handled)

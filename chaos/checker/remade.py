@@ -20,8 +20,10 @@ class RemadeUnread:
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
-        for one in facts.groups.remade:
-            for group, values in one.unread.items():
-                some = ", ".join(map(str, values[:NAMED]))
-                message = f"group {group} did not get {len(values)} of {one.written} records of the new topic: {some}"
-                yield Anomaly(self.kind, message, one.topic, operations=(one.operation,))
+        for round_ in facts.groups.remade:
+            for group, values in round_.unread.items():
+                examples = ", ".join(map(str, values[:NAMED]))
+                message = (
+                    f"group {group} did not get {len(values)} of {round_.written} records of the new topic: {examples}"
+                )
+                yield Anomaly(self.kind, message, round_.topic, operations=(round_.operation,))

@@ -26,7 +26,7 @@ class NonmonotonicSend:
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
-        return (_send(facts, self.kind, pair) for pair in _disordered(facts) if _is_acked(facts, pair.earlier))
+        return (_send_anomaly(facts, self.kind, pair) for pair in _disordered(facts) if _is_acked(facts, pair.earlier))
 
 
 class SendSkip:
@@ -40,7 +40,9 @@ class SendSkip:
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
-        return (_send(facts, self.kind, pair) for pair in _disordered(facts) if not _is_acked(facts, pair.earlier))
+        return (
+            _send_anomaly(facts, self.kind, pair) for pair in _disordered(facts) if not _is_acked(facts, pair.earlier)
+        )
 
 
 class IntSendSkip:
@@ -54,12 +56,12 @@ class IntSendSkip:
     def count(self, facts: Facts) -> int:
         """See Allowance."""
         writes = facts.writes
-        after: dict[tuple[int, int, int], int] = {}
+        next_offsets: dict[tuple[int, int, int], int] = {}
         skips = 0
-        for row, offset in _placed(facts):
+        for row, offset in _rows_with_offsets(facts):
             key = writes.processes[row], writes.spots[row], writes.flags[row]
-            skips += offset > after.get(key, offset)
-            after[key] = offset + (_size(facts, row) if writes.flags[row] & APPEND else 1)
+            skips += offset > next_offsets.get(key, offset)
+            next_offsets[key] = offset + (_size(facts, row) if writes.flags[row] & APPEND else 1)
         return skips
 
 
@@ -76,27 +78,27 @@ def _disordered(facts: Facts) -> Iterator[_Pair]:
     """Yield each write with a lower offset than an earlier write of its producer, paired with the highest of those."""
     writes = facts.writes
     highest: dict[tuple[int, int, int], tuple[int, int]] = {}
-    for row, offset in _placed(facts):
+    for row, offset in _rows_with_offsets(facts):
         key = writes.processes[row], writes.spots[row], writes.flags[row]
-        top, earlier = highest.get(key, (-1, -1))
-        if offset < top:
-            yield _Pair(earlier, top, row, offset)
+        highest_offset, earlier = highest.get(key, (-1, -1))
+        if offset < highest_offset:
+            yield _Pair(earlier, highest_offset, row, offset)
         else:
             highest[key] = offset, row
 
 
-def _placed(facts: Facts) -> Iterator[tuple[int, int]]:
+def _rows_with_offsets(facts: Facts) -> Iterator[tuple[int, int]]:
     """Yield rows of writes that are stored at most once, with their offsets. An append yields only its first row."""
     writes = facts.writes
-    former_op = -1
+    previous_op = -1
     for row, flags in enumerate(writes.flags):
-        if not flags & ONCE:
+        if not flags & ONCE:  # not idempotent
             continue
         if flags & APPEND:
             op = writes.ops[row]
-            if op == former_op:
+            if op == previous_op:
                 continue
-            former_op = op
+            previous_op = op
         if _is_acked(facts, row):
             yield row, writes.offsets[row]
         elif writes.read_spots[row] == writes.spots[row]:
@@ -117,7 +119,7 @@ def _is_acked(facts: Facts, row: int) -> bool:
     return writes.outcomes[row] == OK and bool(writes.flags[row] & SURVIVES) and writes.offsets[row] != UNKNOWN
 
 
-def _send(facts: Facts, kind: str, pair: _Pair) -> Anomaly:
+def _send_anomaly(facts: Facts, kind: str, pair: _Pair) -> Anomaly:
     values, spot = facts.writes.values, facts.writes.spots[pair.later]
     message = (
         f"{facts.writer(pair.later)} wrote {values[pair.earlier]} before {values[pair.later]}, but they are at "

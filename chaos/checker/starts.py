@@ -37,27 +37,27 @@ class LogStartBack:
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
-        last = facts.last_epochs()
+        last_epochs = facts.last_epochs()
         trims = sorted((trim for trim in facts.trims if trim.outcome == OK), key=lambda trim: trim.completed)
         by_process: dict[tuple[str, int], Trim] = {}
         by_anybody: dict[int, Trim] = {}
         by_epoch: dict[tuple[int, int], End] = {}
-        done = told = 0
+        next_trim = next_answer = 0
         for answer in sorted(facts.starts, key=lambda start: start.began):
-            while done < len(trims) and trims[done].completed < answer.began:
-                trim = trims[done]
+            while next_trim < len(trims) and trims[next_trim].completed < answer.began:
+                trim = trims[next_trim]
                 _keep_highest(by_process, (_client(facts, trim.process), trim.spot), trim)
                 _keep_highest(by_anybody, trim.spot, trim)
-                done += 1
-            while told < len(facts.starts) and facts.starts[told].ended < answer.began:
-                former = facts.starts[told]
+                next_trim += 1
+            while next_answer < len(facts.starts) and facts.starts[next_answer].ended < answer.began:
+                former = facts.starts[next_answer]
                 known = by_epoch.setdefault((former.spot, former.epoch), former)
                 if known.offset < former.offset:
                     by_epoch[former.spot, former.epoch] = former
-                told += 1
-            own = by_process.get((_client(facts, answer.process), answer.spot))
-            other = by_anybody.get(answer.spot) if answer.epoch == last[answer.spot] != UNKNOWN else None
-            for trimmed in (own, other):
+                next_answer += 1
+            own_trim = by_process.get((_client(facts, answer.process), answer.spot))
+            any_trim = by_anybody.get(answer.spot) if answer.epoch == last_epochs[answer.spot] != UNKNOWN else None
+            for trimmed in (own_trim, any_trim):
                 if trimmed is not None and trimmed.log_start > answer.offset:
                     what = f"{facts.processes[trimmed.process]} had trimmed it to {trimmed.log_start}"
                     yield self._anomaly(facts, answer, what, facts.trim_operation(trimmed))
@@ -100,11 +100,11 @@ class DroppedUnasked:
         for row, spot in enumerate(facts.writes.spots):
             if spot in answers and facts.writes.outcomes[row] != FAIL:
                 rows[spot].append(row)
-        for spot, told in answers.items():
+        for spot, spot_answers in answers.items():
             if not facts.is_deletable(spot):
-                yield from self._of(facts, spot, told, rows[spot])
+                yield from self._of(facts, spot, spot_answers, rows[spot])
 
-    def _of(self, facts: Facts, spot: int, told: list[End], rows: list[int]) -> Iterator[Anomaly]:
+    def _of(self, facts: Facts, spot: int, answers: list[End], rows: list[int]) -> Iterator[Anomaly]:
         topic = facts.spots[spot].topic
         if any(value is not None for _, value in facts.metadata.settings(topic, "retention_ms")):
             return
@@ -112,18 +112,18 @@ class DroppedUnasked:
         trims = [trim for trim in facts.trims if trim.spot == spot and trim.outcome != FAIL]
         trimmed = list(accumulate((trim.highest for trim in trims), max))
         invoked = [trim.invoked for trim in trims]
-        held = _BytesAbove(facts, rows)
-        for answer in told:  # in the order of their completion
+        log_bytes = _BytesAbove(facts, rows)
+        for answer in answers:  # in the order of their completion
             count = bisect_right(invoked, answer.ended)
             if count and answer.offset <= trimmed[count - 1]:
                 continue
             retained = min((int(value) for at_s, value in sizes if at_s <= answer.ended and value), default=NEVER)
-            most = held.above(answer.offset, answer.ended)
-            if most is not None and most < retained:
+            max_bytes = log_bytes.above(answer.offset, answer.ended)
+            if max_bytes is not None and max_bytes < retained:
                 kept = "never by itself" if retained == NEVER else f"so that {retained} bytes stay"
                 message = (
                     f"{facts.processes[answer.process]} was told that {facts.spots[spot]} begins at {answer.offset}; "
-                    f"no trim went that far, and the topic deletes records {kept}: there were {most} at most"
+                    f"no trim went that far, and the topic deletes records {kept}: there were {max_bytes} at most"
                 )
                 yield at(facts, self.kind, message, spot, facts.start_operation(answer))
 
@@ -133,7 +133,7 @@ class _BytesAbove:
 
     def __init__(self, facts: Facts, rows: list[int]) -> None:
         writes = facts.writes
-        self._writes, self._rows, self._taken = writes, rows, 0
+        self._writes, self._rows, self._next_index = writes, rows, 0
         self._is_known = all(writes.flags[row] & ONCE and writes.sizes[row] != UNKNOWN for row in rows)
         self._sums = [0] * (max((writes.log_offset(row) for row in rows), default=0) + 2)
         """A Fenwick tree over the offsets, from the highest down."""
@@ -144,10 +144,10 @@ class _BytesAbove:
         if not self._is_known:
             return None
         writes = self._writes
-        while self._taken < len(self._rows) and writes.invoked[self._rows[self._taken]] <= when:
-            row = self._rows[self._taken]
+        while self._next_index < len(self._rows) and writes.invoked[self._rows[self._next_index]] <= when:
+            row = self._rows[self._next_index]
             self._add(writes.log_offset(row), writes.sizes[row] + RECORD_BYTES)
-            self._taken += 1
+            self._next_index += 1
         total, index = self._unplaced, len(self._sums) - 1 - offset
         while index > 0:
             total += self._sums[index]

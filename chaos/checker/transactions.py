@@ -24,10 +24,10 @@ class TornTransaction:
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
-        final = set(facts.final_spots())
+        final_spots = set(facts.final_spots())
         for transaction in facts.transactions.every:
-            rows = [row for row in transaction.rows if facts.writes.spots[row] in final]
-            missing = [row for row in rows if not _is_shown(facts, row)]
+            rows = [row for row in transaction.rows if facts.writes.spots[row] in final_spots]
+            missing = [row for row in rows if not _is_in_final_reading(facts, row)]
             if missing and (len(missing) < len(rows) or transaction.outcome == OK):
                 values = [facts.writes.values[row] for row in missing]
                 text = f"{_name(facts, transaction)} is visible without {values}"
@@ -84,25 +84,27 @@ class NotExactlyOnce:
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
-        final = set(facts.final_spots())
+        final_spots = set(facts.final_spots())
         for topic, group in facts.transactions.copies.groups.items():
             copied = [spot for spot, name in enumerate(facts.spots.names) if name.topic == topic]
-            if not copied or not final.issuperset(copied):
+            if not copied or not final_spots.issuperset(copied):
                 continue
-            for spot in final:
+            for spot in final_spots:
                 if facts.spots[spot].topic in facts.groups.topics[group]:
                     yield from self._of(facts, topic, Share(group, spot))
 
     def _of(self, facts: Facts, topic: str, share: Share) -> Iterator[Anomaly]:
-        log, shown = facts.logs[share.spot], facts.transactions.copies.shown[topic]
+        log, copies = facts.logs[share.spot], facts.transactions.copies.shown[topic]
         committed = facts.groups.committed.get(share)
         if committed is None:
             return
         for offset in (offset for offset, flags in enumerate(log.seen) if flags & FINAL):
-            locations = shown.get(log.values[offset], [])
-            wanted = int(offset < committed.offset)
-            if len(locations) != wanted:
-                where = ", ".join(f"{topic}-{partition}@{found}" for partition, found in locations) or "nowhere"
+            locations = copies.get(log.values[offset], [])
+            expected_copies = int(offset < committed.offset)
+            if len(locations) != expected_copies:
+                where = (
+                    ", ".join(f"{topic}-{partition}@{copy_offset}" for partition, copy_offset in locations) or "nowhere"
+                )
                 text = f"{facts.spots[share.spot]}@{offset} was copied to {where}; committed: {committed.offset}"
                 yield at(facts, self.kind, text, share.spot)
 
@@ -116,7 +118,7 @@ def _reads(facts: Facts) -> Iterator[tuple[Transaction, int, int]]:
                 yield transaction, row, poll
 
 
-def _is_shown(facts: Facts, row: int) -> bool:
+def _is_in_final_reading(facts: Facts, row: int) -> bool:
     writes = facts.writes
     log, offset = facts.logs[writes.spots[row]], writes.read_offsets[row]
     return writes.read_spots[row] == writes.spots[row] and bool(log.seen[offset] & FINAL_COMMITTED)

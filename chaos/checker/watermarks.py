@@ -80,18 +80,18 @@ class ReadPastEnd:
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
-        polls, latest, final = facts.polls, facts.last_epochs(), set(facts.final_spots())
+        polls, last_epochs, final_spots = facts.polls, facts.last_epochs(), set(facts.final_spots())
         highest: dict[tuple[int, int, int], tuple[int, int]] = {}
-        done = 0
+        next_poll = 0
         for end in sorted(facts.ends, key=lambda end: end.began):
-            while done < len(polls) and polls.ended[done] < end.began:
-                read = polls.highest[done], done
-                for reader in (polls.processes[done], _ANYBODY):
-                    key = reader, polls.spots[done], polls.isolations[done]
+            while next_poll < len(polls) and polls.ended[next_poll] < end.began:
+                read = polls.highest[next_poll], next_poll
+                for reader in (polls.processes[next_poll], _ANYBODY):
+                    key = reader, polls.spots[next_poll], polls.isolations[next_poll]
                     if highest.get(key, _NO_READ) < read:
                         highest[key] = read
-                done += 1
-            is_last = end.spot in final and end.epoch == latest[end.spot] != UNKNOWN
+                next_poll += 1
+            is_last = end.spot in final_spots and end.epoch == last_epochs[end.spot] != UNKNOWN
             reader = _ANYBODY if is_last else end.process
             isolations = (COMMITTED,) if end.isolation == COMMITTED else (UNCOMMITTED, COMMITTED)
             known = [highest.get((reader, end.spot, isolation), _NO_READ) for isolation in isolations]
@@ -121,17 +121,17 @@ class LeaderIncomplete:
         writes = facts.writes
         acknowledged = writes.acknowledged
         known: dict[int, Stairs[int]] = {}
-        done = 0
+        next_ack = 0
         for end in sorted(facts.ends, key=lambda end: end.began):
-            while done < len(acknowledged) and writes.completed[acknowledged[done]] < end.began:
-                row = acknowledged[done]
+            while next_ack < len(acknowledged) and writes.completed[acknowledged[next_ack]] < end.began:
+                row = acknowledged[next_ack]
                 if writes.epochs[row] != UNKNOWN:
                     known.setdefault(writes.spots[row], Stairs()).add_step(writes.epochs[row], writes.offsets[row], row)
-                done += 1
+                next_ack += 1
             if end.isolation == UNCOMMITTED and end.epoch != UNKNOWN and end.spot in known:
-                found = known[end.spot].highest(end.epoch)
-                if found is not None and found[0] >= end.offset:
-                    yield self._anomaly(facts, end, found[1])
+                highest = known[end.spot].highest(end.epoch)
+                if highest is not None and highest[0] >= end.offset:
+                    yield self._anomaly(facts, end, highest[1])
 
     def _anomaly(self, facts: Facts, end: End, row: int) -> Anomaly:
         writes = facts.writes
@@ -142,30 +142,32 @@ class LeaderIncomplete:
         return at(facts, self.kind, message, end.spot, facts.write_operation(row), facts.end_operation(end))
 
 
-def _decreases(facts: Facts, kind: str, known: int, told: int) -> Iterator[Anomaly]:
-    """Find ends of isolation level `told` below what was known of level `known`."""
-    own: dict[tuple[int, int], End] = {}
-    anybody: dict[int, Stairs[End]] = {}
-    former = iter([end for end in facts.ends if end.isolation == known])
-    one = next(former, None)
-    for end in sorted((end for end in facts.ends if end.isolation == told), key=lambda end: end.began):
-        while one is not None and one.ended < end.began:
-            key = one.process, one.spot
-            if key not in own or own[key].offset < one.offset:
-                own[key] = one
-            if one.epoch != UNKNOWN:
-                anybody.setdefault(one.spot, Stairs()).add_step(one.epoch, one.offset, one)
-            one = next(former, None)
-        higher = _higher(end, own.get((end.process, end.spot)), anybody.get(end.spot))
+def _decreases(facts: Facts, kind: str, known_level: int, asked_level: int) -> Iterator[Anomaly]:
+    """Find ends of isolation level `asked_level` that are below a known end of `known_level`."""
+    of_process: dict[tuple[int, int], End] = {}
+    of_anybody: dict[int, Stairs[End]] = {}
+    known_ends = iter([end for end in facts.ends if end.isolation == known_level])
+    known_end = next(known_ends, None)
+    for end in sorted((end for end in facts.ends if end.isolation == asked_level), key=lambda end: end.began):
+        while known_end is not None and known_end.ended < end.began:
+            key = known_end.process, known_end.spot
+            if key not in of_process or of_process[key].offset < known_end.offset:
+                of_process[key] = known_end
+            if known_end.epoch != UNKNOWN:
+                of_anybody.setdefault(known_end.spot, Stairs()).add_step(known_end.epoch, known_end.offset, known_end)
+            known_end = next(known_ends, None)
+        higher = _higher(end, of_process.get((end.process, end.spot)), of_anybody.get(end.spot))
         if higher is not None:
             yield _decrease(facts, kind, higher, end)
 
 
-def _higher(end: End, own: End | None, anybody: Stairs[End] | None) -> End | None:
-    if own is not None and own.offset > end.offset:
-        return own
-    found = None if anybody is None else anybody.highest(end.epoch)  # without an epoch there is nothing to compare
-    return found[1] if found is not None and found[0] > end.offset else None
+def _higher(end: End, of_process: End | None, of_anybody: Stairs[End] | None) -> End | None:
+    if of_process is not None and of_process.offset > end.offset:
+        return of_process
+    highest = (
+        None if of_anybody is None else of_anybody.highest(end.epoch)
+    )  # without an epoch there is nothing to compare
+    return highest[1] if highest is not None and highest[0] > end.offset else None
 
 
 def _decrease(facts: Facts, kind: str, former: End, end: End) -> Anomaly:
@@ -178,9 +180,9 @@ def _decrease(facts: Facts, kind: str, former: End, end: End) -> Anomaly:
 
 
 def _above_final(facts: Facts, kind: str, isolation: int) -> Iterator[Anomaly]:
-    final = set(facts.final_spots())
+    final_spots = set(facts.final_spots())
     for end in facts.ends:
-        if end.isolation == isolation and end.spot in final and end.offset > facts.final_ends[end.spot]:
+        if end.isolation == isolation and end.spot in final_spots and end.offset > facts.final_ends[end.spot]:
             message = (
                 f"{facts.processes[end.process]} was told that the {_NAMES[isolation]} of {facts.spots[end.spot]} is "
                 f"{end.offset}, in the end it is {facts.final_ends[end.spot]}"

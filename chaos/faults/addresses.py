@@ -25,8 +25,8 @@ class _Moving:
 
     async def heal(self) -> Hit:
         """Move the nodes and start them."""
-        there = await running(self._cluster, self.effect.nodes)
-        moved = [node_id for node_id in self.effect.nodes if node_id not in there]
+        running_nodes = await running(self._cluster, self.effect.nodes)
+        moved = [node_id for node_id in self.effect.nodes if node_id not in running_nodes]
         try:
             for node_id in moved:
                 await self._cluster.do(Action.MOVE, node_id)

@@ -18,6 +18,7 @@ from penstock.client import Admin, PenstockError
 REPLICAS, WHOLE_TIMEOUT_S = 3, 120.0
 CRASHES: dict[str, Fault] = {one.name: one for one in (KillNode(), KillAll(), PowerLossNode(), PowerLossAll())}
 FOUND, REPAIRED = "repairing them", "repaired the damage"
+"""Words in a node's log when it has found damage, and when it has repaired it."""
 
 
 class BadBlocks:
@@ -36,13 +37,13 @@ class BadBlocks:
 
     async def inject(self, site: Site, params: Params) -> Injected:
         """As Fault. The crash comes when all nodes have found damage, or one has repaired some."""
-        if problem := await _until_whole(site):
+        if problem := await _until_intact(site):
             raise FaultError(f"more damage could cost a record its last copy: {problem}")
         damaged, rng = _Damaged(site), random.Random(params["seed"])  # noqa: S311  reproducible choices
         folders = {node: disks_of(site).data_dir(node) / "store" / "segments" for node in params["order"]}
         damaged.effect = Effect(detail := await blocking(damage_replicas, folders, rng))
         if (crash := CRASHES.get(params["crash"])) and not crash.missing(site):
-            checks = asyncio.create_task(_until_whole(site))
+            checks = asyncio.create_task(_until_intact(site))
             while not (checks.done() or all(damaged.said(FOUND)) or any(damaged.said(REPAIRED))):
                 await asyncio.wait([checks], timeout=POLL_S / 10)
             checks.cancel()
@@ -64,7 +65,7 @@ class _Damaged:
         """Start the nodes that were crashed, and ask for checks until all are clean."""
         if self.crash is not None:
             await self.crash.heal()
-        problem = await _until_whole(self._site)
+        problem = await _until_intact(self._site)
         await start_missing(self._site.cluster, self._site.cluster.node_ids)
         evidence = f"the nodes logged {self.said(FOUND)} finds of damage and {self.said(REPAIRED)} repairs"
         return Hit(any(self.said(FOUND)), f"{evidence}; {problem or 'then checks left no damage'}", problem)
@@ -74,7 +75,7 @@ class _Damaged:
         return [log.said([words]) for log in self._logs]
 
 
-async def _until_whole(site: Site) -> str:
+async def _until_intact(site: Site) -> str:
     """Ask the nodes to check their stores until all are intact and healthy. Return why that failed, or ""."""
     nodes, until_s = site.cluster.node_ids, time.monotonic() + WHOLE_TIMEOUT_S
     while True:
@@ -90,7 +91,7 @@ async def _until_whole(site: Site) -> str:
 async def _check(site: Site, node: int) -> str:
     try:
         async with Admin(site.cluster.client_address(node)) as admin:
-            left = (await admin.check_store(node)).damaged or (await admin.health()).problems
+            problems = (await admin.check_store(node)).damaged or (await admin.health()).problems
     except PenstockError as error:
         return f"node {node} cannot check its store: {error}"
-    return f"node {node} reports {left[0]}" if left else ""
+    return f"node {node} reports {problems[0]}" if problems else ""

@@ -34,10 +34,10 @@ class Desk:
     @property
     def observer(self) -> int:
         """A live node that is no voter."""
-        found = [broker.node_id for broker in self.cluster.brokers if not broker.voter and not broker.fenced]
-        if not found:
+        observers = [broker.node_id for broker in self.cluster.brokers if not broker.voter and not broker.fenced]
+        if not observers:
             raise FaultError("every live node is a voter")
-        return found[-1]
+        return observers[-1]
 
     async def move(self, replicas: Mapping[TopicPartition, Sequence[int]]) -> str:
         """Start these reassignments. Return a text with their number."""
@@ -78,11 +78,11 @@ class _Change:
 
     async def inject(self, site: Site, params: Params) -> Injected:
         """Begin the change, and kill the controller."""
-        cluster, former = await with_spare(site), await site.roles.controller()
+        cluster, old_controller = await with_spare(site), await site.roles.controller()
         voters = {broker.node_id for broker in cluster.brokers if broker.voter and not broker.fenced}
-        others = [node for node in params["order"] if node in voters - {former}]
+        other_voters = [node for node in params["order"] if node in voters - {old_controller}]
         async with Admin(site.cluster.bootstrap, timeout_ms=TIMEOUT_MS) as admin:
-            desk = Desk(site, admin, cluster, others)
+            desk = Desk(site, admin, cluster, other_voters)
             detail = await self.begin(desk)
             moving = len(await admin.list_reassignments())
         controller = await site.roles.controller()

@@ -13,26 +13,38 @@ Chosen: TypeAlias = tuple[list[int], str]
 
 async def leader(site: Site, params: Params) -> Chosen:
     """Return the node that leads most partitions."""
-    there = await running_in_order(site, params)
-    found = await site.roles.busiest_leader()
-    return ([found], "leads most partitions") if found in there else (there[:1], "drawn: no leader is known")
+    running_nodes = await running_in_order(site, params)
+    node_id = await site.roles.busiest_leader()
+    return (
+        ([node_id], "leads most partitions")
+        if node_id in running_nodes
+        else (running_nodes[:1], "drawn: no leader is known")
+    )
 
 
 async def controller(site: Site, params: Params) -> Chosen:
     """Return the controller."""
-    there = await running_in_order(site, params)
-    found = await site.roles.controller()
-    return ([found], "the controller") if found in there else (there[:1], "drawn: no controller is known")
+    running_nodes = await running_in_order(site, params)
+    node_id = await site.roles.controller()
+    return (
+        ([node_id], "the controller")
+        if node_id in running_nodes
+        else (running_nodes[:1], "drawn: no controller is known")
+    )
 
 
 async def follower(site: Site, params: Params) -> Chosen:
     """Return a node that is neither the controller nor the leader of most partitions."""
-    there = await running_in_order(site, params)
+    running_nodes = await running_in_order(site, params)
     leading = {await site.roles.controller(), await site.roles.busiest_leader()}
     if None in leading:
-        return there[:1], "drawn: who leads is not known"
-    others = [node_id for node_id in there if node_id not in leading]
-    return (others[:1], "neither leads most nor controls") if others else (there[:1], "drawn: no other node is running")
+        return running_nodes[:1], "drawn: who leads is not known"
+    others = [node_id for node_id in running_nodes if node_id not in leading]
+    return (
+        (others[:1], "neither leads most nor controls")
+        if others
+        else (running_nodes[:1], "drawn: no other node is running")
+    )
 
 
 async def drawn(site: Site, params: Params) -> Chosen:
@@ -67,7 +79,7 @@ def few_voters(site: Site) -> str | None:
 
 async def _voters(site: Site, params: Params, count: int) -> list[int]:
     voters = set(site.cluster.voters)
-    found = [node_id for node_id in await running_in_order(site, params) if node_id in voters]
-    if not found:
+    running_voters = [node_id for node_id in await running_in_order(site, params) if node_id in voters]
+    if not running_voters:
         raise FaultError("no voter is running")
-    return found[:count]
+    return running_voters[:count]

@@ -45,9 +45,9 @@ class _ClockFault(ABC):
 
 def _draw_skew(rng: random.Random) -> float:
     """Draw a skew, positive or negative. All orders of magnitude are equally likely."""
-    most = rng.choice((-BEHIND_MAX_S, AHEAD_MAX_S))
-    size: float = LEAST_S * (abs(most) / LEAST_S) ** rng.random()
-    return round(size if most > 0 else -size, 3)
+    limit = rng.choice((-BEHIND_MAX_S, AHEAD_MAX_S))
+    size: float = LEAST_S * (abs(limit) / LEAST_S) ** rng.random()
+    return round(size if limit > 0 else -size, 3)
 
 
 def _clock(site: Site, node_id: int) -> FakeClock:
@@ -76,11 +76,11 @@ class ClockJump(_ClockFault):
         nodes = await running_in_order(site, params) if params["all"] else (await choose_one(site, params))[0]
         clocks = [_clock(site, node_id) for node_id in nodes]
         skews = [float(params["skews_s"][str(node_id)]) for node_id in nodes]
-        before = [clock.asked() for clock in clocks]
+        reads_before = [clock.asked() for clock in clocks]
         for clock, skew in zip(clocks, skews, strict=True):
             clock.skew(skew)
-        told = ", ".join(f"node {node_id} by {skew:+g} s" for node_id, skew in zip(nodes, skews, strict=True))
-        return _Jumped(clocks, before, Effect(f"clocks jumped: {told}", tuple(nodes)))
+        jumps = ", ".join(f"node {node_id} by {skew:+g} s" for node_id, skew in zip(nodes, skews, strict=True))
+        return _Jumped(clocks, reads_before, Effect(f"clocks jumped: {jumps}", tuple(nodes)))
 
 
 class _Jumped:
@@ -95,8 +95,8 @@ class _Jumped:
         """Set the clocks right."""
         for clock in self._clocks:
             clock.skew(0.0)
-        asked = [clock.asked() - before for clock, before in zip(self._clocks, self._before, strict=True)]
-        return Hit(any(asked), f"the nodes read their wrong clocks {asked} times")
+        reads = [clock.asked() - before for clock, before in zip(self._clocks, self._before, strict=True)]
+        return Hit(any(reads), f"the nodes read their wrong clocks {reads} times")
 
 
 class ClockStrobe(_ClockFault):
@@ -141,8 +141,8 @@ class _Strobing:
         with contextlib.suppress(asyncio.CancelledError):
             await self._task
         self._clock.skew(0.0)
-        asked = self._clock.asked() - self._before
-        return Hit(asked > 1, f"the clock jumped {self._jumps} times; the node read it {asked} times meanwhile")
+        reads = self._clock.asked() - self._before
+        return Hit(reads > 1, f"the clock jumped {self._jumps} times; the node read it {reads} times meanwhile")
 
 
 FAULTS: tuple[Fault, ...] = (ClockJump(), ClockStrobe())

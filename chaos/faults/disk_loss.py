@@ -42,7 +42,7 @@ class _DiskLoss(ABC):
 
     async def inject(self, site: Site, params: Params) -> Injected:
         """As Fault."""
-        await _until_whole(site)
+        await _wait_for_health(site)
         nodes, why = await choose_one(site, params)
         node_id, disks = nodes[0], disks_of(site)
         majority = await goes_on(site.cluster, nodes)
@@ -66,7 +66,7 @@ class _DiskLoss(ABC):
         """Start the node again, or not, as the fault requires."""
 
 
-async def _until_whole(site: Site) -> None:
+async def _wait_for_health(site: Site) -> None:
     try:
         async with asyncio.timeout(WHOLE_TIMEOUT_S):
             await until_healthy(site.cluster, site.cluster.voters)
@@ -87,8 +87,8 @@ class _Lost:
     async def heal(self) -> Hit:
         """Replace the disk."""
         cluster, disks = self._site.cluster, disks_of(self._site)
-        runs = await cluster.is_running(self._node_id)
-        damage_said = await asyncio.to_thread(self._log.said, DAMAGE_WORDS)
+        was_running = await cluster.is_running(self._node_id)
+        damage_lines = await asyncio.to_thread(self._log.said, DAMAGE_WORDS)
 
         async def replace() -> None:
             await blocking(disks.wipe, self._node_id)
@@ -97,9 +97,11 @@ class _Lost:
         await while_down(self._site, self._node_id, replace)
         await start_missing(cluster, [self._node_id])
         disks.regain(self._node_id)
-        end = "was running" if runs else "was not running"
-        said = "reported the damage in its log" if damage_said else "reported no damage"
-        return Hit(hit=True, evidence=f"{self.effect.detail}; the node {end} when its disk was replaced, and {said}")
+        state = "was running" if was_running else "was not running"
+        log_text = "reported the damage in its log" if damage_lines else "reported no damage"
+        return Hit(
+            hit=True, evidence=f"{self.effect.detail}; the node {state} when its disk was replaced, and {log_text}"
+        )
 
 
 class _Damaged(_DiskLoss):

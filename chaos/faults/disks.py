@@ -47,12 +47,12 @@ class _Full(ABC):
     async def inject(self, site: Site, params: Params) -> Injected:
         """As Fault. If only one node is full, the others continue: it gives up its leaderships and leaves the ISRs."""
         nodes, why = await self.choose(site, params)
-        disks, leave = disks_of(site), int(params["leave_bytes"])
-        detail = f"the disk of {named(nodes)} filled up to {leave} bytes: {why}"
+        disks, leave_bytes = disks_of(site), int(params["leave_bytes"])
+        detail = f"the disk of {named(nodes)} filled up to {leave_bytes} bytes: {why}"
         full = _Filled(site, Effect(detail, tuple(nodes), await goes_on(site.cluster, nodes)))
         try:
             async with asyncio.TaskGroup() as group:
-                filling = [group.create_task(blocking(disks.fill, node_id, leave)) for node_id in nodes]
+                filling = [group.create_task(blocking(disks.fill, node_id, leave_bytes)) for node_id in nodes]
         except BaseExceptionGroup as errors:
             await full.heal()
             raise FaultError(str(errors.exceptions[0])) from errors
@@ -156,11 +156,11 @@ class _BadSyncs:
         """Repair the disk, and start the node if it has ended itself (docs/operations/start.md: exit code 70)."""
         self._disk.heal()
         counts = self._disk.counts()
-        there = await running(self._site.cluster, self.effect.nodes)
+        still_running = await running(self._site.cluster, self.effect.nodes)
         await start_missing(self._site.cluster, self.effect.nodes)
         hits = counts.failed + counts.delayed - self._before
-        end = "the node kept running" if there else "the node had ended"
-        return Hit(hits > 0, f"{hits} syncs failed or were delayed; {end}")
+        state = "the node kept running" if still_running else "the node had ended"
+        return Hit(hits > 0, f"{hits} syncs failed or were delayed; {state}")
 
 
 class FsyncErrors(_Syncs):

@@ -94,9 +94,9 @@ async def target(site: Site, params: Params) -> tuple[int, str]:
 async def effect_of(site: Site, detail: str, nodes: tuple[int, ...], cut: Iterable[Link]) -> Effect:
     """Return the effect if these links do not work."""
     cluster, links = site.cluster, links_of(site)
-    there = await running(cluster, cluster.node_ids)
-    left = reach(cluster.voters, there, links.all, set(cut))
-    return Effect(detail, nodes, left.majority, left.cut_hosts)
+    running_nodes = await running(cluster, cluster.node_ids)
+    remaining = reach(cluster.voters, running_nodes, links.all, set(cut))
+    return Effect(detail, nodes, remaining.majority, remaining.cut_hosts)
 
 
 class LinkFault(ABC):
@@ -259,8 +259,8 @@ async def cut_all(links: Links, cutting: Cutting, owner: str) -> None:
     by_streams: dict[tuple[Stream, ...], list[Link]] = {}
     for link, streams in cutting.streams.items():
         by_streams.setdefault(streams, []).append(link)
-    for streams, alike in by_streams.items():
-        await links.cut(alike, cutting.how, streams, owner)
+    for streams, group in by_streams.items():
+        await links.cut(group, cutting.how, streams, owner)
 
 
 def new_owner(name: str) -> str:

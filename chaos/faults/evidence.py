@@ -17,30 +17,30 @@ def of_cut(before: Snapshot, cut: Snapshot, at_end: Snapshot, healed: Snapshot) 
     another machine, only connections that ended with the cut are known, by the bytes that they had carried.
     """
     if not connections_known(before):
-        ended = _counted(healed) - _counted(before)
+        ended = _received_bytes(healed) - _received_bytes(before)
         return Hit(ended > 0, f"connections that had carried {max(ended, 0)} bytes ended with it")
     opened = _new(before, at_end)
-    held = sum(max(at_end[link].upstream.received - cut[link].upstream.received, 0) for link in cut)
+    held_bytes = sum(max(at_end[link].upstream.received - cut[link].upstream.received, 0) for link in cut)
     were_open = _open(before)
     evidence = (
         f"{were_open} connections were open before it, {_ended(before, cut)} ended at once,"
-        f" {opened} were opened during it; {held} bytes were held up"
+        f" {opened} were opened during it; {held_bytes} bytes were held up"
     )
-    return Hit(were_open > 0 or opened > 0 or held > 0, evidence)
+    return Hit(were_open > 0 or opened > 0 or held_bytes > 0, evidence)
 
 
 def of_breaks(before: Snapshot, at_end: Snapshot, known_ended: int = 0) -> Hit:
     """Judge a fault that keeps ending connections. `known_ended` is how many were seen to end."""
     if not connections_known(before):
-        ended = _counted(at_end) - _counted(before)
+        ended = _received_bytes(at_end) - _received_bytes(before)
         return Hit(ended > 0, f"connections that had carried {max(ended, 0)} bytes ended under it")
     ended = max(known_ended, _ended(before, at_end))
-    return Hit(ended > 0, f"{ended} connections ended, {_passed(before, at_end)} bytes passed")
+    return Hit(ended > 0, f"{ended} connections ended, {_passed_bytes(before, at_end)} bytes passed")
 
 
 def of_strain(before: Snapshot, at_end: Snapshot) -> Hit:
     """Judge a fault that slows data down: some data must have passed."""
-    passed = _passed(before, at_end)
+    passed = _passed_bytes(before, at_end)
     if not connections_known(before):
         return Hit(passed > 0, f"{passed} bytes passed connections that have ended; open ones are not known here")
     return Hit(passed > 0, f"{passed} bytes passed {_open(at_end)} open connections and ended ones")
@@ -68,11 +68,11 @@ def _new(before: Snapshot, after: Snapshot) -> int:
     return _ended(after, before)
 
 
-def _passed(before: Snapshot, after: Snapshot) -> int:
+def _passed_bytes(before: Snapshot, after: Snapshot) -> int:
     """Count the bytes that the sources have sent and received."""
     sent = sum(max(after[link].upstream.received - before[link].upstream.received, 0) for link in before)
     return sent + sum(max(after[link].downstream.sent - before[link].downstream.sent, 0) for link in before)
 
 
-def _counted(snapshot: Snapshot) -> int:
+def _received_bytes(snapshot: Snapshot) -> int:
     return sum(traffic.upstream.received + traffic.downstream.received for traffic in snapshot.values())

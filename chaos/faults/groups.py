@@ -26,17 +26,18 @@ def _group(site: Site, params: Params) -> Group:
 
 def _draw(rng: random.Random, shape: Shape) -> Params:
     """Draw a group, as a position among all groups, and an order of nodes."""
+    # The factor keeps the rounded position below 1, so that it always gives a valid index.
     return {"group": round(rng.random() * 0.999, 3), **draw_order(rng, shape)}
 
 
 async def _coordinator(site: Site, params: Params) -> Chosen:
     """Return the coordinator of the drawn group, or the first running node of the order."""
     group = _group(site, params)
-    there = await running_in_order(site, params)
-    found = await site.roles.coordinator(group.name)
-    if found in there:
-        return [found], f"coordinates group {group.name}"
-    return there[:1], "drawn: no coordinator is known"
+    running_nodes = await running_in_order(site, params)
+    node_id = await site.roles.coordinator(group.name)
+    if node_id in running_nodes:
+        return [node_id], f"coordinates group {group.name}"
+    return running_nodes[:1], "drawn: no coordinator is known"
 
 
 class KillCoordinator(EndFault):
@@ -112,10 +113,10 @@ class _Storming:
     async def heal(self) -> Hit:
         """End the storm; all its members leave."""
         self._task.cancel()
-        (end,) = await asyncio.gather(self._task, return_exceptions=True)
+        (outcome,) = await asyncio.gather(self._task, return_exceptions=True)
         await self._storm.close()
-        if isinstance(end, Exception):
-            raise FaultError(f"the storm has ended: {type(end).__name__}: {end}")
+        if isinstance(outcome, Exception):
+            raise FaultError(f"the storm has ended: {type(outcome).__name__}: {outcome}")
         return self._storm.hit()
 
 

@@ -97,14 +97,16 @@ class Halves(CutFault):
         majority = set(site.cluster.node_ids) - minority
         if not minority:
             raise FaultError(f"{len(voters)} voters have no minority")
-        there = set(params["minority_hosts"])
-        others = set(hosts_of(links)) - there
+        cut_hosts = set(params["minority_hosts"])
+        majority_hosts = set(hosts_of(links)) - cut_hosts
         cut = (
             *between(links, majority, minority),
-            *links.select(there, majority),
-            *links.select(others, minority),
+            *links.select(cut_hosts, majority),
+            *links.select(majority_hosts, minority),
         )
-        detail = f"{named(minority)} with clients on {', '.join(sorted(there)) or 'no host'} cut from {named(majority)}"
+        detail = (
+            f"{named(minority)} with clients on {', '.join(sorted(cut_hosts)) or 'no host'} cut from {named(majority)}"
+        )
         return Cutting(both_ways(cut), detail, tuple(sorted(minority)))
 
 
@@ -155,19 +157,19 @@ class Asymmetric(CutFault):
         """As CutFault."""
         node, why = await target(site, params)
         links, nodes = links_of(site), site.cluster.node_ids
-        dialled, answered = links.select([node], nodes), links.select(nodes, [node])
-        streams = _lost(params["asymmetry"], dialled, answered)
+        outgoing, incoming = links.select([node], nodes), links.select(nodes, [node])
+        streams = _lost(params["asymmetry"], outgoing, incoming)
         return Cutting(streams, f"node {node} ({why}) {params['asymmetry']}", (node,))
 
 
-def _lost(asymmetry: str, dialled: Iterable[Link], answered: Iterable[Link]) -> dict[Link, tuple[Stream, ...]]:
+def _lost(asymmetry: str, outgoing: Iterable[Link], incoming: Iterable[Link]) -> dict[Link, tuple[Stream, ...]]:
     """Return the directions to cut, of the links that the node opens and of those that others open to it."""
     if asymmetry == "cannot dial":
-        return both_ways(dialled)
+        return both_ways(outgoing)
     hears_nobody = asymmetry == "hears nobody"
     out, back = (Stream.DOWNSTREAM, Stream.UPSTREAM) if hears_nobody else (Stream.UPSTREAM, Stream.DOWNSTREAM)
-    lost: dict[Link, tuple[Stream, ...]] = dict.fromkeys(dialled, (out,))
-    lost.update(dict.fromkeys(answered, (back,)))
+    lost: dict[Link, tuple[Stream, ...]] = dict.fromkeys(outgoing, (out,))
+    lost.update(dict.fromkeys(incoming, (back,)))
     return lost
 
 
@@ -248,10 +250,10 @@ class _Flaps:
     async def heal(self) -> Hit:
         """Restore the links. Raises ClusterError if the task failed."""
         self._task.cancel()
-        (end,) = await asyncio.gather(self._task, return_exceptions=True)
+        (outcome,) = await asyncio.gather(self._task, return_exceptions=True)
         await self._links.restore(self._cutting.streams, self._owner)
-        if isinstance(end, ClusterError):
-            raise end
+        if isinstance(outcome, ClusterError):
+            raise outcome
         return Hit(self._that_hit > 0, f"{self._that_hit} of {self._cuts} cuts hit open connections")
 
     async def _flap(self, half_s: float) -> None:

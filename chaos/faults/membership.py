@@ -61,8 +61,8 @@ class AddNode:
         """As Fault."""
         cluster = site.cluster
         spare = [node_id for node_id in params["order"] if node_id in {*cluster.node_ids} - {*cluster.voters}]
-        there = await running(cluster, spare)
-        new = [node_id for node_id in spare if node_id not in there][:1]
+        running_nodes = await running(cluster, spare)
+        new = [node_id for node_id in spare if node_id not in running_nodes][:1]
         if not new:
             return _Done(Effect("every node runs already"), Hit(hit=False, evidence="no planned node was left"))
         await cluster.do(Action.START, new[0])
@@ -93,9 +93,10 @@ class _Moved:
     _what: ClassVar[str] = "partitions"
 
     def _done(self, description: ClusterDescription) -> int:
-        now = {placement.key: placement for placement in settled(description)}
+        current = {placement.key: placement for placement in settled(description)}
         return sum(
-            placement.key in now and now[placement.key].replicas == placement.target for placement in self._placements
+            placement.key in current and current[placement.key].replicas == placement.target
+            for placement in self._placements
         )
 
 
@@ -105,8 +106,8 @@ class _LeadersMoved(_Moved):
     _what = "leaderships"
 
     def _done(self, description: ClusterDescription) -> int:
-        now = {placement.key: placement.leader for placement in settled(description)}
-        return sum(now.get(placement.key) == placement.target[0] for placement in self._placements)
+        current = {placement.key: placement.leader for placement in settled(description)}
+        return sum(current.get(placement.key) == placement.target[0] for placement in self._placements)
 
 
 class _DrawsShare:
@@ -133,9 +134,11 @@ class MoveReplicas(_DrawsShare):
         description = await with_spare(site)
         rng = random.Random(params["seed"])  # noqa: S311  to be repeatable, not secret
         live = live_nodes(description)
-        placements = [placement for placement in _some(rng, description, params) if _has_elsewhere(placement, live)]
-        asked = [replace(placement, target=_elsewhere(rng, placement, live)) for placement in placements]
-        moving = await reassign_some(site, asked)
+        placements = [
+            placement for placement in _sample_partitions(rng, description, params) if _has_elsewhere(placement, live)
+        ]
+        requested = [replace(placement, target=_elsewhere(rng, placement, live)) for placement in placements]
+        moving = await reassign_some(site, requested)
         return _Moved(site, f"move {len(moving)} partitions among {named(live)}", moving)
 
 
@@ -152,12 +155,16 @@ class LeaderTransfer(_DrawsShare):
     async def inject(self, site: Site, params: Params) -> Injected:
         """As Fault. The leaderships move after the cluster's preferred_leader_delay_ms (10 s by default)."""
         rng = random.Random(params["seed"])  # noqa: S311  to be repeatable, not secret
-        placements = [placement for placement in _some(rng, await describe(site), params) if _others_in_sync(placement)]
-        asked = [
+        placements = [
+            placement
+            for placement in _sample_partitions(rng, await describe(site), params)
+            if _others_in_sync(placement)
+        ]
+        requested = [
             replace(placement, target=_led_by(rng.choice(_others_in_sync(placement)), placement))
             for placement in placements
         ]
-        moving = await reassign_some(site, asked)
+        moving = await reassign_some(site, requested)
         return _LeadersMoved(site, f"give {len(moving)} partitions another preferred leader", moving)
 
 
@@ -227,13 +234,13 @@ async def _drained(site: Site, params: Params) -> tuple[int, int]:
     """Drain the first running node of the order that has replicas. Return the node, and how many it had."""
     description = await with_spare(site)
     holding = {node_id for placement in settled(description) for node_id in placement.replicas}
-    there = [node_id for node_id in await running_in_order(site, params) if node_id in holding]
-    if not there:
+    candidates = [node_id for node_id in await running_in_order(site, params) if node_id in holding]
+    if not candidates:
         raise FaultError("no running node has a replica")
-    return there[0], await drain(site, there[0])
+    return candidates[0], await drain(site, candidates[0])
 
 
-def _some(rng: random.Random, description: ClusterDescription, params: Params) -> list[PartitionPlacement]:
+def _sample_partitions(rng: random.Random, description: ClusterDescription, params: Params) -> list[PartitionPlacement]:
     placements = settled(description)
     if not placements:
         raise FaultError("there are no partitions, or all are being reassigned")

@@ -115,12 +115,15 @@ class SecondMirror(_ProcessFault):
 
     def begin(self, service: MirrorService) -> Callable[[], Hit]:
         """As _ProcessFault."""
-        former = service.running()
+        already_running = service.running()
         service.start()
 
         def undo() -> Hit:
-            ended = sum(one.code is not None for one in former)
-            return Hit(bool(former), f"{len(former)} processes were running; {ended} of them have ended since")
+            ended = sum(one.code is not None for one in already_running)
+            return Hit(
+                bool(already_running),
+                f"{len(already_running)} processes were running; {ended} of them have ended since",
+            )
 
         return undo
 

@@ -47,17 +47,17 @@ class _PowerLoss(ABC):
     async def inject(self, site: Site, params: Params) -> Injected:
         """As Fault."""
         nodes, why = await self.choose(site, params)
-        disks, were_there = disks_of(site), await running(site.cluster, nodes)
+        disks, were_running = disks_of(site), await running(site.cluster, nodes)
         effect = Effect(f"power of {named(nodes)} lost: {why}", tuple(nodes), await goes_on(site.cluster, nodes))
-        seen = await blocking(_files, disks, nodes)
-        dark = _PoweredOff(site, effect, were_there, seen)
+        files_before = await blocking(_files, disks, nodes)
+        powered_off = _PoweredOff(site, effect, were_running, files_before)
         try:
             await blocking(disks.power_loss, nodes)
-            await do_all(site.cluster, Action.KILL, were_there)
+            await do_all(site.cluster, Action.KILL, were_running)
         except (FaultError, ClusterError, asyncio.CancelledError):
-            await dark.heal()
+            await powered_off.heal()
             raise
-        return dark
+        return powered_off
 
 
 class _PoweredOff:
@@ -68,36 +68,36 @@ class _PoweredOff:
         self._site = site
         self._disks = disks_of(site)
         self._were_there = were_there
-        self._seen = seen
+        self._before = seen
 
     async def heal(self) -> Hit:
         """Restore power and start the nodes."""
         nodes = self.effect.nodes
-        dark = [node_id for node_id in nodes if self._disks.is_dark(node_id)]
-        for node_id in dark:
+        unpowered = [node_id for node_id in nodes if self._disks.is_dark(node_id)]
+        for node_id in unpowered:
             await self._restore_power(node_id)
-        found = await blocking(_files, self._disks, dark)
-        other = sum(found.get(path) != facts for path, facts in self._seen.items())
-        segments = sum(path.parent.name == "segments" for path in self._seen)
+        files = await blocking(_files, self._disks, unpowered)
+        changed = sum(files.get(path) != stat for path, stat in self._before.items())
+        segments = sum(path.parent.name == "segments" for path in self._before)
         await start_missing(self._site.cluster, nodes)
         evidence = (
-            f"{len(self._were_there)} of {len(nodes)} nodes were running, {len(dark)} disks were without power; "
-            f"{other} of {len(self._seen)} files differ from what was seen just before, {segments} were segments"
+            f"{len(self._were_there)} of {len(nodes)} nodes were running, {len(unpowered)} disks were without power; "
+            f"{changed} of {len(self._before)} files differ from what was seen just before, {segments} were segments"
         )
-        return Hit(bool(dark and self._were_there), evidence)
+        return Hit(bool(unpowered and self._were_there), evidence)
 
     async def _restore_power(self, node_id: int) -> None:
         await while_down(self._site, node_id, lambda: blocking(self._disks.power_back, node_id, BACK_TIMEOUT_S))
 
 
 def _files(disks: Disks, node_ids: Iterable[int]) -> Files:
-    found: dict[Path, tuple[int, int, int]] = {}
+    files: dict[Path, tuple[int, int, int]] = {}
     for node_id in node_ids:
         for path in disks.data_dir(node_id).rglob("*"):
             with contextlib.suppress(FileNotFoundError):  # a running node removes segments
-                facts = path.stat()
-                found[path] = (facts.st_size, facts.st_blocks, facts.st_mtime_ns)
-    return found
+                stat = path.stat()
+                files[path] = (stat.st_size, stat.st_blocks, stat.st_mtime_ns)
+    return files
 
 
 class PowerLossNode(_PowerLoss):

@@ -58,8 +58,8 @@ class _Frozen:
 
     async def heal(self) -> Hit:
         """Resume the nodes."""
-        there = await running(self._site.cluster, self._served)
-        silent = [node_id for node_id in there if not _is_answered(self._questions[node_id])]
+        still_running = await running(self._site.cluster, self._served)
+        silent = [node_id for node_id in still_running if not _is_answered(self._questions[node_id])]
         try:
             await resume(self._site.cluster, self.effect.nodes)
         finally:
@@ -115,15 +115,15 @@ class EndFault(ProcessFault):
     async def inject(self, site: Site, params: Params) -> Injected:
         """As Fault."""
         effect = await self.effect(site, params)
-        were_there = await running(site.cluster, effect.nodes)
+        were_running = await running(site.cluster, effect.nodes)
         try:
-            await self._end(site.cluster, were_there)
+            await self._end(site.cluster, were_running)
         except (ClusterError, asyncio.CancelledError):
-            await resume(site.cluster, were_there)
-            await start_missing(site.cluster, were_there)
+            await resume(site.cluster, were_running)
+            await start_missing(site.cluster, were_running)
             raise
-        left = await running(site.cluster, were_there)
-        return _Ended(site, effect, [node_id for node_id in were_there if node_id not in left])
+        survivors = await running(site.cluster, were_running)
+        return _Ended(site, effect, [node_id for node_id in were_running if node_id not in survivors])
 
     async def _end(self, cluster: Cluster, node_ids: list[int]) -> None:
         """End the nodes at the same moment. Several are frozen first, so that none can react to another's end."""

@@ -14,17 +14,18 @@ def _without_queues(site: Site) -> str | None:
 
 def _draw(rng: random.Random, shape: Shape) -> Params:
     """Draw a queue, as a position among all queues, and an order of nodes."""
+    # The factor keeps the rounded position below 1, so that it always gives a valid index.
     return {"queue": round(rng.random() * 0.999, 3), **draw_order(rng, shape)}
 
 
 async def _coordinator(site: Site, params: Params) -> Chosen:
     """Return the coordinator of the drawn queue, or the first running node of the order."""
     queue = site.queues[int(params["queue"] * len(site.queues))]
-    there = await running_in_order(site, params)
-    found = await site.roles.queue_coordinator(queue)
-    if found in there:
-        return [found], f"coordinates queue {queue}"
-    return there[:1], "drawn: no coordinator is known"
+    running_nodes = await running_in_order(site, params)
+    node_id = await site.roles.queue_coordinator(queue)
+    if node_id in running_nodes:
+        return [node_id], f"coordinates queue {queue}"
+    return running_nodes[:1], "drawn: no coordinator is known"
 
 
 class KillQueueCoordinator(EndFault):

@@ -26,10 +26,10 @@ class Reach:
 def reach(voters: Collection[int], running: Collection[int], links: Iterable[Link], cut: Collection[Link]) -> Reach:
     """Return what works for the running nodes if the links in `cut` are cut, in one direction or both."""
     hosts = dict.fromkeys(link.source for link in links if isinstance(link.source, str))
-    needed = _majorities(voters, set(running), cut)
-    targets = needed or set(running)
+    majority_nodes = _majorities(voters, set(running), cut)
+    targets = majority_nodes or set(running)
     cut_hosts = (host for host in hosts if any(Link(host, node) in cut for node in targets))
-    return Reach(bool(needed), tuple(cut_hosts))
+    return Reach(bool(majority_nodes), tuple(cut_hosts))
 
 
 def _majorities(voters: Collection[int], running: set[int], cut: Collection[Link]) -> set[int]:
@@ -37,8 +37,8 @@ def _majorities(voters: Collection[int], running: set[int], cut: Collection[Link
     down = set(voters) - running
     if majority_without(voters, down) and _see_each_other(running, cut):
         return running
-    sets = (running - {away} for away in running if majority_without(voters, down | {away}))
-    return {node for others in sets if _see_each_other(others, cut) for node in others}
+    candidates = (running - {away} for away in running if majority_without(voters, down | {away}))
+    return {node for nodes in candidates if _see_each_other(nodes, cut) for node in nodes}
 
 
 def _see_each_other(nodes: Iterable[int], cut: Collection[Link]) -> bool:

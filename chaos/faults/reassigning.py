@@ -29,7 +29,7 @@ JOINED_TIMEOUT_S = 60.0
 """How long a node may take to register after its start."""
 DRAINED_TIMEOUT_S = 120.0
 """How long draining a node may take."""
-_AGAIN = {Reason.NO_CONTROLLER, Reason.NOT_SERVING, Reason.OUTCOME_UNKNOWN, Reason.OVERLOADED}
+_RETRIABLE = {Reason.NO_CONTROLLER, Reason.NOT_SERVING, Reason.OUTCOME_UNKNOWN, Reason.OVERLOADED}
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,8 +83,8 @@ def held_by(description: ClusterDescription, node_id: int) -> list[tuple[Partiti
     ]
 
 
-def _placement(topic: str, topic_id: bytes, found: PartitionDescription) -> PartitionPlacement:
-    return PartitionPlacement(topic, topic_id, found.partition, found.leader, found.replicas, found.isr)
+def _placement(topic: str, topic_id: bytes, described: PartitionDescription) -> PartitionPlacement:
+    return PartitionPlacement(topic, topic_id, described.partition, described.leader, described.replicas, described.isr)
 
 
 def off_node(
@@ -127,9 +127,9 @@ async def until_live(site: Site, enough: Callable[[Collection[int]], bool]) -> C
 async def with_spare(site: Site) -> ClusterDescription:
     """Make sure that more than REPLICAS nodes are live: start planned ones if needed, and wait for them."""
     cluster = site.cluster
-    there = await running(cluster, cluster.node_ids)
-    down = [node_id for node_id in cluster.node_ids if node_id not in {*there, *cluster.voters}]
-    for node_id in down[: max(0, REPLICAS + 1 - len(there))]:
+    running_nodes = await running(cluster, cluster.node_ids)
+    down = [node_id for node_id in cluster.node_ids if node_id not in {*running_nodes, *cluster.voters}]
+    for node_id in down[: max(0, REPLICAS + 1 - len(running_nodes))]:
         await cluster.do(Action.START, node_id)
     return await until_live(site, lambda live: len(live) > REPLICAS)
 
@@ -145,20 +145,20 @@ class Answer:
 
 async def reassign(site: Site, placements: Iterable[PartitionPlacement]) -> Answer:
     """Move partitions to their `target`. Each can be refused. Raises FaultError if there is no controller."""
-    asked = list(placements)
-    if not asked:
+    requested = list(placements)
+    if not requested:
         return Answer([])
     targets = [
         controller_pb2.PartitionTarget(
             topic_id=placement.topic_id, partition=placement.partition, replicas=placement.target
         )
-        for placement in asked
+        for placement in requested
     ]
-    answer = await _accepted(site, controller_pb2.ReassignPartitionsRequest(targets=targets))
+    answer = await _call_controller(site, controller_pb2.ReassignPartitionsRequest(targets=targets))
     refused = [change for change in answer.changes if change.refusal]
     names = [f"{metadata_pb2.Refusal.Name(change.refusal)}: {change.detail}" for change in refused[:1]]
-    good = [placement for placement, change in zip(asked, answer.changes, strict=True) if not change.refusal]
-    return Answer(good, "".join(names))
+    accepted = [placement for placement, change in zip(requested, answer.changes, strict=True) if not change.refusal]
+    return Answer(accepted, "".join(names))
 
 
 async def reassign_some(site: Site, placements: Iterable[PartitionPlacement]) -> list[PartitionPlacement]:
@@ -169,10 +169,10 @@ async def reassign_some(site: Site, placements: Iterable[PartitionPlacement]) ->
     return answer.accepted
 
 
-async def _accepted(
+async def _call_controller(
     site: Site, request: controller_pb2.ReassignPartitionsRequest
 ) -> controller_pb2.ReassignPartitionsResponse:
-    last = "no controller is known"
+    last_error = "no controller is known"
     try:
         async with asyncio.timeout(ACCEPTED_TIMEOUT_S):
             while True:
@@ -183,10 +183,10 @@ async def _accepted(
                     answer = await _ask(address, _for_controller(described), request)
                     if not isinstance(answer, PenstockError):
                         return answer
-                    last = str(answer)
+                    last_error = str(answer)
                 await asyncio.sleep(POLL_S)
     except TimeoutError as error:
-        raise FaultError(f"no controller accepted within {ACCEPTED_TIMEOUT_S:g} s: {last}") from error
+        raise FaultError(f"no controller accepted within {ACCEPTED_TIMEOUT_S:g} s: {last_error}") from error
 
 
 def _for_controller(cluster: ClusterDescription) -> tuple[tuple[str, bytes], ...]:
@@ -208,10 +208,10 @@ async def _ask(
         try:
             return await stub.ReassignPartitions(request, timeout=ASK_TIMEOUT_S, metadata=metadata)
         except grpc.aio.AioRpcError as error:
-            told = from_call(error)
-            if told.reason in _AGAIN:
-                return told
-            raise FaultError(f"the controller refused: {told}") from error
+            call_error = from_call(error)
+            if call_error.reason in _RETRIABLE:
+                return call_error
+            raise FaultError(f"the controller refused: {call_error}") from error
 
 
 async def drain(site: Site, node_id: int) -> int:
@@ -230,7 +230,7 @@ async def drain(site: Site, node_id: int) -> int:
                     if not held:
                         return len(moving)
                     fresh = [(placement, factor) for placement, factor in held if placement.key not in moving]
-                    answer = await reassign(site, _off(description, fresh, node_id))
+                    answer = await reassign(site, _placements_without(description, fresh, node_id))
                     moving.update(placement.key for placement in answer.accepted)
                     refusal = answer.refusal or refusal
                 await asyncio.sleep(POLL_S)
@@ -239,7 +239,7 @@ async def drain(site: Site, node_id: int) -> int:
         raise FaultError(f"{text}; {len(moving)} moves were accepted, refused: {refusal or 'none'}") from error
 
 
-def _off(
+def _placements_without(
     description: ClusterDescription, held: list[tuple[PartitionPlacement, int]], node_id: int
 ) -> Iterator[PartitionPlacement]:
     """Yield partitions with their new replicas. Those for which there are too few live nodes are skipped."""

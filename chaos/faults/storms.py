@@ -64,44 +64,44 @@ class RebalanceStormMembers:
 
     async def _member(self, number: int, stays_s: float) -> None:
         try:
-            await self._live(number, stays_s)
+            await self._join_and_leave(number, stays_s)
         except (grpc.aio.AioRpcError, asyncio.InvalidStateError):  # InvalidStateError: the stream ended before a write
-            await self._find()
+            await self._find_coordinator()
 
-    async def _live(self, number: int, stays_s: float) -> None:
+    async def _join_and_leave(self, number: int, stays_s: float) -> None:
         """Run one member, from joining to the end of its stream."""
         stub: Any = group_service_pb2_grpc.GroupServiceStub(self._channels[self._coordinator])
         call, now = stub.Join(timeout=CALL_TIMEOUT_S), asyncio.get_running_loop().time
         await call.write(pb.JoinRequest(start=self._start(number)))
-        leaves_s: float | None = None
+        leave_at_s: float | None = None
         has_left = False
         reading = asyncio.ensure_future(call.read())  # not cancelled alone: that would end the call
         try:
             while True:
-                await asyncio.wait({reading}, timeout=None if leaves_s is None else max(0.0, leaves_s - now()))
+                await asyncio.wait({reading}, timeout=None if leave_at_s is None else max(0.0, leave_at_s - now()))
                 if not reading.done():
-                    leaves_s, has_left = None, True
+                    leave_at_s, has_left = None, True
                     await self._leave(call)
                     continue
                 response = reading.result()
                 if response is grpc.aio.EOF:
                     return
                 if response.WhichOneof("response") == "joined":
-                    leaves_s = now() + stays_s
+                    leave_at_s = now() + stays_s
                 if not has_left:
-                    await self._obey(call, response)
+                    await self._handle_response(call, response)
                 reading = asyncio.ensure_future(call.read())
         finally:
             call.cancel()
             await asyncio.gather(reading, return_exceptions=True)
 
-    async def _obey(self, call: Any, response: pb.JoinResponse) -> None:
+    async def _handle_response(self, call: Any, response: pb.JoinResponse) -> None:
         kind = response.WhichOneof("response")
         if kind == "joined":
             self._joined += 1
-            self._heard(response.joined.generation)
+            self._note_generation(response.joined.generation)
         elif kind == "assignment":
-            self._heard(response.assignment.generation)
+            self._note_generation(response.assignment.generation)
             if response.assignment.revoked:
                 await call.write(_release(response.assignment))
 
@@ -121,11 +121,11 @@ class RebalanceStormMembers:
         start.rebalance_timeout.FromSeconds(SESSION_TIMEOUT_S)
         return start
 
-    def _heard(self, generation: int) -> None:
+    def _note_generation(self, generation: int) -> None:
         known = [*self._generations, generation]
         self._generations = [min(known), max(known)]
 
-    async def _find(self) -> None:
+    async def _find_coordinator(self) -> None:
         """Find the present coordinator by asking any node that answers."""
         for channel in self._channels.values():
             stub: Any = group_service_pb2_grpc.GroupServiceStub(channel)

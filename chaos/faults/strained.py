@@ -19,11 +19,11 @@ async def _scope(site: Site, params: Params) -> tuple[tuple[Link, ...], str, tup
     if params["scope"] == "all":
         return links.all, "all links", site.cluster.node_ids
     node, why = await target(site, params)
-    found = between(links, [node], site.cluster.node_ids)
+    peer_links = between(links, [node], site.cluster.node_ids)
     if params["scope"] == "node":
-        return found, f"links between node {node} ({why}) and the others", (node,)
+        return peer_links, f"links between node {node} ({why}) and the others", (node,)
     clients = links.select(hosts_of(links), [node])
-    return (*found, *clients), f"links between node {node} ({why}) and the others and clients", (node,)
+    return (*peer_links, *clients), f"links between node {node} ({why}) and the others and clients", (node,)
 
 
 class _Scoped(StrainFault):
@@ -33,7 +33,7 @@ class _Scoped(StrainFault):
         """As StrainFault."""
         links, where, nodes = await _scope(site, params)
         chosen = self.toxics(params)
-        return Strain(links, chosen, f"{where}: {_words(chosen)}", nodes)
+        return Strain(links, chosen, f"{where}: {_describe_toxics(chosen)}", nodes)
 
     def toxics(self, params: Params) -> tuple[Toxic, ...]:
         """Return the toxics for the drawn parameters."""
@@ -49,7 +49,7 @@ class _Scoped(StrainFault):
         raise NotImplementedError
 
 
-def _words(chosen: tuple[Toxic, ...]) -> str:
+def _describe_toxics(chosen: tuple[Toxic, ...]) -> str:
     unique = dict.fromkeys(
         f"{toxic.kind} {' '.join(f'{name}={value}' for name, value in toxic.attributes.items())}" for toxic in chosen
     )

@@ -16,8 +16,8 @@ POLL_S = 0.1
 
 def majority_without(voters: Collection[int], away: Collection[int]) -> bool:
     """Whether a majority of voters and min_insync replicas of each partition work without these nodes."""
-    left = set(voters).difference(away)
-    return 2 * len(left) > len(voters) and len(set(away)) <= NODES_DOWN
+    remaining = set(voters).difference(away)
+    return 2 * len(remaining) > len(voters) and len(set(away)) <= NODES_DOWN
 
 
 def draw_order(rng: random.Random, shape: Shape) -> Params:
@@ -32,19 +32,19 @@ def needs(site: Site, *actions: Action) -> str | None:
 
 async def running(cluster: Cluster, node_ids: Iterable[int]) -> list[int]:
     """Return the running nodes, in the given order."""
-    asked = tuple(node_ids)
-    answers = await asyncio.gather(*(cluster.is_running(node_id) for node_id in asked))
-    return [node_id for node_id, runs in zip(asked, answers, strict=True) if runs]
+    nodes = tuple(node_ids)
+    answers = await asyncio.gather(*(cluster.is_running(node_id) for node_id in nodes))
+    return [node_id for node_id, runs in zip(nodes, answers, strict=True) if runs]
 
 
 async def running_in_order(site: Site, params: Params) -> list[int]:
     """Return the running nodes in the drawn order. Raises FaultError if none is running."""
     order = [int(node_id) for node_id in params["order"]]
     known = set(site.cluster.node_ids)
-    found = await running(site.cluster, [node_id for node_id in order if node_id in known])
-    if not found:
+    running_nodes = await running(site.cluster, [node_id for node_id in order if node_id in known])
+    if not running_nodes:
         raise FaultError("no node is running")
-    return found
+    return running_nodes
 
 
 async def do_all(cluster: Cluster, action: Action, node_ids: Iterable[int]) -> None:
@@ -52,33 +52,33 @@ async def do_all(cluster: Cluster, action: Action, node_ids: Iterable[int]) -> N
 
     It is no error if an overlapping fault has ended a node meanwhile.
     """
-    await _all_of([_unless(cluster, action, node_id, runs=False) for node_id in node_ids])
+    await _all_of([_do_unless(cluster, action, node_id, runs=False) for node_id in node_ids])
 
 
 async def start_missing(cluster: Cluster, node_ids: Iterable[int]) -> list[int]:
     """Start the nodes that are not running, and return them. At the end, raises the first ClusterError, if any."""
-    asked = tuple(node_ids)
-    there = set(await running(cluster, asked))
-    down = [node_id for node_id in asked if node_id not in there]
-    await _all_of([_unless(cluster, Action.START, node_id, runs=True) for node_id in down])
+    nodes = tuple(node_ids)
+    running_nodes = set(await running(cluster, nodes))
+    down = [node_id for node_id in nodes if node_id not in running_nodes]
+    await _all_of([_do_unless(cluster, Action.START, node_id, runs=True) for node_id in down])
     return down
 
 
 async def resume(cluster: Cluster, node_ids: Iterable[int]) -> None:
     """Resume the nodes that exist. At the end, raises the first ClusterError, if any."""
-    there = await running(cluster, node_ids)
-    await _all_of([_unless(cluster, Action.RESUME, node_id, runs=False) for node_id in there])
+    running_nodes = await running(cluster, node_ids)
+    await _all_of([_do_unless(cluster, Action.RESUME, node_id, runs=False) for node_id in running_nodes])
 
 
 async def answering(site: Site, node_ids: Iterable[int]) -> list[int]:
     """Return the nodes that answer clients, in the given order."""
-    asked = tuple(node_ids)
-    answers = await asyncio.gather(*(site.roles.describe([node_id]) for node_id in asked))
-    return [node_id for node_id, answer in zip(asked, answers, strict=True) if answer is not None]
+    nodes = tuple(node_ids)
+    answers = await asyncio.gather(*(site.roles.describe([node_id]) for node_id in nodes))
+    return [node_id for node_id, answer in zip(nodes, answers, strict=True) if answer is not None]
 
 
-async def _unless(cluster: Cluster, action: Action, node_id: int, *, runs: bool) -> None:
-    """Perform the action. Ignore an error if an overlapping fault has made the action unnecessary."""
+async def _do_unless(cluster: Cluster, action: Action, node_id: int, *, runs: bool) -> None:
+    """Perform the action. Ignore an error if `is_running` then equals `runs`: another fault has got there first."""
     try:
         await cluster.do(action, node_id)
     except ClusterError:
@@ -87,22 +87,22 @@ async def _unless(cluster: Cluster, action: Action, node_id: int, *, runs: bool)
 
 
 async def _all_of(works: Iterable[Awaitable[None]]) -> None:
-    ends = await asyncio.gather(*works, return_exceptions=True)
-    for end in ends:
-        if isinstance(end, BaseException):
-            raise end
+    outcomes = await asyncio.gather(*works, return_exceptions=True)
+    for outcome in outcomes:
+        if isinstance(outcome, BaseException):
+            raise outcome
 
 
 async def goes_on(cluster: Cluster, hit: Collection[int]) -> bool:
     """Whether the cluster keeps working without the nodes in `hit` and the voters that are already down."""
-    there = await running(cluster, cluster.voters)
-    return majority_without(cluster.voters, {*hit, *set(cluster.voters).difference(there)})
+    running_nodes = await running(cluster, cluster.voters)
+    return majority_without(cluster.voters, {*hit, *set(cluster.voters).difference(running_nodes)})
 
 
 def named(node_ids: Iterable[int]) -> str:
     """Return "node 2" or "nodes 1, 3"."""
-    asked = sorted(node_ids)
-    return f"node{'s' if len(asked) != 1 else ''} {', '.join(map(str, asked)) or '(none)'}"
+    nodes = sorted(node_ids)
+    return f"node{'s' if len(nodes) != 1 else ''} {', '.join(map(str, nodes)) or '(none)'}"
 
 
 async def until_healthy(cluster: Cluster, node_ids: Iterable[int]) -> None:

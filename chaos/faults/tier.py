@@ -50,11 +50,11 @@ class KillBackup(_TierFault):
 
     def begin(self, tier: Tier) -> Callable[[], Hit]:
         """As _TierFault."""
-        was_there = tier.service.kill()
+        was_running = tier.service.kill()
 
         def undo() -> Hit:
             tier.start_service()
-            return Hit(was_there, "the service was running and was gone" if was_there else "the service had ended")
+            return Hit(was_running, "the service was running and was gone" if was_running else "the service had ended")
 
         return undo
 
@@ -85,18 +85,19 @@ class HangLocation(_TierFault):
 
     def begin(self, tier: Tier) -> Callable[[], Hit]:
         """As _TierFault."""
-        held, leased = contextlib.ExitStack(), []
+        open_files, leased = contextlib.ExitStack(), []
         for path in tier.objects.glob("*/*"):
             with contextlib.suppress(FileNotFoundError, BlockingIOError):  # it was pruned, or is open just now
-                file = held.enter_context(path.open("rb"))
+                file = open_files.enter_context(path.open("rb"))
                 fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)  # the default, SIGIO, would end the runner
                 fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
                 leased.append(file)
 
         def undo() -> Hit:
-            with held:
-                wanted = sum(fcntl.fcntl(file, fcntl.F_GETLEASE) != fcntl.F_WRLCK for file in leased)
-            return Hit(wanted > 0, f"somebody waited for {wanted} of {len(leased)} objects")
+            with open_files:
+                # The kernel reports another lease type once some process waits to open the file.
+                awaited = sum(fcntl.fcntl(file, fcntl.F_GETLEASE) != fcntl.F_WRLCK for file in leased)
+            return Hit(awaited > 0, f"somebody waited for {awaited} of {len(leased)} objects")
 
         return undo
 
