@@ -89,22 +89,22 @@ def run(  # noqa: PLR0913, PLR0917  the options of one command
     junit: Annotated[Path | None, typer.Option(help="Write a JUnit file.")] = None,
 ) -> None:
     """Run scenarios and check that every acknowledged record is there exactly once and in order."""
-    chosen = [_only(_scenario(name), faults) for name in scenario.split(",")]
-    done = _done(results)
+    scenarios = [_with_only_faults(_scenario(name), faults) for name in scenario.split(",")]
+    earlier_verdicts = _read_verdicts(results)
     cases: list[Case] = []
     worst = VALID
-    for each in chosen:
-        for number in _seeds(seed, seeds):
-            if (each.name, number) in done:
-                say(f"{each.name}, seed {number}: done before, {done[each.name, number]}")
+    for each in scenarios:
+        for run_seed in _seeds(seed, seeds):
+            if (each.name, run_seed) in earlier_verdicts:
+                say(f"{each.name}, seed {run_seed}: done before, {earlier_verdicts[each.name, run_seed]}")
                 continue
-            folder = _folder(out, each, number)
-            options = RunOptions(each, number, folder, duration, cluster, _schedule(schedule), say=say)
+            folder = _folder(out, each, run_seed)
+            options = RunOptions(each, run_seed, folder, duration, cluster, _schedule(schedule), say=say)
             began = time.monotonic()
             document = _perform(options)
             worst = max(worst, document["verdict"], key=[VALID, UNKNOWN, INVALID].index)
             cases.append(case_of(document, _read(folder / RUN), time.monotonic() - began))
-            _note(results, each, number, document, folder)
+            _append_result(results, each, run_seed, document, folder)
     if junit is not None:
         write_junit(junit, cases)
     raise typer.Exit(EXIT[worst])
@@ -142,9 +142,9 @@ def list_(
         typer.echo(json.dumps({"scenarios": scenarios, "faults": faults}, indent=1))
         return
     typer.echo("Scenarios:")
-    for found in SCENARIOS.values():
-        missing = f"\n{'':29}not here: {found.missing}" if found.missing else ""
-        typer.echo(f"  {found.name:18} {found.duration_s:5.0f} s  {found.summary}{missing}")
+    for listed in SCENARIOS.values():
+        missing = f"\n{'':29}not here: {listed.missing}" if listed.missing else ""
+        typer.echo(f"  {listed.name:18} {listed.duration_s:5.0f} s  {listed.summary}{missing}")
     typer.echo("\nFaults:")
     for fault in faults:
         missing = f"\n{'':36}not here: {fault['missing']}" if fault["missing"] else ""
@@ -177,7 +177,7 @@ def _scenario(name: str) -> Scenario:
     return SCENARIOS[name]
 
 
-def _only(scenario: Scenario, faults: str | None) -> Scenario:
+def _with_only_faults(scenario: Scenario, faults: str | None) -> Scenario:
     if faults is None:
         return scenario
     names = faults.split(",")
@@ -211,7 +211,7 @@ def _folder(out: Path, scenario: Scenario, seed: int) -> Path:
     return out / next(n for n in (name, *(f"{name}.{i}" for i in range(2, len(taken) + 3))) if n not in taken)
 
 
-def _done(results: Path | None) -> dict[tuple[str, int], str]:
+def _read_verdicts(results: Path | None) -> dict[tuple[str, int], str]:
     if results is None or not results.exists():
         return {}
     try:
@@ -221,7 +221,7 @@ def _done(results: Path | None) -> dict[tuple[str, int], str]:
         raise typer.BadParameter(f"{results} has a line that is not the result of a run: {error}") from error
 
 
-def _note(results: Path | None, scenario: Scenario, seed: int, document: Document, folder: Path) -> None:
+def _append_result(results: Path | None, scenario: Scenario, seed: int, document: Document, folder: Path) -> None:
     if results is None:
         return
     row = {

@@ -24,6 +24,7 @@ PAGES_MAX = 1 << 18
 CUT_SHARES = (0.2, 0.9)
 """A file is truncated to between these shares of its written size."""
 RECORD, KEY = re.compile(rb"(\d+) \.{16}"), b"key-"  # as in history.payload and workload.senders
+"""Byte patterns in a segment: a record's value, which begins with its unique number, and the start of a key."""
 
 
 class Damage(StrEnum):
@@ -47,9 +48,9 @@ def damage(path: Path, how: Damage, rng: random.Random) -> Damaged:
     """Damage one file, durably. Raises OSError."""
     with path.open("r+b") as file:
         pages = _written_pages(file.fileno())
-        done = (_flip if how is Damage.BIT_FLIPS else _cut)(file.fileno(), pages, rng)
+        result = (_flip if how is Damage.BIT_FLIPS else _cut)(file.fileno(), pages, rng)
         os.fsync(file.fileno())
-    return Damaged(path, done[0], done[1])
+    return Damaged(path, result[0], result[1])
 
 
 def damage_replicas(folders: Mapping[int, Path], rng: random.Random) -> str:
@@ -60,22 +61,24 @@ def damage_replicas(folders: Mapping[int, Path], rng: random.Random) -> str:
     batches differently on each node.
     """
     first, second, third = folders
-    known = [{r for file in _segments(folders[node]) for r in RECORD.findall(file.read())} for node in (second, third)]
-    allowed, hit = known[0] & known[1], dict.fromkeys(folders, 0)
+    records_by_node = [
+        {r for file in _segments(folders[node]) for r in RECORD.findall(file.read())} for node in (second, third)
+    ]
+    damageable, files_hit = records_by_node[0] & records_by_node[1], dict.fromkeys(folders, 0)
     for node in (second, third):
         for file in _segments(folders[node], rng):
             data = file.read()
-            records = {found[1]: found.end(1) - 1 for found in RECORD.finditer(data)}
-            if (positions := [records[r] for r in records if r in allowed]) and (node == second or KEY not in data):
+            records = {match[1]: match.end(1) - 1 for match in RECORD.finditer(data)}
+            if (positions := [records[r] for r in records if r in damageable]) and (node == second or KEY not in data):
                 os.pwrite(file.fileno(), bytes([data[at := rng.choice(positions)] ^ 1]), at)  # the checker reads digits
-                allowed, hit[node] = allowed - records.keys(), hit[node] + 1
+                damageable, files_hit[node] = damageable - records.keys(), files_hit[node] + 1
     for file in _segments(folders[first], rng):
-        hit[first] += 1
+        files_hit[first] += 1
         if harm := rng.choice((_cut, _scramble, None)):
             harm(file.fileno(), _written_pages(file.fileno()), rng)
         else:
             Path(file.name).unlink(missing_ok=True)
-    return f"node {first} loses segments or parts of them, and bits flip on the others; files by node: {hit}"
+    return f"node {first} loses segments or parts of them, and bits flip on the others; files by node: {files_hit}"
 
 
 def _segments(folder: Path, rng: random.Random | None = None) -> Iterator[BinaryIO]:

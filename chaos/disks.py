@@ -157,10 +157,10 @@ class Disks:
         """
         if reason := self.missing_power_loss():
             raise DiskError(reason)
-        lit = [node_id for node_id in node_ids if node_id not in self._without_power]
-        self._without_power.update(lit)
-        cut_power([self.root(node_id) for node_id in lit])
-        return lit
+        powered = [node_id for node_id in node_ids if node_id not in self._without_power]
+        self._without_power.update(powered)
+        cut_power([self.root(node_id) for node_id in powered])
+        return powered
 
     def power_back(self, node_id: int, timeout_s: float = UMOUNT_TIMEOUT_S) -> None:
         """Mount the disk again as the power loss left it. Does nothing if it has power.
@@ -196,22 +196,22 @@ class Disks:
 
     def damage(self, node_id: int, how: Damage, rng: random.Random) -> Damaged:
         """Damage one of the node's DATA_FILES. The node must not run."""
-        found = (sorted(self.data_dir(node_id).glob(pattern)) for pattern in DATA_FILES)
-        kinds = [files for each in found if (files := [file for file in each if file.stat().st_size])]
+        files_by_pattern = (sorted(self.data_dir(node_id).glob(pattern)) for pattern in DATA_FILES)
+        kinds = [files for each in files_by_pattern if (files := [file for file in each if file.stat().st_size])]
         if not kinds:
             raise DiskError(f"node {node_id} has no database in {self.data_dir(node_id)}")
         try:
-            done = damage(rng.choice(rng.choice(kinds)), how, rng)
+            damaged = damage(rng.choice(rng.choice(kinds)), how, rng)
         except OSError as error:
             raise DiskError(f"the data of node {node_id} cannot be damaged: {error}") from error
-        if done.count == 0:
-            raise DiskError(f"nothing was ever written to {done.path}, so there is nothing to damage")
-        return done
+        if damaged.count == 0:
+            raise DiskError(f"nothing was ever written to {damaged.path}, so there is nothing to damage")
+        return damaged
 
     def lose(self, node_id: int) -> None:
         """Note that the node has lost its data. Raises DiskError if another node has lost its data too."""
-        if others := self._lost - {node_id}:
-            raise DiskError(f"the disk of node {min(others)} is lost already; losing a second one may lose records")
+        if other_lost := self._lost - {node_id}:
+            raise DiskError(f"the disk of node {min(other_lost)} is lost already; losing a second one may lose records")
         self._lost.add(node_id)
 
     def regain(self, node_id: int) -> None:

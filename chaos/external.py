@@ -94,15 +94,15 @@ def load(path: Path) -> ClusterFile:
 
 
 def _check(path: Path, section: str, row: Any) -> None:
-    known = _KEYS[section]
+    known_keys = _KEYS[section]
     prefix = f"{section}." if section else ""
     if not isinstance(row, dict):
         raise ClusterError(f"{path}: {section}: must be tables, [[{section}]]")
     for key, value in row.items():
-        if key not in known:
-            raise ClusterError(f"{path}: {prefix}{key}: unknown setting; known are: {', '.join(sorted(known))}")
-        if not isinstance(value, known[key]) or (isinstance(value, bool) and bool not in known[key]):
-            wanted = " or ".join(kind.__name__ for kind in known[key])
+        if key not in known_keys:
+            raise ClusterError(f"{path}: {prefix}{key}: unknown setting; known are: {', '.join(sorted(known_keys))}")
+        if not isinstance(value, known_keys[key]) or (isinstance(value, bool) and bool not in known_keys[key]):
+            wanted = " or ".join(kind.__name__ for kind in known_keys[key])
             raise ClusterError(f"{path}: {prefix}{key}: must be {wanted}, not {value!r}")
 
 
@@ -164,8 +164,8 @@ class ExternalCluster:
 
     def missing(self, action: Action) -> str | None:
         """Return which node has no command for the action, or None."""
-        without = [node_id for node_id, node in self._nodes.items() if action.value not in node.commands]
-        return f"the cluster file has no command `{action.value}` for node {without[0]}" if without else None
+        lacking = [node_id for node_id, node in self._nodes.items() if action.value not in node.commands]
+        return f"the cluster file has no command `{action.value}` for node {lacking[0]}" if lacking else None
 
     async def do(self, action: Action, node_id: int) -> None:
         """Run the file's command."""

@@ -18,18 +18,18 @@ def fill(root: Path, leave_bytes: int) -> int:
     file = os.open(root / FILLING, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         for _ in range(ATTEMPTS):
-            left, block = _left(file)
-            wanted = (left - leave_bytes) // block * block
+            free_bytes, block = _free_and_block_bytes(file)
+            wanted = (free_bytes - leave_bytes) // block * block
             if wanted <= 0:
                 break
             _grow(file, wanted, block)
         os.fsync(file)
-        return _left(file)[0]
+        return _free_and_block_bytes(file)[0]
     finally:
         os.close(file)
 
 
-def _left(file: int) -> tuple[int, int]:
+def _free_and_block_bytes(file: int) -> tuple[int, int]:
     stats = os.fstatvfs(file)
     return stats.f_bavail * stats.f_frsize, stats.f_frsize
 

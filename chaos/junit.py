@@ -61,11 +61,13 @@ def write_junit(path: Path, cases: Iterable[Case]) -> None:
     by_scenario: dict[str, list[Case]] = {}
     for case in cases:
         by_scenario.setdefault(case.scenario, []).append(case)
-    everything = [case for found in by_scenario.values() for case in found]
+    everything = [case for its_cases in by_scenario.values() for case in its_cases]
     root = ET.Element("testsuites", _counts("penstock-chaos", everything))
-    for scenario, found in by_scenario.items():
-        suite = ET.SubElement(root, "testsuite", _counts(scenario, found) | {"skipped": _count(found, "skipped")})
-        for case in found:
+    for scenario, its_cases in by_scenario.items():
+        suite = ET.SubElement(
+            root, "testsuite", _counts(scenario, its_cases) | {"skipped": _count(its_cases, "skipped")}
+        )
+        for case in its_cases:
             _add(suite, case)
     ET.indent(root)
     ET.ElementTree(root).write(path, encoding="utf-8", xml_declaration=True)
@@ -82,8 +84,8 @@ def _add(suite: ET.Element, case: Case) -> None:
     if kind == "skipped":
         ET.SubElement(element, kind, {"message": _clean(case.message)})
     elif kind:
-        told = ET.SubElement(element, kind, {"message": _clean(case.message), "type": case.verdict})
-        told.text = _clean(case.text)[:MAX_TEXT]
+        problem = ET.SubElement(element, kind, {"message": _clean(case.message), "type": case.verdict})
+        problem.text = _clean(case.text)[:MAX_TEXT]
 
 
 _KINDS = {"valid": "", "invalid": "failure", "skipped": "skipped"}
@@ -106,10 +108,10 @@ def _count(cases: list[Case], kind: str) -> str:
 
 def _properties(verdict: Json, run: Json) -> dict[str, str]:
     share = verdict.get("measures", {}).get("records", {}).get("share")
-    found = {"seed": str(run.get("seed", "")), "acknowledged": "" if share is None else f"{share:.6f}"}
+    properties = {"seed": str(run.get("seed", "")), "acknowledged": "" if share is None else f"{share:.6f}"}
     for aim in verdict.get("aims", ()):
-        found[str(aim["name"])] = f"{words.aim_measured(aim)} ({words.met(aim['met'])})"
-    return found
+        properties[str(aim["name"])] = f"{words.aim_measured(aim)} ({words.met(aim['met'])})"
+    return properties
 
 
 def _clean(text: str) -> str:

@@ -60,7 +60,7 @@ class Links:
         self._server = server
         self._proxies = dict(proxies)
         self._disturbances: dict[Link, dict[str, _Disturbance]] = {link: {} for link in proxies}
-        self._is_here = _is_loopback(server.api.host)
+        self._is_local_server = _is_loopback(server.api.host)
 
     @classmethod
     def create(
@@ -70,12 +70,12 @@ class Links:
 
         Blocks. If one fails, the others end with the server.
         """
-        known = dict(listen or {})
-        missing = [link for link in upstreams if link not in known]
+        addresses = dict(listen or {})
+        missing = [link for link in upstreams if link not in addresses]
         # Not an ephemeral port: the system could give it to a connection while the link refuses connections.
-        known |= {link: f"127.0.0.1:{port}" for link, port in zip(missing, free_ports(len(missing)), strict=True)}
+        addresses |= {link: f"127.0.0.1:{port}" for link, port in zip(missing, free_ports(len(missing)), strict=True)}
         return cls(
-            server, {link: server.create(str(link), upstream, known[link]) for link, upstream in upstreams.items()}
+            server, {link: server.create(str(link), upstream, addresses[link]) for link, upstream in upstreams.items()}
         )
 
     @classmethod
@@ -111,51 +111,52 @@ class Links:
     ) -> None:
         """Cut the links. With `Cut.DROP` this can be one direction only."""
         toxics = tuple(Toxic("timeout", stream, {"timeout": 0}) for stream in streams)
-        wish = _Disturbance(refuse=True) if how is Cut.REFUSE else _Disturbance(toxics=toxics)
-        await self._ask(links, owner, wish)
+        disturbance = _Disturbance(refuse=True) if how is Cut.REFUSE else _Disturbance(toxics=toxics)
+        await self._set_disturbance(links, owner, disturbance)
 
     async def degrade(self, links: Iterable[Link], toxics: Iterable[Toxic], owner: str = "") -> None:
         """Apply these toxics. They replace what the owner applied to these links before."""
-        await self._ask(links, owner, _Disturbance(toxics=tuple(toxics)))
+        await self._set_disturbance(links, owner, _Disturbance(toxics=tuple(toxics)))
 
     async def restore(self, links: Iterable[Link], owner: str = "") -> None:
         """Remove the owner's disturbances. Connections that were held up by a drop are closed."""
-        await self._ask(links, owner, None)
+        await self._set_disturbance(links, owner, None)
 
     async def heal_all(self) -> None:
         """Remove all disturbances, and verify that nothing of ours is left."""
-        for wishes in self._disturbances.values():
-            wishes.clear()
+        for disturbances in self._disturbances.values():
+            disturbances.clear()
         await self._settle(self.all)
 
     async def traffic(self, links: Iterable[Link] | None = None) -> dict[Link, Traffic]:
         """Return the traffic of each link (default: all) since its creation."""
-        asked = self.all if links is None else tuple(links)
+        chosen = self.all if links is None else tuple(links)
         counters = parse_counters(await asyncio.to_thread(self._server.api.metrics))
-        connections = await asyncio.to_thread(open_connections) if self._is_here else None
-        proxies = ((link, self._proxy(link)) for link in asked)
+        connections = await asyncio.to_thread(open_connections) if self._is_local_server else None
+        proxies = ((link, self._proxy(link)) for link in chosen)
         return {link: of_proxy(proxy.name, proxy.listen, counters, connections) for link, proxy in proxies}
 
-    async def _ask(self, links: Iterable[Link], owner: str, wish: _Disturbance | None) -> None:
-        asked = tuple(links)
-        for link in asked:
+    async def _set_disturbance(self, links: Iterable[Link], owner: str, disturbance: _Disturbance | None) -> None:
+        chosen = tuple(links)
+        for link in chosen:
             self._proxy(link)
-        for link in asked:
-            if wish is None:
+        for link in chosen:
+            if disturbance is None:
                 self._disturbances[link].pop(owner, None)
             else:
-                owned = tuple(replace(toxic, owner=owner) for toxic in wish.toxics)
-                self._disturbances[link][owner] = replace(wish, toxics=owned)
-        await self._settle(asked)
+                owned = tuple(replace(toxic, owner=owner) for toxic in disturbance.toxics)
+                self._disturbances[link][owner] = replace(disturbance, toxics=owned)
+        await self._settle(chosen)
 
     async def _settle(self, links: Iterable[Link]) -> None:
         """Apply the wanted state. All links are tried before the first error is raised."""
         settling = []
         for link in links:
-            wishes = self._disturbances[link].values()
+            disturbances = self._disturbances[link].values()
             proxy = self._proxies[link]
             proxy.want(
-                (toxic for wish in wishes for toxic in wish.toxics), enabled=not any(wish.refuse for wish in wishes)
+                (toxic for disturbance in disturbances for toxic in disturbance.toxics),
+                enabled=not any(disturbance.refuse for disturbance in disturbances),
             )
             settling.append(asyncio.to_thread(proxy.settle))
         failed = [error for error in await asyncio.gather(*settling, return_exceptions=True) if error is not None]

@@ -83,6 +83,8 @@ class LocalCluster:
     def plan(cls, folder: Path, options: LocalOptions, disks: Disks) -> "tuple[LocalCluster, LinkPlan]":
         """Plan a cluster and its links on free ports. Then create the links and call `route`. Raises ClusterError."""
         nodes = options.nodes + options.spare
+        # Each node gets a link from each peer, from each client host, from ANY_HOST, and perhaps from KAFKA_HOST.
+        # It also has three ports of its own: for clients, for peers, and for Kafka's clients.
         sources = nodes - 1 + len(options.hosts) + 1 + options.kafka
         ports = free_ports(nodes * (3 + sources))  # all at once: a port that is only planned still looks free
         plan = make_plan(

@@ -101,8 +101,8 @@ class Machines:
         namespace, link = self._namespace(node_id), f"node{node_id}"
         namespace.touch()
         _run("unshare", f"--net={namespace}", "true")
-        card = f"02:57:00:00:{self._moves[node_id]:02x}:{node_id:02x}"
-        pair = ("type", "veth", "peer", "name", "eth0", "address", card, "netns", str(namespace))
+        mac_address = f"02:57:00:00:{self._moves[node_id]:02x}:{node_id:02x}"
+        pair = ("type", "veth", "peer", "name", "eth0", "address", mac_address, "netns", str(namespace))
         _run("ip", "link", "add", "name", link, *pair)
         self._powered.add(node_id)
         _ip(f"link set {link} master {_BRIDGE} up")
@@ -143,10 +143,10 @@ def _ip(*lines: str, wrapper: Sequence[str] = ()) -> None:
 
 def _run(*command: str, text: str = "") -> None:
     try:
-        done = subprocess.run(  # noqa: S603  fixed programs, no shell for anything from outside
+        result = subprocess.run(  # noqa: S603  fixed programs, no shell for anything from outside
             command, input=text, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False
         )
     except (OSError, subprocess.TimeoutExpired) as error:
         raise ClusterError(f"`{command[0]}` has failed: {error}") from error
-    if done.returncode:
-        raise ClusterError(f"`{command[0]}` has failed: {' '.join(done.stderr.split())}")
+    if result.returncode:
+        raise ClusterError(f"`{command[0]}` has failed: {' '.join(result.stderr.split())}")

@@ -65,10 +65,10 @@ class MirrorProcess:
 
     def kill(self) -> bool:
         """Kill the process with SIGKILL, and release its resources. Return False if it had ended already."""
-        was_there = self.signal(signal.SIGKILL)
-        self.was_killed |= was_there
+        was_running = self.signal(signal.SIGKILL)
+        self.was_killed |= was_running
         self._guard.communicate()
-        return was_there
+        return was_running
 
     async def wait(self) -> int:
         """Wait until it has ended, and return its exit code."""

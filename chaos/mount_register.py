@@ -30,13 +30,13 @@ class MountRegister:
 
     def add_mount(self, at: Path) -> None:
         """Record a mount before it is made."""
-        self._note("+", at)
+        self._append_line("+", at)
 
     def remove(self, at: Path) -> None:
         """Remove the record of a mount that no longer exists."""
-        self._note("-", at)
+        self._append_line("-", at)
 
-    def _note(self, sign: str, at: Path) -> None:
+    def _append_line(self, sign: str, at: Path) -> None:
         self._file.write(f"{sign}{at}\n")
         self._file.flush()
 
@@ -52,14 +52,14 @@ def sweep(folder: Path | None = None) -> list[Path]:
     for path in _checked(folder).glob("*" + ENDING):
         with suppress(FileNotFoundError, BlockingIOError), path.open() as file:  # another program cleans up too
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            for at in _left(file.read()):
+            for at in _still_mounted(file.read()):
                 unmount_lazily(at)
                 swept.append(at)
             path.unlink()
     return swept
 
 
-def _left(notes: str) -> list[Path]:
+def _still_mounted(notes: str) -> list[Path]:
     mounts: dict[str, None] = {}
     for note in notes.splitlines():
         if note.startswith("+"):
@@ -73,7 +73,7 @@ def _checked(folder: Path | None) -> Path:
     """Check that only this user can write to the folder: others could make us unmount anything."""
     folder = folder or Path(tempfile.gettempdir()) / f"penstock-chaos-{os.getuid()}"
     folder.mkdir(mode=0o700, exist_ok=True)
-    found = folder.lstat()
-    if folder.is_symlink() or found.st_uid != os.getuid() or found.st_mode & 0o022:
+    stat = folder.lstat()
+    if folder.is_symlink() or stat.st_uid != os.getuid() or stat.st_mode & 0o022:
         raise MountError(f"{folder} does not belong to this user alone; remove it")
     return folder

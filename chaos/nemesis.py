@@ -100,7 +100,7 @@ class Nemesis:
             async with asyncio.timeout(INJECT_TIMEOUT_S):
                 injected = await fault.inject(self._site, planned.params)
         except Exception as error:  # noqa: BLE001  a fault's defect is recorded; it must not end the run
-            self._failed(planned, "injected", error)
+            self._record_failure(planned, "injected", error)
             return False
         self._add(planned, injected)
         return True
@@ -110,18 +110,18 @@ class Nemesis:
         earlier = list(self._active.values())
         active = _Active(planned, injected, injected.effect)
         self._active[planned.id] = active
-        breaks = bool(earlier) and self._break_majority([*earlier, active])
-        if breaks:
+        loses_majority = bool(earlier) and self._break_majority([*earlier, active])
+        if loses_majority:
             active.effect = replace(active.effect, majority=False)
-        self._injected(active)
+        self._record_injected(active)
         for other in earlier:
-            if breaks and other.effect.majority:
+            if loses_majority and other.effect.majority:
                 other.effect = replace(other.effect, majority=False)
-                self._injected(other)
+                self._record_injected(other)
 
     def _break_majority(self, together: list[_Active]) -> bool:
-        hit = {node_id for active in together for node_id in active.effect.nodes}
-        return not majority_without(self._site.cluster.voters, hit)
+        affected = {node_id for active in together for node_id in active.effect.nodes}
+        return not majority_without(self._site.cluster.voters, affected)
 
     async def _heal(self, number: int) -> None:
         active = self._active.pop(number, None)
@@ -132,11 +132,11 @@ class Nemesis:
             async with asyncio.timeout(HEAL_TIMEOUT_S):
                 hit = await active.injected.heal()
         except Exception as error:  # noqa: BLE001  as in _inject
-            self._failed(active.planned, "healed", error)
+            self._record_failure(active.planned, "healed", error)
             return
         self._note(active.planned, "healed", hit=hit.hit, evidence=hit.evidence, unrepaired=hit.unrepaired)
 
-    def _injected(self, active: _Active) -> None:
+    def _record_injected(self, active: _Active) -> None:
         effect = active.effect
         self._note(
             active.planned,
@@ -147,7 +147,7 @@ class Nemesis:
             cut_hosts=effect.cut_hosts,
         )
 
-    def _failed(self, planned: Planned, not_done: str, error: Exception) -> None:
+    def _record_failure(self, planned: Planned, not_done: str, error: Exception) -> None:
         self._note(planned, "failed", detail=f"not {not_done}: {type(error).__name__}: {error}")
 
     def _note(self, planned: Planned, phase: str, **fields: Any) -> None:

@@ -93,13 +93,13 @@ def make_plan(seed: int, duration_s: float, profile: Profile, shape: Shape, grou
 
 def waves(plan: Plan) -> list[Plan]:
     """Split a plan into waves: parts between which no fault is active."""
-    found: list[list[Planned]] = []
+    groups: list[list[Planned]] = []
     for planned in sorted(plan, key=lambda planned: (planned.at_s, planned.id)):
-        if found and planned.at_s < max(other.end_s for other in found[-1]):
-            found[-1].append(planned)
+        if groups and planned.at_s < max(other.end_s for other in groups[-1]):
+            groups[-1].append(planned)
         else:
-            found.append([planned])
-    return [tuple(wave) for wave in found]
+            groups.append([planned])
+    return [tuple(wave) for wave in groups]
 
 
 def may_overlap(first: str, second: str, group_of: Mapping[str, str]) -> bool:
@@ -174,16 +174,16 @@ class _Drawing:
         first = self._draw(len(self._plan) + 1, name, at_s)
         if first.end_s > self._duration_s:
             return []
-        others = [other for other in self._names if may_overlap(name, other, self._group_of)]
-        if not others or self._rng.random() >= self._profile.overlap:
+        compatible = [other for other in self._names if may_overlap(name, other, self._group_of)]
+        if not compatible or self._rng.random() >= self._profile.overlap:
             return [first]
         begins = at_s + first.duration_s * self._rng.uniform(*SECOND_BEGINS)
-        second = self._draw(first.id + 1, self._weighted(others), begins)
+        second = self._draw(first.id + 1, self._weighted(compatible), begins)
         return [first, second] if second.end_s <= self._duration_s else [first]
 
     def _draw(self, number: int, name: str, at_s: float) -> Planned:
         """Draw one fault. Each has its own random generator, so changing one does not change the others."""
         length = round(self._rng.uniform(*self._profile.length_of(name)), 3)
-        own = random.Random(f"{self._seed}/{number}/{name}")  # noqa: S311  as above
-        params = json.loads(json.dumps(self._faults[name].draw(own, self._shape)))
+        fault_rng = random.Random(f"{self._seed}/{number}/{name}")  # noqa: S311  as above
+        params = json.loads(json.dumps(self._faults[name].draw(fault_rng, self._shape)))
         return Planned(number, round(at_s, 3), name, length, params)

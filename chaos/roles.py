@@ -27,8 +27,8 @@ class Roles:
 
     async def describe(self, node_ids: Iterable[int] | None = None) -> ClusterDescription | None:
         """Return the newest metadata that any of these nodes (default: all) has; None if none answers."""
-        asked = self._cluster.node_ids if node_ids is None else tuple(node_ids)
-        answers = await asyncio.gather(*(self._ask(node_id) for node_id in asked))
+        targets = self._cluster.node_ids if node_ids is None else tuple(node_ids)
+        answers = await asyncio.gather(*(self._ask(node_id) for node_id in targets))
         known = [answer for answer in answers if answer is not None]
         return max(known, key=lambda answer: answer.metadata_version, default=None)
 
@@ -41,11 +41,11 @@ class Roles:
         """Return a partition's leader."""
         described = await self.describe()
         leaders = (
-            found.leader
-            for known in (() if described is None else described.topics)
-            if known.name == topic
-            for found in known.partitions
-            if found.partition == partition
+            candidate.leader
+            for described_topic in (() if described is None else described.topics)
+            if described_topic.name == topic
+            for candidate in described_topic.partitions
+            if candidate.partition == partition
         )
         return next(leaders, None)
 

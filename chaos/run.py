@@ -113,6 +113,7 @@ class Run:
         if (self._folder / HISTORY).exists():
             raise RunError(f"{self._folder} has a run already")
         needs_machines = self._scenario.machines and self._options.cluster_file is None
+        # An existing cluster brings its own machines, so it does not matter if none can be simulated here.
         if self._scenario.missing is not None and (needs_machines or not self._scenario.machines):
             raise RunError(f"{self._scenario.name} is not possible here: {self._scenario.missing}")
         if self._options.cluster_file is not None:
@@ -194,7 +195,7 @@ class Run:
             recorder = stack.enter_context(Recorder(self._folder / HISTORY))
             timed = replace(scenario, duration_s=self._duration_s)
             steps = MirrorSteps(timed, beds, recorder, self._options.seed, self._folder / LOGS)
-            async with _told(self._progress(recorder, steps)):
+            async with _in_background(self._progress(recorder, steps)):
                 await steps.perform(plan, self._trouble, self._options.say)
 
     @asynccontextmanager
@@ -245,7 +246,7 @@ class Run:
             await workload.prepare()
             recorder.note("runner", "phase", name="warm-up", lasting=self._scenario.lasting)
             workload.start()
-            async with _told(self._progress(recorder, workload)):
+            async with _in_background(self._progress(recorder, workload)):
                 await nemesis.run()
                 if not plan:
                     await asyncio.sleep(self._duration_s)
@@ -328,7 +329,7 @@ def judge(folder: Path, trouble: Sequence[str] = ()) -> Document:
     measures = measure(entries(history))
     document = {
         **verdict.to_json(),
-        "verdict": _word(verdict, trouble),
+        "verdict": _verdict_word(verdict, trouble),
         "reasons": [*trouble, *verdict.reasons],
         "aims": [aim.to_json() for aim in measures.aims],
         "measures": measures.to_json(),
@@ -338,7 +339,7 @@ def judge(folder: Path, trouble: Sequence[str] = ()) -> Document:
     return document
 
 
-def _word(verdict: Verdict, trouble: Sequence[str]) -> str:
+def _verdict_word(verdict: Verdict, trouble: Sequence[str]) -> str:
     """Return the verdict in a word. Anomalies make a run invalid, whatever else went wrong."""
     if verdict.anomalies:
         return INVALID
@@ -395,7 +396,7 @@ async def _problem(testbed: Testbed) -> str | None:
 
 
 @asynccontextmanager
-async def _told(progress: Awaitable[None]) -> AsyncIterator[None]:
+async def _in_background(progress: Awaitable[None]) -> AsyncIterator[None]:
     task = asyncio.ensure_future(progress)
     try:
         yield

@@ -75,10 +75,10 @@ class Scenario:
         """Which of Kafka's clients it has, as penstock.chaos.programs.prepare names them."""
         if not self.kafka:
             return []
-        crews = [client for members in self.workload.members if members.kafka for client in members.clients]
+        of_groups = [client for members in self.workload.members if members.kafka for client in members.clients]
         remakers = self.workload.remakers
         remaking = [*remakers.writers, *(client for client, _ in remakers.readers)]
-        return sorted({"librdkafka", *crews, *remaking, *self.workload.program_senders.clients})
+        return sorted({"librdkafka", *of_groups, *remaking, *self.workload.program_senders.clients})
 
     @property
     def missing(self) -> str | None:
@@ -413,7 +413,8 @@ MIRRORED = WorkloadOptions(
         Members(group="second", topics=(ORDERS, TRIMMED, COMPACTED), paces_s=(0.4,), most_records=(500,)),
     ),
 ).only("senders", "transactors", "trimmers", "members")
-"""Tombstones are kept for longer than a run, since a mirror that lags by more may refuse to promote (rule 68)."""
+"""Tombstones are kept for longer than a run, since a mirror that lags by more may refuse to promote (rule 68 of
+docs/replication-rules.md)."""
 
 
 def _of_mirrors(name: str, summary: str, options: MirrorOptions) -> Scenario:

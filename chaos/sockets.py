@@ -73,7 +73,7 @@ def _messages(answer: bytes) -> Iterator[tuple[int, bytes]]:
     while len(answer) >= _HEADER.size:
         length, kind, *_ = _HEADER.unpack_from(answer)
         yield kind, answer[_HEADER.size : length]
-        answer = answer[(length + 3) & ~3 :]
+        answer = answer[(length + 3) & ~3 :]  # netlink pads each message and attribute to a multiple of 4 bytes
 
 
 def _connection(family: int, message: bytes) -> Iterator[Connection]:
@@ -83,13 +83,13 @@ def _connection(family: int, message: bytes) -> Iterator[Connection]:
         length, kind = _ATTRIBUTE.unpack_from(attributes)
         if kind == _INET_DIAG_INFO and length - _ATTRIBUTE.size >= _COUNTS.size:
             sent, received = _COUNTS.unpack_from(attributes, _ATTRIBUTE.size)
-            ends = (_end(family, local, local_port), _end(family, remote, remote_port))
+            ends = (_endpoint(family, local, local_port), _endpoint(family, remote, remote_port))
             yield Connection(*ends, received=received, sent=sent)
         attributes = attributes[max((length + 3) & ~3, _ATTRIBUTE.size) :]
 
 
-def _end(family: int, address: bytes, port: bytes) -> tuple[str, int]:
+def _endpoint(family: int, address: bytes, port: bytes) -> tuple[str, int]:
     # Not socket.inet_ntop: pysyncobj replaces it by a function for Windows, which fails elsewhere.
-    found = ipaddress.ip_address(address[:4] if family == socket.AF_INET else address)
-    mapped = found.ipv4_mapped if isinstance(found, ipaddress.IPv6Address) else None
-    return str(mapped or found), int.from_bytes(port, "big")
+    ip = ipaddress.ip_address(address[:4] if family == socket.AF_INET else address)
+    mapped = ip.ipv4_mapped if isinstance(ip, ipaddress.IPv6Address) else None
+    return str(mapped or ip), int.from_bytes(port, "big")

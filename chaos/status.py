@@ -30,8 +30,8 @@ def summary(verdict: Json, run: Json, folder: Path | None = None) -> str:
 
 def _verdict(verdict: Json, run: Json) -> Iterator[str]:
     facts = [f"scenario {run['scenario']}" if "scenario" in run else "", f"seed {run['seed']}" if "seed" in run else ""]
-    told = ", ".join(fact for fact in facts if fact)
-    yield from _wrapped(f"{words.verdict_of(verdict).upper()}{': ' + told if told else ''}", 0)
+    text = ", ".join(fact for fact in facts if fact)
+    yield from _wrapped(f"{words.verdict_of(verdict).upper()}{': ' + text if text else ''}", 0)
     for reason in verdict.get("reasons", ()):
         yield from _wrapped(f"- {reason}", 2)
 
@@ -46,15 +46,15 @@ def _shares(verdict: Json) -> Iterator[str]:
 
 
 def _latency(verdict: Json) -> Iterator[str]:
-    found = verdict.get("measures", {}).get("latency", {})
+    latency = verdict.get("measures", {}).get("latency", {})
     titles = {"before": "before faults", "during": "during faults", "recovered": "without the first 5 s of each"}
-    told = [f"{title} {found[name]['p99_ms']:g} ms" for name, title in titles.items() if _is_known(found, name)]
-    if len(told) > 1:
-        yield from _wrapped(f"Producers wait, p99: {', '.join(told)}", 2)
+    parts = [f"{title} {latency[name]['p99_ms']:g} ms" for name, title in titles.items() if _is_known(latency, name)]
+    if len(parts) > 1:
+        yield from _wrapped(f"Producers wait, p99: {', '.join(parts)}", 2)
 
 
-def _is_known(found: Json, name: str) -> bool:
-    return name in found and found[name]["p99_ms"] is not None
+def _is_known(latency: Json, name: str) -> bool:
+    return name in latency and latency[name]["p99_ms"] is not None
 
 
 def _queues(verdict: Json) -> Iterator[str]:
@@ -64,17 +64,17 @@ def _queues(verdict: Json) -> Iterator[str]:
 
 def _aims(verdict: Json) -> Iterator[str]:
     for aim in verdict.get("aims", ()):
-        told = f"{aim['name']}: {words.aim_measured(aim)} (wanted {words.aim_wanted(aim)}): {words.met(aim['met'])}"
-        yield from _wrapped(told + (f"; {aim['detail']}" if aim["detail"] else ""), 2)
+        text = f"{aim['name']}: {words.aim_measured(aim)} (wanted {words.aim_wanted(aim)}): {words.met(aim['met'])}"
+        yield from _wrapped(text + (f"; {aim['detail']}" if aim["detail"] else ""), 2)
 
 
 def _faults(verdict: Json) -> Iterator[str]:
     faults = words.faults_of(verdict)
-    without = words.without_effect(faults)
-    yield f"Faults: {len(faults) - len(without)} of {len(faults)} hit"
-    for fault in without:
-        told = f"- {fault['id']}, {fault['fault']}: {words.fault_hit(fault)}: {words.reason_of(fault)}"
-        yield from _wrapped(told, 2)
+    ineffective = words.without_effect(faults)
+    yield f"Faults: {len(faults) - len(ineffective)} of {len(faults)} hit"
+    for fault in ineffective:
+        text = f"- {fault['id']}, {fault['fault']}: {words.fault_hit(fault)}: {words.reason_of(fault)}"
+        yield from _wrapped(text, 2)
 
 
 def _anomalies(verdict: Json) -> Iterator[str]:

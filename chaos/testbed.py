@@ -147,7 +147,9 @@ async def external(path: Path) -> AsyncIterator[Testbed]:
 
 def _access(file: files.ClusterFile, host: str, links: Links | None) -> Access:
     """Return how a host's clients connect: through its links, if it has any."""
-    own = [link for link in file.links if link.source == host] if links is not None else []
-    mapped = {} if links is None else {link.target: links.address(Link(host, link.target)) for link in own}
-    address_map = {node.client: mapped[node.node_id] for node in file.nodes if node.node_id in mapped}
+    host_links = [link for link in file.links if link.source == host] if links is not None else []
+    proxy_addresses = (
+        {} if links is None else {link.target: links.address(Link(host, link.target)) for link in host_links}
+    )
+    address_map = {node.client: proxy_addresses[node.node_id] for node in file.nodes if node.node_id in proxy_addresses}
     return Access(",".join(node.client for node in file.nodes), address_map)

@@ -54,16 +54,18 @@ class Tier:
     async def doubts(self, topics: Sequence[str]) -> list[str]:
         """Return why reading these topics from offset 0 would not prove that their tiers work."""
         ended = [one for one in self._started if one.code is not None and not one.was_killed]
-        found = [f"the backup service has ended by itself: see {one.log.name}" for one in ended]
-        held = self.objects.glob("backups/*.held")  # only unclean elections cause these, and no run has any
-        found += [f"the backup service has found that a log has lost records: see {one.name}" for one in held]
+        doubts = [f"the backup service has ended by itself: see {one.log.name}" for one in ended]
+        held_markers = self.objects.glob("backups/*.held")  # only unclean elections cause these, and no run has any
+        doubts += [f"the backup service has found that a log has lost records: see {one.name}" for one in held_markers]
         try:
             async with Admin(self._bootstrap) as admin:
                 logs = [log for node in await admin.list_logs(topics=topics) for log in node.logs]
-                found += [one.message for one in (await admin.health()).problems if one.reason.startswith("TIER_")]
+                doubts += [one.message for one in (await admin.health()).problems if one.reason.startswith("TIER_")]
         except PenstockError as error:
-            return [*found, f"the state of the tiers is not known: {error}"]
-        whole = sorted({f"{log.topic}-{log.partition}" for log in logs if not log.log_start_offset})
-        if whole or not logs:
-            found.append(f"no record was read from the tier of {', '.join(whole or topics)}: a disk has them all")
-        return found
+            return [*doubts, f"the state of the tiers is not known: {error}"]
+        all_on_disk = sorted({f"{log.topic}-{log.partition}" for log in logs if not log.log_start_offset})
+        if all_on_disk or not logs:
+            doubts.append(
+                f"no record was read from the tier of {', '.join(all_on_disk or topics)}: a disk has them all"
+            )
+        return doubts

@@ -112,17 +112,19 @@ class ToxiproxyServer:
             self._process.kill()  # the server ends with its guard
             self._process.wait()
 
-    def _answers(self, log: Path, logged: int) -> bool:
+    def _answers(self, log: Path, log_start: int) -> bool:
         """Wait for the first answer. False if another process has the port."""
         deadline = time.monotonic() + START_PATIENCE_S
         while self.is_alive() and time.monotonic() < deadline:
             with contextlib.suppress(ToxiproxyError):
                 self.api.version(_ANSWER_S)
-                return _NOT_STARTED not in _logged(log, logged)
-            if _NOT_STARTED in _logged(log, logged):
+                return _NOT_STARTED not in _logged(log, log_start)
+            if _NOT_STARTED in _logged(log, log_start):
                 return False
             time.sleep(_POLL_S)
-        raise ToxiproxyError(f"{BINARY} did not start: {_logged(log, logged)[-500:] or 'it says nothing'}; see {log}")
+        raise ToxiproxyError(
+            f"{BINARY} did not start: {_logged(log, log_start)[-500:] or 'it says nothing'}; see {log}"
+        )
 
 
 class Proxy:
@@ -161,12 +163,12 @@ class Proxy:
         self._remote.destroy()
 
     def _change(self, toxics: Sequence[Toxic], *, enabled: bool) -> None:
-        shown = self._api.get(f"/proxies/{self.name}")
-        present = [toxic for toxic in shown["toxics"] if toxic["name"].startswith(OURS)]
+        actual = self._api.get(f"/proxies/{self.name}")
+        present = [toxic for toxic in actual["toxics"] if toxic["name"].startswith(OURS)]
         wanted = {toxic.name: toxic for toxic in toxics}
         obsolete = [toxic for toxic in present if toxic["name"] not in wanted]
         # Removing a `timeout` closes connections, so close all of them first, at the same time.
-        if shown["enabled"] and (not enabled or any(toxic["type"] == "timeout" for toxic in obsolete)):
+        if actual["enabled"] and (not enabled or any(toxic["type"] == "timeout" for toxic in obsolete)):
             self._remote.disable()
         for toxic in reversed(obsolete):  # in reverse order: one in the middle waits for those behind it
             self._remote.destroy_toxic(toxic["name"])
@@ -184,12 +186,14 @@ class Proxy:
                 self._api.update_toxic(self.name, name, fields)
 
     def _read_back(self, wanted: dict[str, Toxic], *, enabled: bool) -> None:
-        shown = self._api.get(f"/proxies/{self.name}")
-        present = {toxic["name"]: toxic for toxic in shown["toxics"] if toxic["name"].startswith(OURS)}
-        right = present.keys() == wanted.keys() and all(wanted[name].is_shown_by(present[name]) for name in present)
-        if shown["enabled"] is not enabled or not right:
-            asked = f"enabled={enabled} with {sorted(wanted.values(), key=str)}"
-            raise ToxiproxyError(f"proxy {self.name} does not have the wanted state: {asked}, but {shown}")
+        actual = self._api.get(f"/proxies/{self.name}")
+        present = {toxic["name"]: toxic for toxic in actual["toxics"] if toxic["name"].startswith(OURS)}
+        toxics_match = present.keys() == wanted.keys() and all(
+            wanted[name].is_shown_by(present[name]) for name in present
+        )
+        if actual["enabled"] is not enabled or not toxics_match:
+            expected = f"enabled={enabled} with {sorted(wanted.values(), key=str)}"
+            raise ToxiproxyError(f"proxy {self.name} does not have the wanted state: {expected}, but {actual}")
 
     def _make_again(self) -> None:
         self._remote.destroy()

@@ -42,12 +42,12 @@ Counters = Mapping[tuple[str, str, str], Flow]
 
 def parse_counters(text: str) -> Counters:
     """Read Toxiproxy's metrics."""
-    found: dict[tuple[str, str, str], dict[str, int]] = defaultdict(dict)
-    for which, labels, value in _SAMPLE.findall(text):
-        named = dict(_LABEL.findall(labels))
-        flow = found[named["proxy"], named["listener"], named["direction"]]
-        flow[which] = flow.get(which, 0) + int(float(value))
-    return {key: Flow(**flow) for key, flow in found.items()}
+    totals: dict[tuple[str, str, str], dict[str, int]] = defaultdict(dict)
+    for counter, labels, value in _SAMPLE.findall(text):
+        label_values = dict(_LABEL.findall(labels))
+        flow = totals[label_values["proxy"], label_values["listener"], label_values["direction"]]
+        flow[counter] = flow.get(counter, 0) + int(float(value))
+    return {key: Flow(**flow) for key, flow in totals.items()}
 
 
 def of_proxy(name: str, listen: str, counters: Counters, connections: Iterable[Connection] | None) -> Traffic:
@@ -57,13 +57,13 @@ def of_proxy(name: str, listen: str, counters: Counters, connections: Iterable[C
         return Traffic(up, down)
     address, _, port = listen.rpartition(":")
     address = address.strip("[]")
-    here = [
+    accepted = [
         connection
         for connection in connections
         if connection.local[1] == int(port) and (address in _ANY_ADDRESS or connection.local[0] == address)
     ]
     return Traffic(
-        Flow(up.received + sum(connection.received for connection in here), up.sent),
-        Flow(down.received, down.sent + sum(connection.sent for connection in here)),
-        frozenset(connection.remote for connection in here),
+        Flow(up.received + sum(connection.received for connection in accepted), up.sent),
+        Flow(down.received, down.sent + sum(connection.sent for connection in accepted)),
+        frozenset(connection.remote for connection in accepted),
     )

@@ -68,8 +68,8 @@ def reason_of(fault: Json) -> str:
 def verdict_of(verdict: Json) -> str:
     """Return `valid`, `invalid` or `unknown`: for the whole run if the file has it, else only for its history."""
     valid = verdict.get("valid")
-    alone = "unknown" if valid is None else "valid" if valid else "invalid"
-    return str(verdict.get("verdict", alone))
+    of_history = "unknown" if valid is None else "valid" if valid else "invalid"
+    return str(verdict.get("verdict", of_history))
 
 
 def first_of_each_kind(verdict: Json) -> list[tuple[Json, int]]:

@@ -131,9 +131,11 @@ class _Gathered:
     def result(self) -> Measures:
         load = self._load()
         faults, judged = self.faults.result(), Judged(self.writes, self.faults.result())
-        served = [(fault, availability_of(fault, judged.within(fault.inject, fault.healed))) for fault in faults]
+        availabilities = [
+            (fault, availability_of(fault, judged.within(fault.inject, fault.healed))) for fault in faults
+        ]
         found = episodes(faults)
-        back = list(zip(found, recoveries(_acks(self.writes), load, found), strict=True))
+        episode_recoveries = list(zip(found, recoveries(_ack_times(self.writes), load, found), strict=True))
         overall = judged.within(0.0, self.end + 1)
         by_f = _shares(self.writes, self.writes.f, WRITES)
         records = bytes(WRITES[f] in RECORD_WRITES for f in self.writes.f)
@@ -149,8 +151,10 @@ class _Gathered:
             judged=overall,
             polls=self.reads.polls,
             records_read=self.reads.records,
-            faults=tuple(FaultMeasure(fault, found, _of(fault, back)) for fault, found in served),
-            aims=aims_of(overall, served, back),
+            faults=tuple(
+                FaultMeasure(fault, found, _recovery_of(fault, episode_recoveries)) for fault, found in availabilities
+            ),
+            aims=aims_of(overall, availabilities, episode_recoveries),
             series=series,
             latency=latency_of(self.writes, load, faults),
             queues=self.jobs.result(load, series.bin_s, len(series.records_read)),
@@ -159,12 +163,13 @@ class _Gathered:
 
     def _load(self) -> tuple[float, float]:
         rows = zip(self.writes.f, self.writes.invoked, strict=True)
+        # `f` is an index into WRITES, which begins with RECORD_WRITES.
         times = [invoked for f, invoked in rows if f < len(RECORD_WRITES)] or [0.0]
         ends = (time for name, time in self.phases if name == LOAD_ENDS)
         return times[0], next(ends, times[-1])
 
 
-def _acks(writes: Writes) -> list[float]:
+def _ack_times(writes: Writes) -> list[float]:
     """Return the times at which records' writes were acknowledged, ascending."""
     columns = zip(writes.f, writes.outcome, writes.completed, strict=True)
     return sorted(at for f, outcome, at in columns if outcome == Outcome.ACKED and f < len(RECORD_WRITES))
@@ -174,23 +179,23 @@ def _shares(
     writes: Writes, keys: Sequence[int], names: Sequence[str], counted: bytes | None = None
 ) -> dict[str, Share]:
     """Count the outcomes of rows, grouped by a column. `counted` marks the rows to count."""
-    found: dict[int, Share] = {}
+    shares: dict[int, Share] = {}
     for row, (key, outcome) in enumerate(zip(keys, writes.outcome, strict=True)):
         if counted is None or counted[row]:
-            found.setdefault(key, Share()).count(outcome)
-    return {name: found[key] for key, name in enumerate(names) if key in found}
+            shares.setdefault(key, Share()).count(outcome)
+    return {name: shares[key] for key, name in enumerate(names) if key in shares}
 
 
 def _sum(by_f: dict[str, Share], names: Iterable[str]) -> Share:
-    found = [by_f[name] for name in names if name in by_f]
+    shares = [by_f[name] for name in names if name in by_f]
     return Share(
-        acked=sum(share.acked for share in found),
-        failed=sum(share.failed for share in found),
-        unknown=sum(share.unknown for share in found),
-        refused=sum(share.refused for share in found),
+        acked=sum(share.acked for share in shares),
+        failed=sum(share.failed for share in shares),
+        unknown=sum(share.unknown for share in shares),
+        refused=sum(share.refused for share in shares),
     )
 
 
-def _of(fault: Fault, back: Iterable[tuple[Episode, Recovery]]) -> Recovery:
+def _recovery_of(fault: Fault, back: Iterable[tuple[Episode, Recovery]]) -> Recovery:
     found = (result for episode, result in back if any(fault.id == each.id for each in episode.faults))
     return next(found, Recovery(None, None, "not injected" if fault.status is Status.SKIPPED else ""))

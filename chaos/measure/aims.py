@@ -67,7 +67,10 @@ def availability_of(fault: Fault, judged: Share) -> Availability:
 def aims_of(
     overall: Share, served: Iterable[tuple[Fault, Availability]], back: Iterable[tuple[Episode, Recovery]]
 ) -> tuple[Aim, ...]:
-    """Return the aims: for all judged operations, for the worst fault, and for the slowest recovery."""
+    """Return the aims: for all judged operations, for the worst fault, and for the slowest recovery.
+
+    `served` has the availability during each fault, and `back` the recovery from each group of overlapping faults.
+    """
     return (_overall(overall), _worst_share(served), _slowest(back))
 
 
@@ -81,16 +84,18 @@ def _overall(overall: Share) -> Aim:
 
 def _worst_share(served: Iterable[tuple[Fault, Availability]]) -> Aim:
     name = "The same during the worst fault"
-    shares = [(found.judged.share or 0.0, fault) for fault, found in served if found.met is not None]
+    shares = [
+        (availability.judged.share or 0.0, fault) for fault, availability in served if availability.met is not None
+    ]
     if not shares:
         return Aim(name, None, WANTED_SHARE, "share", None, "no fault with operations to judge")
     share, worst = min(shares, key=lambda pair: pair[0])
     return Aim(name, share, WANTED_SHARE, "share", share >= WANTED_SHARE, f"fault {worst.id}, {worst.fault}")
 
 
-def _slowest(back: Iterable[tuple[Episode, Recovery]]) -> Aim:
+def _slowest(recoveries: Iterable[tuple[Episode, Recovery]]) -> Aim:
     name = "Throughput back after the slowest heal"
-    measured = [(episode, found) for episode, found in back if found.met is not None]
+    measured = [(episode, recovery) for episode, recovery in recoveries if recovery.met is not None]
     if not measured:
         return Aim(name, None, WANTED_S, "s", None, "no recovery could be measured")
     episode, slowest = max(measured, key=lambda pair: (pair[1].seconds is None, pair[1].seconds or 0.0))

@@ -28,16 +28,16 @@ class Judged:
         self._writes = writes
         spans = [_Spans(left_out(faults, host)) for host in writes.hosts]
         pairs = zip(writes.host, writes.invoked, strict=True)
-        self._flags = bytearray(not spans[host].holds(invoked) for host, invoked in pairs)
+        self._is_judged = bytearray(not spans[host].holds(invoked) for host, invoked in pairs)
 
     def within(self, start: float, end: float) -> Share:
         """Count the judged operations that were invoked from `start` on and before `end`."""
-        found = Share()
+        counts = Share()
         rows = range(bisect_left(self._writes.invoked, start), bisect_left(self._writes.invoked, end))
         for row in rows:
-            if self._flags[row]:
-                found.count(self._writes.outcome[row])
-        return found
+            if self._is_judged[row]:
+                counts.count(self._writes.outcome[row])
+        return counts
 
 
 def left_out(faults: Iterable[Fault], host: str) -> list[Span]:

@@ -43,9 +43,9 @@ def latency_of(writes: Writes, load: tuple[float, float], faults: Sequence[Fault
     recovered = [
         (fault.injected + GRACE_S, min(fault.healed, load[1])) for fault in active if fault.injected is not None
     ]
-    first = min((start for start, _ in spans), default=load[1])
+    first_fault_s = min((start for start, _ in spans), default=load[1])
     sends = _sends(writes)
-    return Latency(*(_waits(sends, part) for part in ([(load[0] + SETTLING_S, first)], spans, recovered)))
+    return Latency(*(_waits(sends, part) for part in ([(load[0] + SETTLING_S, first_fault_s)], spans, recovered)))
 
 
 def _sends(writes: Writes) -> list[tuple[float, float]]:
@@ -59,5 +59,5 @@ def _sends(writes: Writes) -> list[tuple[float, float]]:
 
 
 def _waits(sends: Sequence[tuple[float, float]], spans: Sequence[tuple[float, float]]) -> Waits:
-    found = sorted(wait_ms for sent, wait_ms in sends if any(start <= sent < end for start, end in spans))
-    return Waits(*(round(percentile(found, percent), 1) for percent in (50, 99))) if found else Waits(None, None)
+    waits_ms = sorted(wait_ms for sent, wait_ms in sends if any(start <= sent < end for start, end in spans))
+    return Waits(*(round(percentile(waits_ms, percent), 1) for percent in (50, 99))) if waits_ms else Waits(None, None)

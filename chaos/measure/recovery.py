@@ -49,7 +49,10 @@ class Recovery:
 
 
 def recoveries(acks: Sequence[float], load: tuple[float, float], found: Sequence[Episode]) -> list[Recovery]:
-    """Measure each episode. `acks` has the ascending times of acknowledgements, and `load` the time of writing."""
+    """Measure each episode. An episode in `found` is one fault, or several that overlap.
+
+    `acks` has the ascending times of acknowledgements, and `load` the start and the end of writing.
+    """
     results: list[Recovery] = []
     free_from = load[0]
     for index, episode in enumerate(found):
@@ -61,29 +64,29 @@ def recoveries(acks: Sequence[float], load: tuple[float, float], found: Sequence
 
 
 def _recovery(acks: Sequence[float], free_from: float, episode: Episode, until: float) -> Recovery:
-    usable = int((episode.start - max(free_from, episode.start - BEFORE_S)) // BIN_S)
-    if usable < MIN_BINS:
+    undisturbed_bins = int((episode.start - max(free_from, episode.start - BEFORE_S)) // BIN_S)
+    if undisturbed_bins < MIN_BINS:
         return _unmeasured(f"fewer than {MIN_BINS} undisturbed seconds before it")
-    before = median(_bins(acks, episode.start - usable * BIN_S, usable))
+    before = median(_bins(acks, episode.start - undisturbed_bins * BIN_S, undisturbed_bins))
     if before < MIN_BEFORE:
         return _unmeasured(f"only {before:g} acknowledgements a second before it", before)
     if isinf(episode.healed):
         return _unmeasured("never healed", before)
-    watched = max(0.0, until - episode.healed)
-    bins = _bins(acks, episode.healed, int(watched // BIN_S))
-    return _back(bins, before, watched)
+    watched_s = max(0.0, until - episode.healed)
+    bins = _bins(acks, episode.healed, int(watched_s // BIN_S))
+    return _find_recovery(bins, before, watched_s)
 
 
-def _back(bins: list[int], before: float, watched: float) -> Recovery:
+def _find_recovery(bins: list[int], before: float, watched_s: float) -> Recovery:
     sustained = int(SUSTAINED_S / BIN_S)
     for first in range(len(bins) - sustained + 1):
         level = min(bins[first], median(bins[first : first + sustained]), median(bins[first:]))
         if level >= BACK_SHARE * before:
             seconds = first * BIN_S
             return Recovery(seconds, seconds <= WANTED_S, "", before, median(bins[first:]))
-    if watched < WANTED_S + SUSTAINED_S + BIN_S:
-        return _unmeasured(f"not seen within the {watched:.1f} s until the next fault or the end of the load", before)
-    return Recovery(None, met=False, note=f"not within {watched:.0f} s", before=before, after=median(bins))
+    if watched_s < WANTED_S + SUSTAINED_S + BIN_S:
+        return _unmeasured(f"not seen within the {watched_s:.1f} s until the next fault or the end of the load", before)
+    return Recovery(None, met=False, note=f"not within {watched_s:.0f} s", before=before, after=median(bins))
 
 
 def _unmeasured(note: str, before: float | None = None) -> Recovery:

@@ -33,11 +33,11 @@ class Reads:
         """Add a poll."""
         if entry.get("final") or entry["type"] != "ok":
             return
-        found = sum(len(read["records"]) for read in entry["reads"])
+        count = sum(len(read["records"]) for read in entry["reads"])
         second = int(entry["time"] // BIN_S)
-        self.by_second[second] = self.by_second.get(second, 0) + found
+        self.by_second[second] = self.by_second.get(second, 0) + count
         self.polls += 1
-        self.records += found
+        self.records += count
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,9 +73,9 @@ def series_of(writes: Writes, reads: Reads, duration_s: float) -> Series:
         refused=refused,
         failed=failed,
         unknown=unknown,
-        p50_ms=_each(latencies, lambda found: percentile(found, 50)),
-        p99_ms=_each(latencies, lambda found: percentile(found, 99)),
-        max_ms=_each(latencies, lambda found: found[-1]),
+        p50_ms=_each(latencies, lambda values: percentile(values, 50)),
+        p99_ms=_each(latencies, lambda values: percentile(values, 99)),
+        max_ms=_each(latencies, lambda values: values[-1]),
         records_read=_read(reads, bin_s, bins),
     )
 
@@ -95,21 +95,21 @@ def _counts(writes: Writes, wanted: Outcome, bin_s: float, bins: int) -> Counts:
 
 
 def _latencies(writes: Writes, bin_s: float, bins: int) -> list[list[float]]:
-    found: list[list[float]] = [[] for _ in range(bins)]
+    by_bin: list[list[float]] = [[] for _ in range(bins)]
     for f, outcome, invoked, completed in zip(writes.f, writes.outcome, writes.invoked, writes.completed, strict=True):
         if f == _SEND and outcome == Outcome.ACKED:
-            found[int(completed // bin_s)].append((completed - invoked) * 1000)
-    for latencies in found:
+            by_bin[int(completed // bin_s)].append((completed - invoked) * 1000)
+    for latencies in by_bin:
         latencies.sort()
-    return found
+    return by_bin
 
 
 def _each(bins: Iterable[list[float]], of: Callable[[list[float]], float]) -> list[float | None]:
-    return [round(of(found), 3) if found else None for found in bins]
+    return [round(of(values), 3) if values else None for values in bins]
 
 
 def _read(reads: Reads, bin_s: float, bins: int) -> list[int]:
-    found = [0] * bins
+    counts = [0] * bins
     for second, records in reads.by_second.items():
-        found[int(second * BIN_S // bin_s)] += records
-    return found
+        counts[int(second * BIN_S // bin_s)] += records
+    return counts

@@ -68,52 +68,52 @@ class Faults:
     def feed(self, entry: Entry) -> None:
         """Add an entry whose `f` is `fault`."""
         phases = self._phases.setdefault(entry["id"], {})
-        again = phases.get(entry["phase"])
-        phases[entry["phase"]] = entry if again is None else entry | {"time": again["time"]}
+        earlier = phases.get(entry["phase"])
+        phases[entry["phase"]] = entry if earlier is None else entry | {"time": earlier["time"]}
         if entry.get("majority") is False:
             self._no_majority.setdefault(entry["id"], entry["time"])
 
     def result(self) -> tuple[Fault, ...]:
         """Return the faults in the order of their injection."""
-        found = (_fault(phases, self._no_majority.get(number)) for number, phases in self._phases.items())
-        return tuple(sorted(found, key=lambda fault: fault.inject))
+        faults = (_fault(phases, self._no_majority.get(number)) for number, phases in self._phases.items())
+        return tuple(sorted(faults, key=lambda fault: fault.inject))
 
 
 def episodes(faults: Iterable[Fault]) -> list[Episode]:
     """Group overlapping faults, without those that were never active. `faults` must be in the order of injection."""
-    found: list[Episode] = []
+    groups: list[Episode] = []
     for fault in faults:
         if fault.status is Status.SKIPPED:
             continue
-        if found and fault.inject < found[-1].healed:
-            last = found.pop()
-            found.append(Episode(last.start, max(last.healed, fault.healed), (*last.faults, fault)))
+        if groups and fault.inject < groups[-1].healed:
+            last = groups.pop()
+            groups.append(Episode(last.start, max(last.healed, fault.healed), (*last.faults, fault)))
         else:
-            found.append(Episode(fault.inject, fault.healed, (fault,)))
-    return found
+            groups.append(Episode(fault.inject, fault.healed, (fault,)))
+    return groups
 
 
 def _fault(phases: dict[str, Entry], no_majority_from: float | None) -> Fault:
     status = _status(phases)
-    known: Entry = {}
+    merged: Entry = {}
     for entry in phases.values():
-        known |= {name: value for name, value in entry.items() if value is not None}
+        merged |= {name: value for name, value in entry.items() if value is not None}
     injected = phases.get("injected")
     return Fault(
-        id=known["id"],
-        fault=str(known.get("fault", "")),
+        id=merged["id"],
+        fault=str(merged.get("fault", "")),
         status=status,
         detail=_detail(phases, status),
         inject=min(entry["time"] for entry in phases.values()),
         injected=None if injected is None else injected["time"],
         healed=_end(phases, status),
-        params=known.get("params") or {},
-        nodes=tuple(known.get("nodes", ())),
+        params=merged.get("params") or {},
+        nodes=tuple(merged.get("nodes", ())),
         no_majority_from=no_majority_from,
-        cut_hosts=tuple(known.get("cut_hosts", ())),
-        hit=known.get("hit"),
-        evidence=str(known.get("evidence", "")),
-        unrepaired=str(known.get("unrepaired", "")),
+        cut_hosts=tuple(merged.get("cut_hosts", ())),
+        hit=merged.get("hit"),
+        evidence=str(merged.get("evidence", "")),
+        unrepaired=str(merged.get("unrepaired", "")),
     )
 
 

@@ -122,22 +122,22 @@ class Writes:
             self._deleted.add(topic)
 
     def _complete(self, entry: Entry) -> None:
-        begun = self._open.pop(entry["op"], None)
-        if begun is None:
+        write = self._open.pop(entry["op"], None)
+        if write is None:
             return  # the checker reports invalid histories
-        self.completed[begun.row] = entry["time"]
+        self.completed[write.row] = entry["time"]
         if entry["type"] == "ok":
-            self.outcome[begun.row] = Outcome.ACKED
-            if begun.f == "create_topic":
-                self._deleted.discard(begun.topic)
+            self.outcome[write.row] = Outcome.ACKED
+            if write.f == "create_topic":
+                self._deleted.discard(write.topic)
         elif entry["type"] == "fail":
-            refused = self._is_refusal(begun, entry.get("error", ""))
-            self.outcome[begun.row] = Outcome.REFUSED if refused else Outcome.FAILED
+            refused = self._is_refusal(write, entry.get("error", ""))
+            self.outcome[write.row] = Outcome.REFUSED if refused else Outcome.FAILED
 
-    def _is_refusal(self, begun: _Open, error: str) -> bool:
+    def _is_refusal(self, write: _Open, error: str) -> bool:
         if error in REFUSALS_AFTER_DELETION:
-            return begun.topic in self._deleted
-        return begun.f in REFUSALS.get(error, ())
+            return write.topic in self._deleted
+        return write.f in REFUSALS.get(error, ())
 
     def _host(self, name: str) -> int:
         index = self._host_index.setdefault(name, len(self.hosts))

@@ -45,9 +45,9 @@ class Orders:
     def __init__(self, reader: Iterable[bytes], *, in_hurry: bool) -> None:
         self.is_leaving = False
         self.in_hurry = in_hurry
-        threading.Thread(target=self._obey, args=(reader,), daemon=True).start()
+        threading.Thread(target=self._read_orders, args=(reader,), daemon=True).start()
 
-    def _obey(self, reader: Iterable[bytes]) -> None:
+    def _read_orders(self, reader: Iterable[bytes]) -> None:
         for line in reader:
             order = json.loads(line)["order"]
             self.is_leaving |= order == "leave"
@@ -103,33 +103,33 @@ class WorkerVoice:
         self._takes += 1
         plan = self._plan
         where = {"queue": plan.queue, "client": plan.client, "take": self._takes}
-        self._say(f="take", began=began, at=self.now(), **where, **lease, jobs=jobs)
+        self._send_line(f="take", began=began, at=self.now(), **where, **lease, jobs=jobs)
         return [Taken(self._takes, *job[:3]) for job in jobs]
 
     def handled(self, job: Taken, began: float, until: float) -> None:
         """Report that the client library let a handler run until `until`, without cancelling it."""
-        self._say(f="job_handled", began=began, job=job, until=round(until, 6))
+        self._send_line(f="job_handled", began=began, job=job, until=round(until, 6))
 
     def settles(self, settlements: Iterable[tuple[Taken, str, float]]) -> int:
         """Report settlements that are about to be sent, with action and delay. Return the number of the call."""
         self._settles += 1
         rows = [[*job, action, delay_s] for job, action, delay_s in settlements]
-        self._say(settle=self._settles, fields={"queue": self._plan.queue, "at": self.now(), "settlements": rows})
+        self._send_line(settle=self._settles, fields={"queue": self._plan.queue, "at": self.now(), "settlements": rows})
         return self._settles
 
     def settled(self, number: int, results: Sequence[str]) -> None:
         """Report the answer."""
-        self._say(settle=number, end="ok", at=self.now(), results=results)
+        self._send_line(settle=number, end="ok", at=self.now(), results=results)
 
     def not_settled(self, number: int, error: BaseException) -> None:
         """Report that a call had no answer."""
-        self._say(settle=number, end="info", error=type(error).__name__, message=str(error)[:MESSAGE_CHARS])
+        self._send_line(settle=number, end="info", error=type(error).__name__, message=str(error)[:MESSAGE_CHARS])
 
     def ended(self, error: BaseException) -> None:
         """Report an error that no worker may get."""
-        self._say(error=type(error).__name__, message=str(error)[:MESSAGE_CHARS])
+        self._send_line(error=type(error).__name__, message=str(error)[:MESSAGE_CHARS])
 
-    def _say(self, **line: Any) -> None:
+    def _send_line(self, **line: Any) -> None:
         data = json.dumps({"worker": self._worker, **line}, separators=(",", ":")).encode() + b"\n"
         with self._lock:
             self._connection.sendall(data)

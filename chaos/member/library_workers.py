@@ -60,12 +60,12 @@ class LibraryWorker:
         """Run until cancelled."""
         try:
             async with self._consumer:
-                self._watch()
+                self._intercept_calls()
                 await self._process()
         except Exception as error:  # noqa: BLE001  the runner must hear of it, whatever it is
             self._voice.ended(error)
 
-    def _watch(self) -> None:
+    def _intercept_calls(self) -> None:
         reader: Any = self._consumer._runtime.queue  # noqa: SLF001  no public API shows these calls
         calls = reader._coordinator  # noqa: SLF001  as above
         calls.take, calls.settle = partial(self._call, calls.take), partial(self._call, calls.settle)
@@ -88,9 +88,9 @@ class LibraryWorker:
 
     async def _handle(self, job: Any) -> None:
         began = self._voice.now()
-        ends, until = began + self._habits.work()[1], None
+        ends_at, until = began + self._habits.work()[1], None
         try:
-            while (now := self._voice.now()) < ends:
+            while (now := self._voice.now()) < ends_at:
                 await asyncio.sleep(STEP_S)
                 until = now + STEP_S
         finally:

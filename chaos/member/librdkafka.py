@@ -48,7 +48,7 @@ class Orders:
         self._reader = reader
         self._pace_s = pace_s
         self._stalls: list[float] = []
-        threading.Thread(target=self._obey, daemon=True).start()
+        threading.Thread(target=self._read_orders, daemon=True).start()
 
     def handle(self) -> None:
         """Take as long as an application would to handle records."""
@@ -56,7 +56,7 @@ class Orders:
         while self._stalls:
             time.sleep(self._stalls.pop())
 
-    def _obey(self) -> None:
+    def _read_orders(self) -> None:
         for line in self._reader:
             order = json.loads(line)
             if order["order"] == "leave":
@@ -81,7 +81,7 @@ class KafkaMember:
         self._committed: dict[PartitionKey, int] = {}
         self._began = voice.now()
         """When the present poll began."""
-        self._unasked = False
+        self._must_report_poll = False
         """Whether records were returned and the runner does not know yet that the member has polled again."""
 
     def run(self) -> None:
@@ -131,7 +131,7 @@ class KafkaMember:
         while not self._orders.leaving.is_set():
             if self._poll():
                 self._orders.handle()
-            self._commit(self._in_hand())  # includes offsets whose earlier commit failed
+            self._commit(self._uncommitted_offsets())  # includes offsets whose earlier commit failed
 
     def _poll(self) -> list[Message]:
         self._began = self._voice.now()
@@ -142,20 +142,20 @@ class KafkaMember:
                 messages.append(message)
             else:
                 self._voice.failed(KafkaException(error))
-        self._note(messages)
+        self._report_poll(messages)
         return messages
 
-    def _note(self, messages: Iterable[Message]) -> None:
-        given: dict[PartitionKey, list[tuple[int, int, int]]] = {}
+    def _report_poll(self, messages: Iterable[Message]) -> None:
+        rows_by_partition: dict[PartitionKey, list[tuple[int, int, int]]] = {}
         for message in messages:
             partition = message.topic() or "", message.partition() or 0
             epoch = message.leader_epoch()
             row = message.offset() or 0, value_of(message.value(), ()), -1 if epoch is None else epoch
-            given.setdefault(partition, []).append(row)
-        if given or self._unasked:
-            reads = [self._read(partition, rows) for partition, rows in given.items()]
+            rows_by_partition.setdefault(partition, []).append(row)
+        if rows_by_partition or self._must_report_poll:
+            reads = [self._read(partition, rows) for partition, rows in rows_by_partition.items()]
             self._voice.did("poll", self._began, group=self._plan.group, isolation="read_committed", reads=reads)
-        self._unasked = bool(given)
+        self._must_report_poll = bool(rows_by_partition)
 
     def _read(self, partition: PartitionKey, rows: Sequence[tuple[int, int, int]]) -> Mapping[str, object]:
         first, after = self._positions.get(partition, rows[0][0]), rows[-1][0] + 1
@@ -164,7 +164,7 @@ class KafkaMember:
 
     # ---- commits
 
-    def _in_hand(self, keys: Iterable[PartitionKey] | None = None) -> dict[PartitionKey, int]:
+    def _uncommitted_offsets(self, keys: Iterable[PartitionKey] | None = None) -> dict[PartitionKey, int]:
         """Return the offsets to commit: the position of each partition that has uncommitted returned records."""
         chosen = self._positions.keys() if keys is None else self._positions.keys() & set(keys)
         return {
@@ -174,8 +174,8 @@ class KafkaMember:
         }
 
     def _begin_commit(self, offsets: Mapping[PartitionKey, int]) -> int:
-        told = [[*partition, offset] for partition, offset in offsets.items()]
-        return self._voice.commits({"group": self._plan.group, "offsets": told})
+        rows = [[*partition, offset] for partition, offset in offsets.items()]
+        return self._voice.commits({"group": self._plan.group, "offsets": rows})
 
     def _end_commit(self, number: int, offsets: Mapping[PartitionKey, int]) -> None:
         self._voice.committed(number)
@@ -211,7 +211,7 @@ class KafkaMember:
             }
         )
         try:
-            _repeated(producer.init_transactions, CALL_TIMEOUT_S)
+            _with_retries(producer.init_transactions, CALL_TIMEOUT_S)
         except KafkaException as error:
             self._voice.failed(error)
             raise TransactionEndedError from error
@@ -221,7 +221,7 @@ class KafkaMember:
                 self._transact(producer, messages)
 
     def _transact(self, producer: Producer, messages: Iterable[Message]) -> None:
-        offsets = self._in_hand()
+        offsets = self._uncommitted_offsets()
         number = self._begin_commit(offsets)
         faulthandler.dump_traceback_later(STUCK_S, exit=True)
         try:
@@ -230,8 +230,8 @@ class KafkaMember:
                 producer.produce(self._plan.moves_to, message.value())
             self._orders.handle()
             metadata = self._consumer.consumer_group_metadata()
-            _repeated(producer.send_offsets_to_transaction, _partitions(offsets), metadata, CALL_TIMEOUT_S)
-            _repeated(producer.commit_transaction, CALL_TIMEOUT_S)
+            _with_retries(producer.send_offsets_to_transaction, _partitions(offsets), metadata, CALL_TIMEOUT_S)
+            _with_retries(producer.commit_transaction, CALL_TIMEOUT_S)
         except KafkaException as error:
             self._voice.not_committed(number, "fail" if _is_aborted(producer, error) else "info", error)
             raise TransactionEndedError from error
@@ -251,13 +251,13 @@ class KafkaMember:
 
     def _revoked(self, _: Consumer, partitions: Sequence[TopicPartition]) -> None:
         if self._plan.commits == "manual":
-            self._commit(self._in_hand((one.topic, one.partition) for one in partitions))
-        self._gone("group_released", partitions)
+            self._commit(self._uncommitted_offsets((one.topic, one.partition) for one in partitions))
+        self._drop_partitions("group_released", partitions)
 
     def _lost(self, _: Consumer, partitions: Sequence[TopicPartition]) -> None:
-        self._gone("group_lost", partitions)
+        self._drop_partitions("group_lost", partitions)
 
-    def _gone(self, f: str, partitions: Sequence[TopicPartition]) -> None:
+    def _drop_partitions(self, f: str, partitions: Sequence[TopicPartition]) -> None:
         keys = [(one.topic, one.partition) for one in partitions]
         for partition in keys:
             self._positions.pop(partition, None)
@@ -269,7 +269,7 @@ def _partitions(offsets: Mapping[PartitionKey, int]) -> list[TopicPartition]:
     return [TopicPartition(topic, partition, offset) for (topic, partition), offset in offsets.items()]
 
 
-def _repeated(call: Any, *arguments: Any) -> None:
+def _with_retries(call: Any, *arguments: Any) -> None:
     """Make the call, and retry it for up to PATIENCE_S while its error is retriable. Raises KafkaException."""
     deadline = time.monotonic() + PATIENCE_S
     while True:
@@ -287,7 +287,7 @@ def _is_aborted(producer: Producer, error: KafkaException) -> bool:
     if not error.args[0].txn_requires_abort():
         return False
     try:
-        _repeated(producer.abort_transaction, CALL_TIMEOUT_S)
+        _with_retries(producer.abort_transaction, CALL_TIMEOUT_S)
     except KafkaException:
         return False
     return True

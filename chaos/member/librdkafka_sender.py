@@ -59,16 +59,16 @@ def _next(orders: "queue.SimpleQueue[dict[str, Any]]", producer: Producer) -> di
 
 def _send(producer: Producer, voice: Voice, order: dict[str, Any]) -> None:
     value = order["value"]
-    told = functools.partial(_tell, voice, value)
+    on_delivery = functools.partial(_report_delivery, voice, value)
     try:
-        producer.produce(order["topic"], payload(value), partition=order["partition"], on_delivery=told)
+        producer.produce(order["topic"], payload(value), partition=order["partition"], on_delivery=on_delivery)
     except KafkaException as error:  # raised while the client believes that the topic does not exist
         if error.args[0].fatal() or error.args[0].name() == "_FATAL":
             raise
         voice.not_sent(value, error)
 
 
-def _tell(voice: Voice, value: int, error: KafkaError | None, message: Message) -> None:
+def _report_delivery(voice: Voice, value: int, error: KafkaError | None, message: Message) -> None:
     if error is None:
         offset = message.offset()
         voice.sent(value, -1 if offset is None else offset)

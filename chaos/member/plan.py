@@ -45,6 +45,7 @@ class MemberPlan:
     program: tuple[str, ...] = ()
     """The command that runs the client's program; empty if the member's own process can do it."""
     job: str = "member"
+    """Tells the forked process which kind of plan this is."""
     rack: str | None = None
     """The rack, for Penstock's own client. The other clients have it in `kafka`."""
 
@@ -55,8 +56,8 @@ class MemberPlan:
     @classmethod
     def from_line(cls, line: bytes) -> Self:
         """Read a plan."""
-        found = json.loads(line)
-        return cls(**{**found, "topics": tuple(found["topics"])})
+        fields = json.loads(line)
+        return cls(**{**fields, "topics": tuple(fields["topics"])})
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +80,7 @@ class WorkersPlan:
     pace_s: float
     delay_s: float
     in_hurry: bool
+    """Whether the workers handle jobs without delay from the start."""
     job: str = "work"
 
     def to_line(self) -> bytes:
@@ -88,8 +90,8 @@ class WorkersPlan:
     @classmethod
     def from_line(cls, line: bytes) -> Self:
         """Read a plan."""
-        found = json.loads(line)
-        return cls(**{**found, "topics": tuple(found["topics"])})
+        fields = json.loads(line)
+        return cls(**{**fields, "topics": tuple(fields["topics"])})
 
 
 @dataclass(frozen=True, slots=True)

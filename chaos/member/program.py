@@ -35,21 +35,21 @@ def live(connection: socket.socket) -> None:
     """Run a member until it ends."""
     reader = connection.makefile("rb", buffering=0)  # what follows the plan may be for another program
     line = reader.readline()
-    asked = json.loads(line)
-    if asked["job"] == "work":
+    fields = json.loads(line)
+    if fields["job"] == "work":
         _work(WorkersPlan.from_line(line), connection, reader)
         return
-    if asked["program"]:
+    if fields["program"]:
         for standard in (sys.stdin, sys.stdout):
             os.dup2(connection.fileno(), standard.fileno())
-        os.execvp(asked["program"][0], [*asked["program"], line.decode().strip()])  # noqa: S606  our own program
-    if asked["client"] == "aiokafka":
+        os.execvp(fields["program"][0], [*fields["program"], line.decode().strip()])  # noqa: S606  our own program
+    if fields["client"] == "aiokafka":
         from penstock.chaos.member import with_aiokafka  # noqa: PLC0415  it must not be loaded before the fork
 
-        kind = SenderPlan if asked["job"] == "send" else MemberPlan
+        kind = SenderPlan if fields["job"] == "send" else MemberPlan
         with_aiokafka.live(kind.from_line(line), connection, reader)
         return
-    if asked["job"] == "send":
+    if fields["job"] == "send":
         from penstock.chaos.member import librdkafka_sender  # noqa: PLC0415  as above
 
         librdkafka_sender.live(SenderPlan.from_line(line), connection, reader)
@@ -102,7 +102,7 @@ class Member:
     async def run(self, orders: Iterable[bytes]) -> None:
         """Run until told to leave."""
         loop = asyncio.get_running_loop()
-        threading.Thread(target=self._obey, args=(orders, loop), daemon=True).start()
+        threading.Thread(target=self._read_orders, args=(orders, loop), daemon=True).start()
         plan = self._plan
         self._voice.did(
             "group_joined",
@@ -216,7 +216,7 @@ class Member:
         consumer.witness = self._witness
         return consumer
 
-    def _obey(self, orders: Iterable[bytes], loop: asyncio.AbstractEventLoop) -> None:
+    def _read_orders(self, orders: Iterable[bytes], loop: asyncio.AbstractEventLoop) -> None:
         """Read and execute commands, in a separate thread."""
         for line in orders:
             loop.call_soon_threadsafe(self._order, json.loads(line))

@@ -47,10 +47,10 @@ class QueueCalls:
             raise
         if number is not None:
             self._voice.settled(number, [_RESULT_NAMES[result] for result in response.results])
-        self._took(began, response)
+        self._report_jobs(began, response)
         return response
 
-    def _took(self, began: float, response: pb.TakeResponse | pb.SettleResponse) -> None:
+    def _report_jobs(self, began: float, response: pb.TakeResponse | pb.SettleResponse) -> None:
         if not isinstance(response, pb.TakeResponse) or not response.jobs:
             return
         jobs = [(job.topic, job.partition, job.offset, value_of(job.value), job.deliveries) for job in response.jobs]

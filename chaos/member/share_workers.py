@@ -60,7 +60,7 @@ class ShareWorker:
             self._voice.ended(error)
 
     def _run(self, consumer: Any) -> None:
-        since = self._voice.now()
+        earliest_lease = self._voice.now()
         consumer.subscribe(list(self._plan.topics))
         while not self._orders.is_leaving:
             began = self._voice.now()
@@ -68,8 +68,8 @@ class ShareWorker:
                 jobs = [
                     (m.topic(), m.partition(), m.offset(), value_of(m.value()), m.delivery_count()) for m in messages
                 ]
-                taken = self._voice.took(since, jobs, lease_s=self._plan.lease_s)
-                since = began
+                taken = self._voice.took(earliest_lease, jobs, lease_s=self._plan.lease_s)
+                earliest_lease = began
                 time.sleep(self._habits.work()[1])
                 self._settle(consumer, messages, taken)
 

@@ -78,9 +78,9 @@ class StubWorker:
 
     async def _take(self, settlements: Sequence[pb.Settlement]) -> Sequence[pb.Job]:
         plan = self._plan
-        most = self._habits.rng.randint(1, plan.most_jobs)
+        max_jobs = self._habits.rng.randint(1, plan.most_jobs)
         request = pb.TakeRequest(
-            queue=plan.queue, topics=plan.topics, worker=self._name, max_jobs=most, settlements=settlements
+            queue=plan.queue, topics=plan.topics, worker=self._name, max_jobs=max_jobs, settlements=settlements
         )
         request.wait.FromTimedelta(timedelta(seconds=WAIT_S))
         response: pb.TakeResponse | None = await self._call("Take", request, WAIT_S + CALL_TIMEOUT_S)

@@ -32,41 +32,41 @@ class Voice:
 
     def did(self, f: str, began: float, **fields: Any) -> None:
         """Report a completed operation."""
-        self._say({"f": f, "began": began, **fields})
+        self._send_line({"f": f, "began": began, **fields})
 
     def commits(self, fields: Mapping[str, Any]) -> int:
         """Report the start of a commit and return its number."""
         self._commits += 1
-        self._say({"commit": self._commits, "fields": {"at": self.now(), **fields}})
+        self._send_line({"commit": self._commits, "fields": {"at": self.now(), **fields}})
         return self._commits
 
     def committed(self, number: int) -> None:
         """Report that a commit has succeeded completely."""
-        self._say({"commit": number, "end": "ok"})
+        self._send_line({"commit": number, "end": "ok"})
 
     def not_committed(self, number: int, kind: str, error: Exception) -> None:
         """Report that a commit has failed, or that its outcome is unknown."""
-        self._say({"commit": number, "end": kind, **_told(error)})
+        self._send_line({"commit": number, "end": kind, **_error_fields(error)})
 
     def sent(self, value: int, offset: int) -> None:
         """Report that a record was acknowledged."""
-        self._say({"sent": value, "offset": offset})
+        self._send_line({"sent": value, "offset": offset})
 
     def not_sent(self, value: int, error: Exception) -> None:
         """Report that the outcome of a record is unknown."""
-        self._say({"sent": value, **_told(error)})
+        self._send_line({"sent": value, **_error_fields(error)})
 
     def failed(self, error: Exception) -> None:
         """Report an error."""
-        self._say(_told(error))
+        self._send_line(_error_fields(error))
 
     def ended(self, error: Exception) -> None:
         """Report the error with which the member's program ends."""
-        self._say({**_told(error), "fatal": True})
+        self._send_line({**_error_fields(error), "fatal": True})
 
-    def _say(self, line: Mapping[str, Any]) -> None:
+    def _send_line(self, line: Mapping[str, Any]) -> None:
         self._connection.sendall(_encode(line).encode() + b"\n")
 
 
-def _told(error: Exception) -> dict[str, str]:
+def _error_fields(error: Exception) -> dict[str, str]:
     return {"error": type(error).__name__, "message": str(error)[:MESSAGE_CHARS]}

@@ -69,7 +69,7 @@ class AioMember(ConsumerRebalanceListener):  # type: ignore[misc]  # the library
         self._positions: dict[TopicPartition, int] = {}
         self._committed: dict[TopicPartition, int] = {}
         self._began = voice.now()
-        self._unasked = False
+        self._must_report_poll = False
         self._in_use = asyncio.Lock()
         """Held while records are handled. Otherwise aiokafka would revoke their partitions meanwhile."""
 
@@ -93,7 +93,7 @@ class AioMember(ConsumerRebalanceListener):  # type: ignore[misc]  # the library
                 async with self._in_use:
                     if has_records:
                         await self._orders.handle()
-                    await self._commit(self._in_hand(self._positions))  # includes offsets of failed commits
+                    await self._commit(self._uncommitted_offsets(self._positions))  # includes offsets of failed commits
         finally:
             self._began = voice.now()
             await self._consumer.stop()
@@ -101,9 +101,9 @@ class AioMember(ConsumerRebalanceListener):  # type: ignore[misc]  # the library
 
     async def _poll(self) -> bool:
         self._began = self._voice.now()
-        given = await self._consumer.getmany(timeout_ms=POLL_TIMEOUT_MS, max_records=self._plan.most_records)
+        batches = await self._consumer.getmany(timeout_ms=POLL_TIMEOUT_MS, max_records=self._plan.most_records)
         reads = []
-        for partition, records in given.items():
+        for partition, records in batches.items():
             rows = [(record.offset, value_of(record.value, ()), -1) for record in records]
             first, after = self._positions.get(partition, rows[0][0]), rows[-1][0] + 1
             self._positions[partition] = after
@@ -116,22 +116,24 @@ class AioMember(ConsumerRebalanceListener):  # type: ignore[misc]  # the library
                     "records": rows,
                 }
             )
-        if reads or self._unasked:
+        if reads or self._must_report_poll:
             self._voice.did("poll", self._began, group=self._plan.group, isolation="read_committed", reads=reads)
-        self._unasked = bool(reads)
-        return self._unasked
+        self._must_report_poll = bool(reads)
+        return self._must_report_poll
 
-    def _in_hand(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
-        known = {partition: self._positions[partition] for partition in partitions if partition in self._positions}
+    def _uncommitted_offsets(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
+        positions = {partition: self._positions[partition] for partition in partitions if partition in self._positions}
         return {
-            partition: position for partition, position in known.items() if self._committed.get(partition) != position
+            partition: position
+            for partition, position in positions.items()
+            if self._committed.get(partition) != position
         }
 
     async def _commit(self, offsets: Mapping[TopicPartition, int]) -> None:
         if not offsets:
             return
-        told = [[partition.topic, partition.partition, offset] for partition, offset in offsets.items()]
-        number = self._voice.commits({"group": self._plan.group, "offsets": told})
+        rows = [[partition.topic, partition.partition, offset] for partition, offset in offsets.items()]
+        number = self._voice.commits({"group": self._plan.group, "offsets": rows})
         try:
             await self._consumer.commit(offsets)
         except KafkaError as error:
@@ -142,6 +144,7 @@ class AioMember(ConsumerRebalanceListener):  # type: ignore[misc]  # the library
 
     async def on_partitions_assigned(self, assigned: Iterable[TopicPartition]) -> None:
         """See ConsumerRebalanceListener."""
+        # The time stands in for the generation: a later owner has a later time.
         time_ms = int(self._voice.now() * 1000) + 1
         rows = [[partition.topic, partition.partition, time_ms, None] for partition in assigned]
         self._voice.did(
@@ -153,7 +156,7 @@ class AioMember(ConsumerRebalanceListener):  # type: ignore[misc]  # the library
         """See ConsumerRebalanceListener."""
         async with self._in_use:
             partitions = list(revoked)
-            await self._commit(self._in_hand(partitions))
+            await self._commit(self._uncommitted_offsets(partitions))
             for partition in partitions:
                 self._positions.pop(partition, None)
                 self._committed.pop(partition, None)

@@ -24,7 +24,7 @@ class Witness(RebalanceListener):
         self._committed: dict[TopicPartition, int] = {}
         self._began = voice.now()
         """When the present poll began."""
-        self._unasked = False
+        self._must_report_poll = False
         """Whether records were returned and the runner does not know yet that the member has polled again."""
 
     def watch(self, consumer: Consumer, *, commits: bool) -> None:
@@ -40,14 +40,14 @@ class Witness(RebalanceListener):
 
     def polled(self, records: Iterable[Record]) -> None:
         """Note the records that the poll returned."""
-        given: dict[TopicPartition, list[tuple[int, int, int]]] = {}
+        rows_by_partition: dict[TopicPartition, list[tuple[int, int, int]]] = {}
         for topic, index, offset, _, _, value, headers, leader_epoch in records:
-            rows = given.setdefault(TopicPartition(topic, index), [])
+            rows = rows_by_partition.setdefault(TopicPartition(topic, index), [])
             rows.append((offset, value_of(value, headers), leader_epoch))
-        if given or self._unasked:
-            reads = [self._read(partition, rows) for partition, rows in given.items()]
+        if rows_by_partition or self._must_report_poll:
+            reads = [self._read(partition, rows) for partition, rows in rows_by_partition.items()]
             self._voice.did("poll", self._began, group=self._group, isolation="read_uncommitted", reads=reads)
-        self._unasked = bool(given)
+        self._must_report_poll = bool(rows_by_partition)
 
     def _read(self, partition: TopicPartition, rows: list[tuple[int, int, int]]) -> Mapping[str, object]:
         first, after = self._positions.get(partition, rows[0][0]), rows[-1][0] + 1
@@ -74,6 +74,7 @@ class Witness(RebalanceListener):
         try:
             await self._consumer.commit(offsets)
         except PenstockError as error:
+            # Of several partitions, some may have been committed despite the error.
             is_certain = len(offsets) == 1 and isinstance(error, CommitFailedError)
             self._voice.not_committed(number, "fail" if is_certain else "info", error)
         else:
@@ -81,8 +82,8 @@ class Witness(RebalanceListener):
 
     def begin_commit(self, offsets: Mapping[TopicPartition, int]) -> int:
         """Report the start of a commit and return its number."""
-        told = [[p.topic, p.partition, offset] for p, offset in offsets.items()]
-        return self._voice.commits({"group": self._group, "offsets": told})
+        rows = [[p.topic, p.partition, offset] for p, offset in offsets.items()]
+        return self._voice.commits({"group": self._group, "offsets": rows})
 
     def end_commit(self, number: int, offsets: Mapping[TopicPartition, int]) -> None:
         """Report that a commit has succeeded."""
@@ -129,13 +130,13 @@ class Witness(RebalanceListener):
         """See RebalanceListener."""
         if self._commits:
             await self.commit({p: at for p, at in self.in_hand().items() if p in partitions})
-        self._gone("group_released", partitions)
+        self._drop_partitions("group_released", partitions)
 
     async def on_lost(self, partitions: tuple[TopicPartition, ...]) -> None:
         """See RebalanceListener."""
-        self._gone("group_lost", partitions)
+        self._drop_partitions("group_lost", partitions)
 
-    def _gone(self, f: str, partitions: tuple[TopicPartition, ...]) -> None:
+    def _drop_partitions(self, f: str, partitions: tuple[TopicPartition, ...]) -> None:
         for partition in partitions:
             self._positions.pop(partition, None)
             self._committed.pop(partition, None)

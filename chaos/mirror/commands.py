@@ -31,8 +31,8 @@ class MirrorCommands:
     def promote(self, topics: list[str]) -> list[str]:
         """Return the arguments that make the topics writable at the target, by force if the source is lost."""
         in_order = ["--from", self.source, "--quiet-time", f"{self.options.quiet_s:g}"]
-        how = ["--force", "--yes"] if self.options.loses_source else in_order
-        return ["promote", *topics, *how, "--bootstrap-server", self.target, "--format", "json"]
+        mode = ["--force", "--yes"] if self.options.loses_source else in_order
+        return ["promote", *topics, *mode, "--bootstrap-server", self.target, "--format", "json"]
 
 
 def stated_ends(output: str) -> list[dict[str, Any]]:
@@ -45,7 +45,9 @@ def stated_ends(output: str) -> list[dict[str, Any]]:
                 for one in document["partitions"]
             ]
         ends = document["ends"].items()
-        return [_stated(topic, index, end, end, None) for topic, its in ends for index, end in enumerate(its)]
+        return [
+            _stated(topic, index, end, end, None) for topic, topic_ends in ends for index, end in enumerate(topic_ends)
+        ]
     except (ValueError, KeyError, TypeError) as error:
         raise WorkloadError(f"the output of `penstock mirror promote` cannot be read: {error!r}") from error
 

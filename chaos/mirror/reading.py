@@ -93,11 +93,11 @@ class WholeLogReader(Process):
         """Record everything. Raises FinalReadError after `patience_s`."""
         try:
             async with asyncio.timeout(patience_s), admin_of(self.access) as admin:
-                left = [(one, isolation) for one in await self._partitions(admin) for isolation in isolations]
-                while left:
+                unread = [(one, isolation) for one in await self._partitions(admin) for isolation in isolations]
+                while unread:
                     try:
-                        await self._read_log(admin, *left[-1])
-                        left.pop()
+                        await self._read_log(admin, *unread[-1])
+                        unread.pop()
                     except PenstockError as error:
                         await self._failed(error)
         except TimeoutError:

@@ -59,6 +59,7 @@ REPEAT_S = 1.0
 KILLED_WITHIN_S = 0.3
 """A promotion that is to be interrupted is killed within this time after it has begun on a topic."""
 TOLD_CHARS = 600
+"""How much of a failed command's output is recorded, from its end."""
 T = TypeVar("T")
 
 
@@ -87,8 +88,10 @@ class MirrorSteps:
         self._site = MirrorSite({name: bed.site for name, bed in beds.items()}, self._service)
         self._clients: dict[tuple[str, str], Clients] = {}
         """The clients, by cluster and role."""
-        self._got: dict[str, set[int]] = {members.group: set() for members in self._load.members}
-        self._watcher = TargetWatcher(self._at(TARGET, "watcher").common, self._access[TARGET], beds[TARGET].cluster)
+        self._consumed: dict[str, set[int]] = {members.group: set() for members in self._load.members}
+        self._watcher = TargetWatcher(
+            self._clients_at(TARGET, "watcher").common, self._access[TARGET], beds[TARGET].cluster
+        )
         self._planned_s = 0.0
         """When the latest wave of faults ends, by the times of the plan."""
         self._is_promoting = False
@@ -119,12 +122,14 @@ class MirrorSteps:
 
     async def _begin(self) -> None:
         await self._until_healthy(SOURCE, TARGET)
-        writers = self._at(SOURCE, "writers")
+        writers = self._clients_at(SOURCE, "writers")
         await Preparer(writers.common, SOURCE, self._access[SOURCE]).prepare(PATIENCE_S)
         self._phase("warm-up")
         for name, bed in self._beds.items():
-            asking, nodes = self._at(name, "health"), bed.cluster
-            asking.start(HealthObserver(asking.common, one, nodes.client_address(one), name) for one in nodes.node_ids)
+            observers, nodes = self._clients_at(name, "health"), bed.cluster
+            observers.start(
+                HealthObserver(observers.common, one, nodes.client_address(one), name) for one in nodes.node_ids
+            )
         writers.start(self._writers(SOURCE, writers.common))
         for members in self._load.members:
             self._start_member(SOURCE, members)
@@ -132,38 +137,43 @@ class MirrorSteps:
         trimmer = CopiedTrimmer(writers.common, self._access[SOURCE], self._access[TARGET])
         await trimmer.trim_before_copy()
         writers.start([trimmer])
-        self._at(TARGET, "watcher").start([self._watcher])
+        self._clients_at(TARGET, "watcher").start([self._watcher])
 
     async def _end(self) -> None:
         self._phase("healing")
         await self._until_healthy(TARGET)
         self._phase("stopping")
-        await asyncio.gather(*(one.stop(STOP_PATIENCE_S) for key, one in self._clients.items() if not self._reads(key)))
+        await asyncio.gather(
+            *(one.stop(STOP_PATIENCE_S) for key, one in self._clients.items() if not self._is_target_group(key))
+        )
         self._processes.close()
         self._phase("final")
-        reader = WholeLogReader(self._at(TARGET, "final").common, TARGET, self._access[TARGET])
+        reader = WholeLogReader(self._clients_at(TARGET, "final").common, TARGET, self._access[TARGET])
         await reader.read(("read_uncommitted", "read_committed"), PATIENCE_S)
         await asyncio.gather(*(self._drain(one, reader.lasting) for one in self._load.members))
         source = self._beds[SOURCE].cluster
         await start_missing(source, source.node_ids)
         await self._until_healthy(SOURCE)
-        reader = WholeLogReader(self._at(SOURCE, "final").common, SOURCE, self._access[SOURCE])
+        reader = WholeLogReader(self._clients_at(SOURCE, "final").common, SOURCE, self._access[SOURCE])
         await reader.read(("read_committed",), PATIENCE_S)
         self._phase("end")
 
-    def _reads(self, key: tuple[str, str]) -> bool:
-        return key[0] == TARGET and key[1] in self._got
+    def _is_target_group(self, key: tuple[str, str]) -> bool:
+        return key[0] == TARGET and key[1] in self._consumed
 
     async def _drain(self, members: Members, lasting: Mapping[str, set[int]]) -> None:
         """Let a group that has moved read on for as long as it lacks records and gets any."""
         if (clients := self._clients.get((TARGET, members.group))) is None:
             return
-        got, wanted = self._got[members.group], {one for topic in members.topics for one in lasting.get(topic, ())}
-        count, since_s = len(got), self._recorder.now()
-        while not wanted <= got and self._recorder.now() < since_s + STALL_S:
+        consumed, wanted = (
+            self._consumed[members.group],
+            {one for topic in members.topics for one in lasting.get(topic, ())},
+        )
+        count, since_s = len(consumed), self._recorder.now()
+        while not wanted <= consumed and self._recorder.now() < since_s + STALL_S:
             await asyncio.sleep(RETRY_S)
-            if len(got) > count:
-                count, since_s = len(got), self._recorder.now()
+            if len(consumed) > count:
+                count, since_s = len(consumed), self._recorder.now()
         await clients.stop(STOP_PATIENCE_S)
         self._recorder.note("runner", "group_ended", group=members.group)
 
@@ -174,8 +184,8 @@ class MirrorSteps:
         try:
             await self._until(GROWS_AT)
             await self._grow()
-            await self._within("the mirror has not created the topics", self._target_load)
-            probers = self._at(TARGET, "probers")
+            await self._retry("the mirror has not created the topics", self._target_load)
+            probers = self._clients_at(TARGET, "probers")
             probers.start([Prober(probers.common, self._access[TARGET])])
             await (self._fail_over() if self._options.loses_source else self._move())
             await asyncio.sleep(self._scenario.tail_s)
@@ -184,20 +194,22 @@ class MirrorSteps:
         finally:
             for task in background:
                 task.cancel()
-            ends = await asyncio.gather(*background, return_exceptions=True)
-        if errors := [end for end in ends if isinstance(end, Exception)]:
+            outcomes = await asyncio.gather(*background, return_exceptions=True)
+        if errors := [end for end in outcomes if isinstance(end, Exception)]:
             raise errors[0]
 
     async def _disturb(self, plan: Plan) -> None:
         site = replace(self._beds[SOURCE].site, mirror=self._site)
         try:
-            for done in range(ROUNDS):
+            for round_index in range(ROUNDS):
                 for wave in waves(plan):
                     await self._until_recovered()
                     begins_s = wave[0].at_s
-                    now = tuple(replace(one, id=one.id + done * len(plan), at_s=one.at_s - begins_s) for one in wave)
+                    shifted = tuple(
+                        replace(one, id=one.id + round_index * len(plan), at_s=one.at_s - begins_s) for one in wave
+                    )
                     self._planned_s = max(self._planned_s, *(one.end_s for one in wave))
-                    await Nemesis(site, now, self._recorder, registry.FAULTS).run()
+                    await Nemesis(site, shifted, self._recorder, registry.FAULTS).run()
                     await asyncio.sleep(self._rng.uniform(*self._scenario.profile.quiet_s))
                 self._planned_s = inf
         finally:
@@ -224,8 +236,8 @@ class MirrorSteps:
                 if len((await admin.describe_topic(ORDERS)).partitions) < grown.partitions:
                     await admin.add_partitions(ORDERS, grown.partitions)
 
-        await self._within("partitions cannot be added at the source", add)
-        writers = self._at(SOURCE, "writers")
+        await self._retry("partitions cannot be added at the source", add)
+        writers = self._clients_at(SOURCE, "writers")
         common = replace(writers.common, options=replace(self._load, topics=(grown,)))
         group = replace(next(one for one in self._load.senders if ORDERS in one.topics), compression="zstd")
         writers.start([Sender(common, SOURCE, len(self._load.senders) + 1, self._access[SOURCE], group)])
@@ -234,11 +246,11 @@ class MirrorSteps:
         await self._until(GROUPS_MOVE_AT)
         for members in self._load.members:
             self._phase(f"move {members.group}")
-            await self._at(SOURCE, members.group).stop(STOP_PATIENCE_S)
+            await self._clients_at(SOURCE, members.group).stop(STOP_PATIENCE_S)
             await self._repeat("move_group", self._commands.move_group(members.group), group=members.group)
             self._start_member(TARGET, members)
         await self._until(PRODUCERS_MOVE_AT)
-        await self._at(SOURCE, "writers").stop(STOP_PATIENCE_S)
+        await self._clients_at(SOURCE, "writers").stop(STOP_PATIENCE_S)
         await self._promote(is_interrupted=True)
 
     async def _fail_over(self) -> None:
@@ -271,15 +283,15 @@ class MirrorSteps:
         self._is_promoting = True
         arguments = self._commands.promote([one.name for one in self._load.topics])
         await self._repeat("promote", arguments, is_interrupted, force=self._options.loses_source)
-        await self._at(TARGET, "probers").stop(STOP_PATIENCE_S)
+        await self._clients_at(TARGET, "probers").stop(STOP_PATIENCE_S)
 
         async def record_ends() -> None:
             async with admin_of(self._access[TARGET]) as admin:
                 await self._watcher.record_ends(admin, "copy_ended")
 
-        await self._within("the target does not tell its ends", record_ends)
-        writers = self._at(TARGET, "writers")
-        writers.common.options = await self._within("the target does not describe its topics", self._target_load)
+        await self._retry("the target does not tell its ends", record_ends)
+        writers = self._clients_at(TARGET, "writers")
+        writers.common.options = await self._retry("the target does not describe its topics", self._target_load)
         writers.start(self._writers(TARGET, writers.common))
         self._is_promoting = False
 
@@ -305,10 +317,10 @@ class MirrorSteps:
                 self._recorder.complete(op, "operator", "ok", f, **result)
                 return
             kind, error = ("info", "KILLED") if process.was_killed else ("fail", f"exit code {process.code}")
-            told = (process.messages + process.output).strip()[-TOLD_CHARS:]
-            self._recorder.complete(op, "operator", kind, f, error=error, message=told)
+            output_tail = (process.messages + process.output).strip()[-TOLD_CHARS:]
+            self._recorder.complete(op, "operator", kind, f, error=error, message=output_tail)
             if self._watcher.stopped or self._is_overdue(began_s):
-                raise _GivenUpError(f"`penstock mirror {arguments[0]}` has not succeeded: {told}")
+                raise _GivenUpError(f"`penstock mirror {arguments[0]}` has not succeeded: {output_tail}")
             is_interrupted = is_interrupted and not process.was_killed
             await asyncio.sleep(REPEAT_S)
 
@@ -316,7 +328,7 @@ class MirrorSteps:
         """Wait until a command has ended, or is to be killed."""
         waits: list[asyncio.Task[object]] = [asyncio.create_task(process.wait())]
         if is_interrupted:
-            waits.append(asyncio.create_task(self._until_taken()))
+            waits.append(asyncio.create_task(self._until_kill_time()))
         try:
             while not any(one.done() for one in waits) and not self._is_overdue(began_s):
                 await asyncio.wait(waits, timeout=REPEAT_S, return_when=asyncio.FIRST_COMPLETED)
@@ -325,7 +337,7 @@ class MirrorSteps:
                 one.cancel()
             await asyncio.gather(*waits, return_exceptions=True)
 
-    async def _until_taken(self) -> None:
+    async def _until_kill_time(self) -> None:
         await self._watcher.until_promoting()
         await asyncio.sleep(self._rng.uniform(0, KILLED_WITHIN_S))
 
@@ -335,7 +347,7 @@ class MirrorSteps:
 
     # ---- clients and waiting
 
-    def _at(self, cluster: str, role: str) -> Clients:
+    def _clients_at(self, cluster: str, role: str) -> Clients:
         if (cluster, role) not in self._clients:
             self._clients[cluster, role] = Clients(Common(self._recorder, self._load, self._seed, self.progress))
         return self._clients[cluster, role]
@@ -347,8 +359,10 @@ class MirrorSteps:
             yield Transactor(common, cluster, number + 1, self._access[cluster])
 
     def _start_member(self, cluster: str, members: Members) -> None:
-        clients = self._at(cluster, members.group)
-        clients.start([SoleMember(clients.common, cluster, self._access[cluster], members, self._got[members.group])])
+        clients = self._clients_at(cluster, members.group)
+        clients.start(
+            [SoleMember(clients.common, cluster, self._access[cluster], members, self._consumed[members.group])]
+        )
 
     def _phase(self, name: str) -> None:
         self._recorder.note("runner", "phase", name=name)
@@ -359,7 +373,7 @@ class MirrorSteps:
         while self._planned_s < share * self._scenario.duration_s:  # noqa: ASYNC110  it changes with each wave
             await asyncio.sleep(RETRY_S)
 
-    async def _within(self, failure: str, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def _retry(self, failure: str, attempt: Callable[[], Awaitable[T]]) -> T:
         """Repeat requests until they succeed."""
         began_s = self._recorder.now()
         while True:

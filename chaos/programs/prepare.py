@@ -44,12 +44,12 @@ def command(client: str) -> tuple[str, ...]:
     if client in _PACKAGES:
         return ()
     if client == "franz-go":
-        return (str(_made("go", _build_go) / "program"),)
-    folder = _made("java", _build_java)
+        return (str(_built("go", _build_go) / "program"),)
+    folder = _built("java", _build_java)
     return ("java", *JVM, "-cp", f"{folder}/classes:{folder}/jars/*", "KafkaProgram")
 
 
-def _made(language: str, build: Callable[[Path, Path], None]) -> Path:
+def _built(language: str, build: Callable[[Path, Path], None]) -> Path:
     """Return the folder with what was built of these sources. Several processes may build at the same time."""
     sources = HERE / language
     digest = hashlib.sha256(b"".join(path.read_bytes() for path in sorted(sources.iterdir()))).hexdigest()[:16]
@@ -82,11 +82,11 @@ def _build_java(sources: Path, target: Path) -> None:
 
 def _run(arguments: Sequence[str]) -> None:
     try:
-        done = subprocess.run(  # noqa: S603  fixed commands, no shell
+        result = subprocess.run(  # noqa: S603  fixed commands, no shell
             arguments, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
             timeout=TIMEOUT_S, check=False,
         )  # fmt: skip
     except (OSError, subprocess.TimeoutExpired) as error:
         raise ProgramError(f"{arguments[0]} did not run: {error}") from error
-    if done.returncode != 0:
-        raise ProgramError(f"{' '.join(arguments)} failed:\n{done.stdout[-SHOWN_CHARACTERS:]}")
+    if result.returncode != 0:
+        raise ProgramError(f"{' '.join(arguments)} failed:\n{result.stdout[-SHOWN_CHARACTERS:]}")

@@ -40,11 +40,11 @@ def read_run(folder: Path) -> tuple[dict[str, Any], dict[str, Any]]:
 
 def _read(path: Path) -> dict[str, Any]:
     try:
-        found = json.loads(path.read_text(encoding="utf-8"))
+        document = json.loads(path.read_text(encoding="utf-8"))
     except FileNotFoundError as error:
         raise ReportError(f"{path}: no such file; every run's folder has one") from error
     except ValueError as error:
         raise ReportError(f"{path}: not JSON: {error}") from error
-    if not isinstance(found, dict):
+    if not isinstance(document, dict):
         raise ReportError(f"{path}: not a JSON object")
-    return found
+    return document

@@ -29,6 +29,7 @@ class Line:
     """Counted from 1."""
     text: str
     concerned: bool
+    """Whether the line belongs to the anomaly, and is not just next to one that does."""
 
 
 class _Wanted:
@@ -36,9 +37,9 @@ class _Wanted:
 
     def __init__(self, anomaly: Json) -> None:
         names = [str(operation[0]) for operation in anomaly.get("operations", ())[:MAX_OPERATIONS]]
-        found = [match for match in map(_NAME.match, names) if match]
-        self.ops = {match[2] for match in found if match[1] == "op"}
-        self.lines = {int(match[2]) for match in found if match[1] == "line"}
+        matches = [match for match in map(_NAME.match, names) if match]
+        self.ops = {match[2] for match in matches if match[1] == "op"}
+        self.lines = {int(match[2]) for match in matches if match[1] == "line"}
         self.kept: dict[int, Line] = {}
         self.following = 0
 
@@ -57,8 +58,8 @@ def excerpts(history: Path, anomalies: Sequence[Json]) -> list[list[Line]]:
     """Return the lines for each anomaly, in order. Empty if there is no history. Raises OSError."""
     wanted = [_Wanted(anomaly) for anomaly in anomalies]
     if wanted and history.exists():
-        _look(history, wanted)
-    return [[found.kept[number] for number in sorted(found.kept)] for found in wanted]
+        _scan(history, wanted)
+    return [[search.kept[number] for number in sorted(search.kept)] for search in wanted]
 
 
 def moment_of(anomaly: Json) -> float | None:
@@ -67,9 +68,9 @@ def moment_of(anomaly: Json) -> float | None:
     return max(times, default=None)
 
 
-def _look(history: Path, wanted: Sequence[_Wanted]) -> None:
-    ops = set().union(*(found.ops for found in wanted))
-    lines = {number + more for found in wanted for number in found.lines for more in range(AROUND + 1)}
+def _scan(history: Path, wanted: Sequence[_Wanted]) -> None:
+    ops = set().union(*(search.ops for search in wanted))
+    lines = {number + more for search in wanted for number in search.lines for more in range(AROUND + 1)}
     before: deque[tuple[int, str]] = deque(maxlen=AROUND)
     following = 0
     with history.open(encoding="utf-8", errors="replace") as file:
@@ -78,8 +79,8 @@ def _look(history: Path, wanted: Sequence[_Wanted]) -> None:
             op = match[1] if match else None
             following = AROUND + 1 if op in ops else following - 1
             if following > 0 or number in lines:
-                for found in wanted:
-                    found.see(number, op, _short(raw), before)
+                for search in wanted:
+                    search.see(number, op, _short(raw), before)
             before.append((number, raw))
 
 

@@ -67,16 +67,16 @@ def moment_of(text: str | None) -> float | None:
 
 def _read(folder: Path, path: Path, began: float | None, moments: Sequence[float]) -> NodeLog:
     log = NodeLog(str(path.relative_to(folder)), path.stat().st_size, near=[[] for _ in moments])
-    loud = 0
+    warnings = 0
     for line, continued in _lines(path, began):
         log.levels[line.level] += not continued
         if line.level in LOUD:
-            loud += 1
+            warnings += 1
             log.first.append(line) if len(log.first) < FIRST else log.last.append(line)
         for near, moment in zip(log.near, moments, strict=True):
             if line.time is not None and abs(line.time - moment) <= NEAR_S and len(near) < MAX_NEAR:
                 near.append(line)
-    log.left_out = loud - len(log.first) - len(log.last)
+    log.left_out = warnings - len(log.first) - len(log.last)
     return log
 
 
@@ -86,9 +86,9 @@ def _lines(path: Path, began: float | None) -> Iterator[tuple[Line, bool]]:
     level = "-"
     with path.open(encoding="utf-8", errors="replace") as file:
         for raw in file:
-            found = _LINE.match(raw)
-            if found:
-                wall = moment_of(found[1])
+            match = _LINE.match(raw)
+            if match:
+                wall = moment_of(match[1])
                 time = None if wall is None or began is None else wall - began
-                level = found[2]
-            yield Line(time, level, raw.rstrip("\n")[:MAX_LINE]), not found
+                level = match[2]
+            yield Line(time, level, raw.rstrip("\n")[:MAX_LINE]), not match

@@ -24,11 +24,11 @@ def render(folder: Path, verdict: Json, run: Json) -> str:
     """Return the page for a run's folder. Raises OSError."""
     anomalies = list(verdict.get("anomalies", ()))[:MAX_ANOMALIES]
     moments = [excerpts.moment_of(anomaly) for anomaly in anomalies]
-    asked = sorted({moment for moment in moments if moment is not None})
-    nodes = logs.read_logs(folder, run.get("started"), asked)
+    distinct_moments = sorted({moment for moment in moments if moment is not None})
+    nodes = logs.read_logs(folder, run.get("started"), distinct_moments)
     lines = excerpts.excerpts(folder / "history.jsonl", anomalies)
-    told = [
-        {"anomaly": anomaly, "moment": moment, "lines": its_lines, "logs": _near(nodes, asked, moment)}
+    anomaly_views = [
+        {"anomaly": anomaly, "moment": moment, "lines": its_lines, "logs": _near(nodes, distinct_moments, moment)}
         for anomaly, moment, its_lines in zip(anomalies, moments, lines, strict=True)
     ]
     measures = verdict["measures"]
@@ -42,7 +42,7 @@ def render(folder: Path, verdict: Json, run: Json) -> str:
         measures=measures,
         faults=words.faults_of(verdict),
         timeline=Markup(timeline(measures)),  # noqa: S704  matplotlib escapes the texts in it
-        anomalies=told,
+        anomalies=anomaly_views,
         anomalies_in_all=sum(verdict.get("found", {}).values()),
         nodes=nodes,
         files=[name for name in ("history.jsonl", "verdict.json", "run.json") if (folder / name).exists()],
@@ -63,7 +63,7 @@ def _template() -> Template:
 
 
 def _facts(verdict: Json, run: Json) -> list[tuple[str, str]]:
-    known: list[tuple[str, Any]] = [
+    rows: list[tuple[str, Any]] = [
         ("Scenario", run.get("scenario")),
         ("Seed", run.get("seed")),
         ("Asked for", words.seconds(run["duration_s"]) if "duration_s" in run else None),
@@ -74,7 +74,7 @@ def _facts(verdict: Json, run: Json) -> list[tuple[str, str]]:
         ("Versions", _listed(run.get("versions"))),
         ("Notes", "; ".join(map(str, run.get("notes", ())))),
     ]
-    return [(name, str(value)) for name, value in known if value not in (None, "")]
+    return [(name, str(value)) for name, value in rows if value not in (None, "")]
 
 
 def _repeat(run: Json) -> str:
@@ -95,9 +95,11 @@ def _listed(value: Any) -> Any:
     return ", ".join(map(str, value)) if isinstance(value, list) else value
 
 
-def _near(nodes: Sequence[logs.NodeLog], asked: list[float], moment: float | None) -> list[tuple[str, list[logs.Line]]]:
+def _near(
+    nodes: Sequence[logs.NodeLog], distinct_moments: list[float], moment: float | None
+) -> list[tuple[str, list[logs.Line]]]:
     """Return the log lines of each node around a time, without nodes that logged nothing."""
     if moment is None:
         return []
-    index = asked.index(moment)
+    index = distinct_moments.index(moment)
     return [(node.name, node.near[index]) for node in nodes if node.near[index]]

@@ -77,12 +77,12 @@ def _draw(measures: Json) -> "Figure":
     faults = [fault for fault in measures["faults"] if fault["status"] != "skipped"]
     duration = max(1.0, measures["duration_s"])
     width = min(MAX_WIDTH_IN, max(WIDTH_IN, WIDTH_OF_FAULT_IN * len(faults)))
-    second_in = (width - MARGINS_IN) / duration
-    rows = rows_of([(fault["inject"], _label_end(fault, duration, second_in)) for fault in faults])
+    inches_per_s = (width - MARGINS_IN) / duration
+    rows = rows_of([(fault["inject"], _label_end(fault, duration, inches_per_s)) for fault in faults])
     heights = [ROW_IN * (max(rows, default=0) + 1.4), 2.4, 2.0, 1.1]
     figure = Figure(figsize=(width, sum(heights) + 0.9), layout="constrained")
-    lane, throughput, latency, reading = figure.subplots(4, 1, sharex=True, height_ratios=heights)
-    _lane(lane, faults, rows, duration)
+    fault_axes, throughput, latency, reading = figure.subplots(4, 1, sharex=True, height_ratios=heights)
+    _fault_bars(fault_axes, faults, rows, duration)
     _throughput(throughput, measures["series"])
     _latency(latency, measures["series"])
     _reading(reading, measures["series"], measures.get("queues", ()))
@@ -102,9 +102,9 @@ def _end(fault: Json, duration: float) -> float:
     return duration if fault["healed"] is None else float(fault["healed"])
 
 
-def _label_end(fault: Json, duration: float, second_in: float) -> float:
+def _label_end(fault: Json, duration: float, inches_per_s: float) -> float:
     """Return the end of the bar or of its label, whichever is later."""
-    label = fault["inject"] + len(_label(fault)) * LABEL_IN_PER_CHARACTER / second_in
+    label = fault["inject"] + len(_label(fault)) * LABEL_IN_PER_CHARACTER / inches_per_s
     return float(max(_end(fault, duration), label))
 
 
@@ -112,7 +112,7 @@ def _color(fault: Json) -> str:
     return HIT if words.fault_hit(fault) == "hit" else NOT_HIT
 
 
-def _lane(axes: "Axes", faults: Sequence[Json], rows: Sequence[int], duration: float) -> None:
+def _fault_bars(axes: "Axes", faults: Sequence[Json], rows: Sequence[int], duration: float) -> None:
     for fault, row in zip(faults, rows, strict=True):
         start, end = fault["inject"], _end(fault, duration)
         bar = axes.barh(row, end - start, left=start, height=0.86, color=_color(fault), alpha=0.45, linewidth=0)
@@ -179,8 +179,8 @@ def _limit(axes: "Axes", rates: Sequence[float]) -> None:
     usual = sorted(rates)[int(len(rates) * USUAL_SHARE)] * ROOM
     axes.set_ylim(0, min(highest, usual) * 1.05 or 1)
     if 0 < usual < highest:
-        told = f"highest: {highest:,.0f} / s"
-        axes.text(1, 1, told, transform=axes.transAxes, ha="right", va="bottom", fontsize=8, color="#555555")
+        caption = f"highest: {highest:,.0f} / s"
+        axes.text(1, 1, caption, transform=axes.transAxes, ha="right", va="bottom", fontsize=8, color="#555555")
 
 
 def _shade(all_axes: "Sequence[Axes]", faults: Sequence[Json], duration: float) -> None:

@@ -13,7 +13,7 @@ from pathlib import Path
 
 VARIABLE = "PENSTOCK_WRONG_CLOCK"
 SOURCE = Path(__file__).with_name("wrong_clock.c")
-_SKEW_NS, _ASKED = range(2)
+_SKEW_NS, _READS = range(2)
 _BYTES = 16
 
 
@@ -33,7 +33,7 @@ class FakeClock:
 
     def asked(self) -> int:
         """Return how often processes have read the clock while it was wrong."""
-        return int(self._fields[_ASKED])
+        return int(self._fields[_READS])
 
 
 def environment(clock: FakeClock) -> dict[str, str]:

@@ -52,15 +52,15 @@ class Preloads:
             return Preload()
         folder.mkdir(parents=True)
         disk = FaultyDisk(folder / "disk") if self.disk_library else None
-        fake = FakeClock(folder / "clock") if self.clock_library else None
-        return Preload(self._wrapper(disk, fake), disk, fake)
+        fake_clock = FakeClock(folder / "clock") if self.clock_library else None
+        return Preload(self._wrapper(disk, fake_clock), disk, fake_clock)
 
-    def _wrapper(self, disk: FaultyDisk | None, fake: FakeClock | None) -> tuple[str, ...]:
+    def _wrapper(self, disk: FaultyDisk | None, fake_clock: FakeClock | None) -> tuple[str, ...]:
         present = os.environ.get("LD_PRELOAD", "")
         libraries = [str(path) for path in (self.disk_library, self.clock_library) if path]
         variables = {"LD_PRELOAD": ":".join([*libraries, *([present] if present else [])])}
         variables |= faulty_disk.environment(disk) if disk else {}
-        variables |= clock.environment(fake) if fake else {}
+        variables |= clock.environment(fake_clock) if fake_clock else {}
         return ("/usr/bin/env", *(f"{name}={value}" for name, value in variables.items()))
 
 
@@ -73,17 +73,17 @@ def find(folder: Path) -> Preloads:
     disk, clock_library = None, None
     missing_disk, missing_clock = None, None
     try:
-        disk = _tried_disk(folder)
+        disk = _tested_disk_library(folder)
     except ShimError as error:
         missing_disk = str(error)
     try:
-        clock_library = _tried_clock(folder)
+        clock_library = _tested_clock_library(folder)
     except ShimError as error:
         missing_clock = str(error)
     return Preloads(disk, clock_library, missing_disk, missing_clock)
 
 
-def _tried_disk(folder: Path) -> Path:
+def _tested_disk_library(folder: Path) -> Path:
     library = compile_shim(faulty_disk.SOURCE, _preloadable(folder))
     preload = Preloads(disk_library=library).make(folder / "trial-disk")
     try:
@@ -95,7 +95,7 @@ def _tried_disk(folder: Path) -> Path:
     return library
 
 
-def _tried_clock(folder: Path) -> Path:
+def _tested_clock_library(folder: Path) -> Path:
     library = compile_shim(clock.SOURCE, _preloadable(folder))
     preload = Preloads(clock_library=library).make(folder / "trial-clock")
     try:
@@ -118,11 +118,11 @@ def _preloadable(path: Path) -> Path:
 def _run(wrapper: tuple[str, ...], code: str, *arguments: str) -> str:
     command = [*wrapper, sys.executable, "-I", "-S", "-c", code, *arguments]
     try:
-        done = subprocess.run(  # noqa: S603  this Python with code of ours
+        result = subprocess.run(  # noqa: S603  this Python with code of ours
             command, check=True, capture_output=True, text=True, timeout=TRIAL_TIMEOUT_S
         )
     except subprocess.CalledProcessError as error:
         raise ShimError(f"a process with the library loaded fails: {error.stderr.strip()[-500:]}") from error
     except (OSError, subprocess.TimeoutExpired) as error:
         raise ShimError(f"a process with the library loaded fails: {error}") from error
-    return done.stdout
+    return result.stdout

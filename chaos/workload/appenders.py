@@ -37,14 +37,14 @@ class Appender(Process):
         partition = self.rng.choice(self._partitions)
         count = self.rng.randint(1, self._options.most_values)
         is_conditional = self.rng.random() >= self._options.unconditional
-        asks = self.rng.random() < ASK_SHARE
-        if is_conditional and (asks or partition not in appending.ends):
-            await self._look(appending, admin, partition.topic)
+        must_refresh = self.rng.random() < ASK_SHARE
+        if is_conditional and (must_refresh or partition not in appending.ends):
+            await self._refresh_ends(appending, admin, partition.topic)
         expected = appending.ends.get(partition) if is_conditional else None
         if expected is not None or not is_conditional:
             await appending.append_records(partition, count, expected)
 
-    async def _look(self, appending: Appending, admin: Admin, topic: str) -> None:
+    async def _refresh_ends(self, appending: Appending, admin: Admin, topic: str) -> None:
         try:
             ends = await ask_ends(self, admin, topic, "read_uncommitted")
         except PenstockError:

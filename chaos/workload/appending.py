@@ -31,23 +31,27 @@ class Appending:
         pending = process.invoke("append", topic=topic, partition=index, values=values, expected=expected)
         records = [NewRecord(payload(value)) for value in values]
         try:
-            done = await self._producer.append(topic, index, records, expected_offset=expected, timeout=self._timeout_s)
+            deliveries = await self._producer.append(
+                topic, index, records, expected_offset=expected, timeout=self._timeout_s
+            )
         except PenstockError as error:
             self._learn_from(partition, error)
             process.refused(pending, error)
         else:
-            self._take(pending, partition, done, count)
+            self._record_success(pending, partition, deliveries, count)
 
-    def _take(self, pending: Pending, partition: TopicPartition, done: list[Delivery], count: int) -> None:
+    def _record_success(
+        self, pending: Pending, partition: TopicPartition, deliveries: list[Delivery], count: int
+    ) -> None:
         common = self._process.common
-        first = done[0].offset if done else 0
-        expected = [(*partition, first + step) for step in range(count)]
-        if [(delivery.topic, delivery.partition, delivery.offset) for delivery in done] != expected:
-            common.fault(f"{pending.process}: {count} records appended to {partition} were delivered to {done}")
+        base_offset = deliveries[0].offset if deliveries else 0
+        expected = [(*partition, base_offset + step) for step in range(count)]
+        if [(delivery.topic, delivery.partition, delivery.offset) for delivery in deliveries] != expected:
+            common.fault(f"{pending.process}: {count} records appended to {partition} were delivered to {deliveries}")
             return
-        self.ends[partition] = first + count
-        self._process.ok(pending, offset=first)
-        common.acknowledged(partition, first + count - 1)
+        self.ends[partition] = base_offset + count
+        self._process.ok(pending, offset=base_offset)
+        common.acknowledged(partition, base_offset + count - 1)
 
     def _learn_from(self, partition: TopicPartition, error: PenstockError) -> None:
         self.ends.pop(partition, None)

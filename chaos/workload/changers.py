@@ -37,7 +37,7 @@ class Changer(Process):
         super().__init__(common, host, "change", number, access)
         self._options = common.options.changers
         names = (common.topic(f"changed-{host}-{number}-{index}") for index in range(self._options.most_topics))
-        self._known: dict[str, int | None] = dict.fromkeys(names, ABSENT)
+        self._partition_counts: dict[str, int | None] = dict.fromkeys(names, ABSENT)
         """The number of partitions of each topic, or ABSENT. None means that it is not known."""
         self._fresh = common.topic(f"fresh-{host}-{number}")
         self._fresh_made = 0
@@ -53,12 +53,12 @@ class Changer(Process):
                 if self._fresh_made < self._options.most_fresh and self.rng.random() < FRESH_SHARE:
                     await self._use_fresh(admin, producer)
                 else:
-                    await self._change_one(admin, self.rng.choice(list(self._known)))
+                    await self._change_one(admin, self.rng.choice(list(self._partition_counts)))
 
     # -- topics that change
 
     async def _change_one(self, admin: Admin, name: str) -> None:
-        partitions = self._known[name]
+        partitions = self._partition_counts[name]
         if partitions == ABSENT:
             await self._create(admin, name, self.rng.randint(1, 3), self._options.replication)
         elif partitions is not None:
@@ -69,7 +69,7 @@ class Changer(Process):
                 await self._alter(admin, name)
             else:
                 await self._delete(admin, name)
-        self._known[name] = await self._describe(admin, name)
+        self._partition_counts[name] = await self._describe(admin, name)
 
     async def _create(self, admin: Admin, name: str, partitions: int, replication: int) -> bool:
         call = admin.create_topic(name, partitions, replication)

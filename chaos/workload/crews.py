@@ -36,10 +36,10 @@ class Crew(Process):
         host, access = next(iter(hosts.items()))
         super().__init__(common, host, f"{options.group}-crew", 1, access)
         self._options = options
-        around = [
+        usable_hosts = [
             (host, access) for host, access in hosts.items() if (access.kafka if options.kafka else access.bootstrap)
         ]
-        self._slots = [Slot(common, *_host_of(around, index), options) for index in range(options.count)]
+        self._slots = [Slot(common, *_host_of(usable_hosts, index), options) for index in range(options.count)]
         if options.moves_to:
             for partition in common.partitions((options.moves_to,)):
                 common.wrote(partition)
@@ -63,7 +63,7 @@ class Crew(Process):
         """See Process. At the end it drains the group if the cluster is healthy."""
         await self._live()
         await self.common.settled.wait()
-        await self._calm()
+        await self._resume_all()
         if self.common.is_sound:
             await self._drain()
         await self._leave()
@@ -74,12 +74,12 @@ class Crew(Process):
         every_s = self._options.every_s
         while await self.pause(self.rng.uniform(0.5, 1.5) * every_s if every_s else 1.0):
             if every_s:
-                await self._befall(self.rng.choice(self._slots))
+                await self._disturb(self.rng.choice(self._slots))
 
-    async def _befall(self, slot: Slot) -> None:
+    async def _disturb(self, slot: Slot) -> None:
         """Apply a random disturbance to the slot's member, or start a new member."""
         weights = self._options.upsets
-        what = self.rng.choices(list(weights), list(weights.values()))[0]
+        disturbance = self.rng.choices(list(weights), list(weights.values()))[0]
         seconds = self.rng.uniform(*self._options.freeze_s)
         stall_s, how = self.rng.uniform(*self._options.stall_s), self.rng.choice(self._options.stalls)
         life = slot.life
@@ -89,11 +89,11 @@ class Crew(Process):
             if slot.is_static:
                 self._replaced.append(life)
                 await slot.join(self._nursery)
-        elif what == "leave":
+        elif disturbance == "leave":
             life.leave()
-        elif what == "kill":
+        elif disturbance == "kill":
             life.kill()
-        elif what == "stall":
+        elif disturbance == "stall":
             life.stall(how, stall_s)
         else:
             life.freeze()
@@ -109,7 +109,7 @@ class Crew(Process):
             await self.pause(TWINS_S)
             life.leave()
 
-    async def _calm(self) -> None:
+    async def _resume_all(self) -> None:
         """Resume frozen members and fill all slots."""
         await asyncio.gather(*self._thaws)
         for slot in self._slots:
@@ -170,12 +170,13 @@ class Pace:
         if unread == []:
             return False
         for topic, partition, committed, _ in unread or []:
-            former, _ = self._moved.get((topic, partition), (-1, self._since))
-            if former != committed:
-                since = self._since if former < 0 else now
+            previous, _ = self._moved.get((topic, partition), (-1, self._since))
+            if previous != committed:
+                since = self._since if previous < 0 else now
                 self._moved[topic, partition] = committed, since
-        stuck = {(topic, partition) for topic, partition, *_ in unread or []} or {("", 0)}
-        oldest = min(self._moved.get(one, (0, self._since))[1] for one in stuck)
+        # If it is not known what is unread, a dummy partition without progress stands in.
+        unfinished = {(topic, partition) for topic, partition, *_ in unread or []} or {("", 0)}
+        oldest = min(self._moved.get(one, (0, self._since))[1] for one in unfinished)
         if self._in_turns:
             oldest = max((since for _, since in self._moved.values()), default=oldest)
         self.is_too_slow = now - self._since >= DRAIN_PATIENCE_S

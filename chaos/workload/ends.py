@@ -17,8 +17,8 @@ async def ask_ends(
 ) -> dict[int, int]:
     """Ask for the ends of a topic's partitions (default: all), record and return them. Raises PenstockError."""
     began = process.recorder.now()
-    found = await admin.list_offsets(topic, "latest", partitions=partitions, isolation=isolation)
-    for end in found:
+    offsets = await admin.list_offsets(topic, "latest", partitions=partitions, isolation=isolation)
+    for end in offsets:
         process.recorder.read(
             process.name,
             "end_offset",
@@ -29,14 +29,14 @@ async def ask_ends(
             offset=end.offset,
             leader_epoch=end.leader_epoch,
         )
-    return {end.partition: end.offset for end in found}
+    return {end.partition: end.offset for end in offsets}
 
 
 async def ask_starts(process: Process, admin: Admin, topic: str) -> dict[int, int]:
     """Ask for the starts of a topic's partitions, record and return them. Raises PenstockError."""
     began = process.recorder.now()
-    found = await admin.list_offsets(topic, "earliest")
-    for start in found:
+    offsets = await admin.list_offsets(topic, "earliest")
+    for start in offsets:
         process.recorder.read(
             process.name,
             "start_offset",
@@ -46,7 +46,7 @@ async def ask_starts(process: Process, admin: Admin, topic: str) -> dict[int, in
             offset=start.offset,
             leader_epoch=start.leader_epoch,
         )
-    return {start.partition: start.offset for start in found}
+    return {start.partition: start.offset for start in offsets}
 
 
 class EndWatcher(Process):

@@ -78,14 +78,14 @@ class FinalReader(Process):
         topics = sorted({partition.topic for partition in positions} & self._droppers)
         try:
             async with Admin(self.access.bootstrap, timeout_ms=ASK_TIMEOUT_MS) as admin:
-                found = {
+                starts = {
                     TopicPartition(topic, index): start
                     for topic in topics
                     for index, start in (await ask_starts(self, admin, topic)).items()
                 }
         except PenstockError:
             return True  # no answer: the next poll fails again
-        moved = {p: start for p, start in found.items() if p in positions and positions[p] < start}
+        moved = {p: start for p, start in starts.items() if p in positions and positions[p] < start}
         self.reading.begin(moved)
         return bool(moved)
 
@@ -120,12 +120,12 @@ class FinalReading:
             async with asyncio.timeout(patience_s):
                 await self._find_ends(ends, min(SHORT_PATIENCE_S, patience_s / 2))
                 droppers = self._common.droppers()
-                losing = {partition: end for partition, end in ends.items() if partition.topic in droppers}
-                starts = await self._find_starts(losing)
-                await asyncio.gather(*(reader.read(starts, losing) for reader in self._readers))
-                await self._find_starts(losing)
-                others = {partition: end for partition, end in ends.items() if partition not in losing}
-                await asyncio.gather(*(reader.read({}, others) for reader in self._readers))
+                dropping_ends = {partition: end for partition, end in ends.items() if partition.topic in droppers}
+                starts = await self._find_starts(dropping_ends)
+                await asyncio.gather(*(reader.read(starts, dropping_ends) for reader in self._readers))
+                await self._find_starts(dropping_ends)
+                other_ends = {partition: end for partition, end in ends.items() if partition not in dropping_ends}
+                await asyncio.gather(*(reader.read({}, other_ends) for reader in self._readers))
         except TimeoutError:
             raise FinalReadError(self._why(ends, patience_s)) from None
         for (topic, partition), end in sorted(ends.items()):
@@ -133,18 +133,18 @@ class FinalReading:
 
     async def _find_ends(self, ends: dict[TopicPartition, int], short_patience_s: float) -> None:
         """Ask for all ends until none is below an acknowledged offset, or at least twice and for this long."""
-        until_s, times = self._common.recorder.now() + short_patience_s, 0
+        until_s, rounds = self._common.recorder.now() + short_patience_s, 0
         async with Admin(self._asker.access.bootstrap, timeout_ms=ASK_TIMEOUT_MS) as admin:
             while True:
-                for topic in self._unknown_topics(ends, short=times < 2 or self._common.recorder.now() < until_s):
+                for topic in self._unknown_topics(ends, short=rounds < 2 or self._common.recorder.now() < until_s):
                     try:
-                        found = await ask_ends(self._asker, admin, topic, "read_uncommitted")
+                        offsets = await ask_ends(self._asker, admin, topic, "read_uncommitted")
                     except PenstockError as error:
                         self._last_error = str(error)
                     else:
-                        ends.update({TopicPartition(topic, index): end for index, end in found.items()})
-                times += 1
-                if not self._unknown_topics(ends, short=times < 2 or self._common.recorder.now() < until_s):
+                        ends.update({TopicPartition(topic, index): end for index, end in offsets.items()})
+                rounds += 1
+                if not self._unknown_topics(ends, short=rounds < 2 or self._common.recorder.now() < until_s):
                     return
                 await asyncio.sleep(RETRY_S)
 
@@ -155,12 +155,12 @@ class FinalReading:
             for topic in sorted({partition.topic for partition in ends}):
                 while not any(partition.topic == topic for partition in starts):
                     try:
-                        found = await ask_starts(self._asker, admin, topic)
+                        offsets = await ask_starts(self._asker, admin, topic)
                     except PenstockError as error:
                         self._last_error = str(error)
                         await asyncio.sleep(RETRY_S)
                     else:
-                        starts |= {TopicPartition(topic, index): start for index, start in found.items()}
+                        starts |= {TopicPartition(topic, index): start for index, start in offsets.items()}
         return {partition: start for partition, start in starts.items() if partition in ends}
 
     def _unknown_topics(self, ends: dict[TopicPartition, int], *, short: bool) -> list[str]:

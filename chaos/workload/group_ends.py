@@ -28,19 +28,19 @@ class GroupEnds:
         committed = await self.committed()
         if committed is None:
             return None
-        found: Unread = []
+        behind: Unread = []
         try:
             async with Admin(
                 self._access.bootstrap, timeout_ms=int(TIMEOUT_S * 1000), address_map=self._access.address_map
             ) as admin:
                 for topic in self._topics:
                     for end in await admin.list_offsets(topic, "latest"):
-                        at = committed.get((topic, end.partition), 0)
-                        if at < end.offset:
-                            found.append((topic, end.partition, at, end.offset))
+                        position = committed.get((topic, end.partition), 0)
+                        if position < end.offset:
+                            behind.append((topic, end.partition, position, end.offset))
         except PenstockError:
             return None
-        return found
+        return behind
 
     async def committed(self) -> dict[tuple[str, int], int] | None:
         """Return the committed offsets; None without an answer."""

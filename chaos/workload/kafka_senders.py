@@ -25,7 +25,7 @@ class KafkaSender(Process):
     def __init__(self, common: Common, host: str, number: int, access: Access, group: KafkaSenders) -> None:
         super().__init__(common, host, "kafka-send", number, access)
         self._group = group
-        self._under_way = 0
+        self._in_flight = 0
         self._partitions = common.partitions(group.topics)
 
     async def run(self) -> None:
@@ -52,9 +52,9 @@ class KafkaSender(Process):
     async def _end(self, producer: "Producer") -> None:
         """Wait until each record has an outcome: the library gives up after its timeout."""
         since = self.recorder.now()
-        while producer.flush(0) and self._under_way:
+        while producer.flush(0) and self._in_flight:
             if self.recorder.now() - since > self._group.delivery_timeout_ms / 1000 + self.common.patience_s:
-                raise WorkloadError(f"{self.name}: librdkafka has left {self._under_way} records without an outcome")
+                raise WorkloadError(f"{self.name}: librdkafka has left {self._in_flight} records without an outcome")
             await asyncio.sleep(TICK_S)
 
     def _send(self, producer: "Producer", partition: TopicPartition) -> None:
@@ -63,16 +63,16 @@ class KafkaSender(Process):
         pending = self.invoke(
             "send", topic=partition.topic, partition=partition.partition, value=value, acks="all", idempotent=True
         )
-        self._under_way += 1
-        told = functools.partial(self._told, pending, partition)
+        self._in_flight += 1
+        on_delivery = functools.partial(self._on_delivery, pending, partition)
         record: Any = payload(value, self.rng.randint(*self._group.sizes))
-        producer.produce(partition.topic, record, partition=partition.partition, on_delivery=told)
+        producer.produce(partition.topic, record, partition=partition.partition, on_delivery=on_delivery)
 
-    def _told(
+    def _on_delivery(
         self, pending: Pending, partition: TopicPartition, error: "KafkaError | None", message: "Message"
     ) -> None:
         """Record the outcome of a record. Called once for each."""
-        self._under_way -= 1
+        self._in_flight -= 1
         if error is not None:
             self.unknown(pending, error.name(), error.str())
             return

@@ -92,11 +92,11 @@ class Life:
             return True
         return False
 
-    async def _listen(self, reader: asyncio.StreamReader, told: Told) -> None:
+    async def _listen(self, reader: asyncio.StreamReader, handle_line: Told) -> None:
         try:
             while line := await reader.readline():
                 if line.endswith(b"\n"):  # else it was killed while writing
-                    told(json.loads(line))
+                    handle_line(json.loads(line))
         except ConnectionError:
             pass
         finally:
@@ -143,14 +143,14 @@ class Nursery:
         self._folder.cleanup()
 
     async def birth(self, plan: MemberPlan | SenderPlan | WorkersPlan, told: Told) -> Life:
-        """Start a member. Raises OSError, TimeoutError if the nursery has ended."""
+        """Start a member, whose lines go to `told`. Raises OSError, TimeoutError if the nursery has ended."""
         async with asyncio.timeout(BIRTH_PATIENCE_S):
             reader, writer = await asyncio.open_unix_connection(self._address, limit=MOST_LINE_BYTES)
             writer.write(plan.to_line())
-            first = await reader.readline()
-        if not first:
+            first_line = await reader.readline()
+        if not first_line:
             raise ConnectionResetError("the nursery has ended")
-        life = Life(reader, writer, int(json.loads(first)["pid"]), told)
+        life = Life(reader, writer, int(json.loads(first_line)["pid"]), told)
         self._lives = {one for one in self._lives if not one.is_over} | {life}
         return life
 

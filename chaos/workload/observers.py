@@ -71,10 +71,10 @@ class Observer(Process):
     def _note(self, began: float, metadata: pb.ClusterMetadata) -> None:
         controller = metadata.controller if metadata.HasField("controller") else None
         content = content_hash(metadata)
-        seen = (metadata.metadata_version, content, controller)
-        if seen == self._last:
+        state = (metadata.metadata_version, content, controller)
+        if state == self._last:
             return
-        self._last = seen
+        self._last = state
         self.recorder.read(
             self.name,
             "view",
@@ -107,9 +107,12 @@ class HealthObserver(Process):
 
 def said_in(report: pb.GetHealthResponse) -> dict[str, Any]:
     """Return what the history keeps of a health report."""
-    found = (*report.problems, *report.warnings)
-    named = {one.metadata.get(key, "") for one in found for key in ("node_id", "peer_id")}
-    for listed in (text for one in found for text in re.findall(r"\bbroker \d+|\bon brokers \[[\d, ]+", one.message)):
+    findings = (*report.problems, *report.warnings)
+    named = {one.metadata.get(key, "") for one in findings for key in ("node_id", "peer_id")}
+    # Some findings name their nodes only in the message: "broker 2", or "on brokers [1, 3]".
+    for listed in (
+        text for one in findings for text in re.findall(r"\bbroker \d+|\bon brokers \[[\d, ]+", one.message)
+    ):
         named.update(re.findall(r"\d+", listed))
     reasons = sorted({one.reason for one in report.problems})
     return {"healthy": report.healthy, "reasons": reasons, "named": sorted(map(int, filter(str.isdecimal, named)))}

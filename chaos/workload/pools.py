@@ -28,8 +28,11 @@ class WorkerProcesses(Process):
     def __init__(self, common: Common, hosts: Mapping[str, Access], options: Workers, index: int) -> None:
         self._client = options.clients[index % len(options.clients)]
         is_kafka = self._client == KAFKA_WORKER
-        around = [(host, access) for host, access in hosts.items() if (access.kafka if is_kafka else access.bootstrap)]
-        host, access = around[(index + index // len(options.clients)) % len(around)]
+        usable_hosts = [
+            (host, access) for host, access in hosts.items() if (access.kafka if is_kafka else access.bootstrap)
+        ]
+        # The shift after each round of clients keeps a client from always getting the same host.
+        host, access = usable_hosts[(index + index // len(options.clients)) % len(usable_hosts)]
         super().__init__(common, host, f"{options.queue}-workers", index + 1, access)
         self.life: Life | None = None
         self._options = options
@@ -63,20 +66,22 @@ class WorkerProcesses(Process):
             delay_s=options.delay_s,
             in_hurry=in_hurry,
         )
-        self.life = await nursery.birth(plan, partial(self._told, self.incarnation))
+        self.life = await nursery.birth(plan, partial(self._on_message, self.incarnation))
 
-    def _told(self, incarnation: int, told: dict[str, Any]) -> None:
+    def _on_message(self, incarnation: int, message: dict[str, Any]) -> None:
         """Handle a message; see penstock.chaos.member.jobs."""
-        name = f"{self._prefix}{self._first + told.pop('worker')}.{incarnation}"
-        if "f" in told:
-            self.progress.read += len(told.get("jobs", ()))
-            self.recorder.read(name, told.pop("f"), told.pop("began"), **told)
-        elif "fields" in told:
-            self._ops[name, told["settle"]] = self.recorder.invoke(name, "settle", **told["fields"])
-        elif "end" in told:
-            self.recorder.complete(self._ops.pop((name, told.pop("settle"))), name, told.pop("end"), "settle", **told)
+        name = f"{self._prefix}{self._first + message.pop('worker')}.{incarnation}"
+        if "f" in message:
+            self.progress.read += len(message.get("jobs", ()))
+            self.recorder.read(name, message.pop("f"), message.pop("began"), **message)
+        elif "fields" in message:
+            self._ops[name, message["settle"]] = self.recorder.invoke(name, "settle", **message["fields"])
+        elif "end" in message:
+            self.recorder.complete(
+                self._ops.pop((name, message.pop("settle"))), name, message.pop("end"), "settle", **message
+            )
         else:
-            self.common.fault(f"{name} ended by {told['error']}: {told['message']}")
+            self.common.fault(f"{name} ended by {message['error']}: {message['message']}")
 
 
 class Pool(Process):
@@ -113,7 +118,7 @@ class Pool(Process):
         """See Process. At the end it drains the queue if the cluster is healthy."""
         while await self.pause(self.rng.uniform(0.5, 1.5) * self._options.every_s):
             await self._fill()
-            self._befall(self.rng.choice(self._slots))
+            self._disturb(self.rng.choice(self._slots))
         await self.common.settled.wait()
         await asyncio.gather(*self._thaws)
         if self.common.is_sound:
@@ -128,7 +133,7 @@ class Pool(Process):
     async def _fill(self, *, in_hurry: bool = False) -> None:
         await asyncio.gather(*(slot.fill(self._nursery, in_hurry=in_hurry) for slot in self._slots))
 
-    def _befall(self, slot: WorkerProcesses) -> None:
+    def _disturb(self, slot: WorkerProcesses) -> None:
         weights, life = self._options.upsets, slot.life
         what = self.rng.choices(list(weights), list(weights.values()))[0]
         seconds = self.rng.uniform(*self._options.freeze_s)
@@ -151,9 +156,9 @@ class Pool(Process):
         """Wait until the queue has no open job, or makes no progress. Record which."""
         for life in self._lives():
             life.hurry()
-        began = moved = self.recorder.now()
+        began = progress_at = self.recorder.now()
         last = Standing([], {}, is_drained=False)
-        while not last.is_drained and self.recorder.now() - moved < DRAIN_BOUND_S:
+        while not last.is_drained and self.recorder.now() - progress_at < DRAIN_BOUND_S:
             if self.recorder.now() - began >= DRAIN_PATIENCE_S - LEAVE_PATIENCE_S - LETTERS_PATIENCE_S:
                 self.common.fault(f"queue {self._queue} is still worked off, but not in time: {last.counts}")
                 return
@@ -161,9 +166,9 @@ class Pool(Process):
             await self._fill(in_hurry=True)
             standing = await self._ends.standing() or last
             if _settled(standing) != _settled(last):
-                moved = self.recorder.now()
+                progress_at = self.recorder.now()
             last = standing
-        waited_s = round(self.recorder.now() - (began if last.is_drained else moved), 3)
+        waited_s = round(self.recorder.now() - (began if last.is_drained else progress_at), 3)
         fields = {"drained": last.is_drained, "waited_s": waited_s, "ends": last.ends, "counts": last.counts}
         self.recorder.note("runner", "queue_drained", queue=self._queue, **fields)
 

@@ -49,12 +49,13 @@ class Preparer(Process):
             topic = await admin.create_topic(name, plan.partitions, plan.replication, plan.config)
         except PenstockError as error:
             self._last_error = str(error)
-            before = self.name
+            name_before = self.name
             self.refused(pending, error)
             if isinstance(error, TopicExistsError) and self._may_have_created:
                 return True  # an earlier attempt created it, but its answer was lost
-            self._may_have_created = self._may_have_created or self.name != before
-            if self.name == before and not is_retriable(error):
+            # `refused` gives the process a new name if the outcome is unknown.
+            self._may_have_created = self._may_have_created or self.name != name_before
+            if self.name == name_before and not is_retriable(error):
                 raise WorkloadError(f"topic {name!r} cannot be created: {error}") from error
             return False
         self.ok(pending, topic_id=topic.topic_id.hex())

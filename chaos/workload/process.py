@@ -80,6 +80,7 @@ class Common:
     is_sound: bool = False
     """Valid when `settled` is set: all faults are healed and the cluster is healthy."""
     faults: list[str] = field(default_factory=list)
+    """Errors of the workload or its clients, not injected faults."""
     patience_s: float = 30.0
     """How long operations in flight may take when the workload stops."""
 

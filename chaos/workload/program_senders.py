@@ -27,15 +27,15 @@ class ProgramSender(Process):
         self._partitions = common.partitions(self._options.topics)
         self._pending: dict[int, tuple[Pending, TopicPartition]] = {}
         self._has_answered = False
-        self._ends = 0.0
+        self._kill_at = 0.0
         """When the present program is killed."""
 
     async def run(self) -> None:
         """See Process."""
         async with Nursery() as nursery:
             while not self.is_stopping:
-                life = await nursery.birth(self._plan(), self._told)
-                self._ends = self.recorder.now() + FIRST_ANSWER_S
+                life = await nursery.birth(self._plan(), self._on_line)
+                self._kill_at = self.recorder.now() + FIRST_ANSWER_S
                 self._has_answered = False
                 while await self.pause(1 / self._options.rate) and not self._is_due(life):
                     self._send(life)
@@ -44,7 +44,7 @@ class ProgramSender(Process):
                 await self._end(life)
 
     def _is_due(self, life: Life) -> bool:
-        return life.is_over or self.recorder.now() >= self._ends
+        return life.is_over or self.recorder.now() >= self._kill_at
 
     def _send(self, life: Life) -> None:
         if len(self._pending) >= self._options.most_under_way:
@@ -75,14 +75,14 @@ class ProgramSender(Process):
         program = prepare.command(self._client)
         return SenderPlan(self.access.kafka, self.recorder.zero, self._client, program)
 
-    def _told(self, line: dict[str, Any]) -> None:
+    def _on_line(self, line: dict[str, Any]) -> None:
         """Handle a line; see penstock.chaos.programs."""
         if "sent" not in line:
             if line.get("fatal"):
                 self.common.fault(f"{self.name} ended by {line['error']}: {line['message']}")
             return
         if not self._has_answered:
-            self._has_answered, self._ends = True, self.soon(self._options.kill_every_s)
+            self._has_answered, self._kill_at = True, self.soon(self._options.kill_every_s)
         pending, partition = self._pending.pop(line["sent"])
         if line.get("offset", -1) >= 0:
             self.ok(pending, offset=line["offset"], leader_epoch=-1)

@@ -19,6 +19,7 @@ TIMEOUT_S = 10.0
 RETRY_S = 0.25
 LETTER_HEADER = "penstock.dead-letter."
 COUNTS = ("waiting", "leased", "dying", "done", "given_up", "expired", "purged", "vanished")
+"""The counters of jobs in a queue's summary."""
 
 
 class Standing(NamedTuple):
@@ -45,14 +46,14 @@ class QueueEnds:
     async def create(self) -> None:
         """Create the queue, wait until its coordinator answers, and record its settings."""
         options, began = self._options, self._process.recorder.now()
-        named: dict[str, Any] = {"max_deliveries": options.max_deliveries, "ordered": options.ordered}
-        named["dead_letter_topic"] = self._dead
-        request = pb.CreateQueueRequest(queue=self._queue, topics=self._topics, settings=pb.QueueSettings(**named))
+        settings: dict[str, Any] = {"max_deliveries": options.max_deliveries, "ordered": options.ordered}
+        settings["dead_letter_topic"] = self._dead
+        request = pb.CreateQueueRequest(queue=self._queue, topics=self._topics, settings=pb.QueueSettings(**settings))
         request.settings.lease.FromTimedelta(timedelta(seconds=options.lease_s))
         while await self.standing() is None:
             await self._ask("CreateQueue", request)
             await asyncio.sleep(RETRY_S)
-        self._note("queue", began, topics=self._topics, lease_s=options.lease_s, **named)
+        self._note("queue", began, topics=self._topics, lease_s=options.lease_s, **settings)
 
     async def standing(self) -> Standing | None:
         """Return the queue's progress, or None if no node answers."""
@@ -64,8 +65,8 @@ class QueueEnds:
             return None
         counts = {name: getattr(described.summary.counts, name) for name in COUNTS}
         starts = {(one.topic, one.partition): one.start_offset for one in described.partitions}
-        is_through = all(starts.get((topic, partition), 0) >= end for topic, partition, end in ends)
-        return Standing(ends, counts, is_through and not counts["leased"] and not counts["dying"])
+        is_at_ends = all(starts.get((topic, partition), 0) >= end for topic, partition, end in ends)
+        return Standing(ends, counts, is_at_ends and not counts["leased"] and not counts["dying"])
 
     async def note_letters(self) -> None:
         """Record all dead letters."""
@@ -121,6 +122,6 @@ class QueueEnds:
 
 
 def _row(letter: Record) -> list[Any]:
-    told = {name.removeprefix(LETTER_HEADER): (value or b"").decode() for name, value in letter.headers}
-    origin = told["topic"], int(told["partition"]), int(told["offset"])
-    return [letter.offset, *origin, value_of(letter.value), int(told["attempts"])]
+    headers = {name.removeprefix(LETTER_HEADER): (value or b"").decode() for name, value in letter.headers}
+    origin = headers["topic"], int(headers["partition"]), int(headers["offset"])
+    return [letter.offset, *origin, value_of(letter.value), int(headers["attempts"])]

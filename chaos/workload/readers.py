@@ -55,14 +55,14 @@ class Reader(Process):
     async def _go_back(self, consumer: Consumer) -> None:
         """Choose a partition and move back to an earlier position."""
         partition = self.rng.choice(list(self._reading.positions))
-        back = self.rng.randint(0, self._options.seek_back)
-        to = max(0, self._reading.positions[partition] - back)
+        distance = self.rng.randint(0, self._options.seek_back)
+        position = max(0, self._reading.positions[partition] - distance)
         if self.rng.random() < BEGINNING_SHARE:
-            to = 0
-        await consumer.seek(partition, to)
-        self._reading.begin({partition: to})
+            position = 0
+        await consumer.seek(partition, position)
+        self._reading.begin({partition: position})
 
     def _choose(self) -> list[TopicPartition]:
-        every = self.common.partitions(self._options.topics)
-        count = max(1, round(self._options.share * len(every)))
-        return sorted(self.rng.sample(every, min(count, len(every))))
+        partitions = self.common.partitions(self._options.topics)
+        count = max(1, round(self._options.share * len(partitions)))
+        return sorted(self.rng.sample(partitions, min(count, len(partitions))))

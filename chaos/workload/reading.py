@@ -89,15 +89,15 @@ class Reading:
         return len(records)
 
     def _reads(self, consumer: Consumer, records: Iterable[Record]) -> list[dict[str, Any]]:
-        given: dict[TopicPartition, list[tuple[int, int, int]]] = {}
+        rows_by_partition: dict[TopicPartition, list[tuple[int, int, int]]] = {}
         for topic, index, offset, _, _, value, headers, leader_epoch in records:
-            rows = given.setdefault(TopicPartition(topic, index), [])
+            rows = rows_by_partition.setdefault(TopicPartition(topic, index), [])
             rows.append((offset, value_of(value, headers), leader_epoch))
         reads = []
         for partition, before in self.positions.items():
             after = consumer.position(partition)
-            if after != before or partition in given:
-                rows = given.get(partition, [])
+            if after != before or partition in rows_by_partition:
+                rows = rows_by_partition.get(partition, [])
                 partition_fields = {"topic": partition.topic, "partition": partition.partition}
                 reads.append({**partition_fields, "from": before, "to": after, "records": rows})
                 self.positions[partition] = after

@@ -46,19 +46,19 @@ class _Program:
         """What a writer has sent without an outcome."""
         self._plan = plan
         self._common = common
-        self._born = 0.0
+        self._started_at = 0.0
 
     async def revive(self, nursery: Nursery) -> None:
         """Start its process unless it runs."""
         if self.life is None or self.life.is_over:
             self.under_way.clear()
-            self._born = self._common.recorder.now()
-            self.life = await nursery.birth(self._plan, self._told)
+            self._started_at = self._common.recorder.now()
+            self.life = await nursery.birth(self._plan, self._on_line)
 
     def end_if_stuck(self, round_began: float) -> None:
         """End the process if the round has waited too long for it. See STUCK_S."""
         waited_s = self._common.recorder.now() - round_began
-        if self.life is None or self._born >= round_began or waited_s < STUCK_S.get(self._plan.client, math.inf):
+        if self.life is None or self._started_at >= round_began or waited_s < STUCK_S.get(self._plan.client, math.inf):
             return
         if isinstance(self._plan, SenderPlan):
             self.life.kill()
@@ -71,21 +71,21 @@ class _Program:
             self.under_way.add(value)
             self.life.send(value, partition)
 
-    def _told(self, line: dict[str, Any]) -> None:
+    def _on_line(self, line: dict[str, Any]) -> None:
         """Handle a line; see penstock.chaos.member.voice."""
         self._common.recorder.note(self.name, "remade_told", line=line)
         if "sent" in line:
             self.under_way.discard(line["sent"])
             if line.get("offset", -1) >= 0:
                 self.values.add(line["sent"])
-            elif self._is_lost(line) and self.life is not None:
+            elif self._refuses_new_topic(line) and self.life is not None:
                 self.life.kill()
-        elif line.get("fatal") and not self._is_lost(line):
+        elif line.get("fatal") and not self._refuses_new_topic(line):
             self._common.fault(f"{self.name} ended by {line['error']}: {line['message']}")
         for read in line.get("reads", ()):
             self.values.update(value for _, value, _ in read["records"])
 
-    def _is_lost(self, line: Mapping[str, Any]) -> bool:
+    def _refuses_new_topic(self, line: Mapping[str, Any]) -> bool:
         """Whether the line has an error by which the client refuses to switch to the new topic. See AS_WITH_KAFKA."""
         return line.get("error") in AS_WITH_KAFKA.get(self._plan.client, ())
 
@@ -105,7 +105,7 @@ class Remaker(Process):
         plans = [self._reading(number, *reader, of_kafka) for number, reader in enumerate(options.readers, 1)]
         self._readers = [_Program(plan.group, plan, common) for plan in plans]
         self._nursery = Nursery()
-        self._sound_since: float | None = None
+        self._settled_since: float | None = None
 
     async def run(self) -> None:
         """See Process. The last round ends when the cluster is healthy."""
@@ -131,13 +131,13 @@ class Remaker(Process):
             partitions, replication = self._options.partitions, self._options.replication
             pending = self.invoke("create_topic", topic=self._topic, partitions=partitions, replication=replication)
             try:
-                made = await admin.create_topic(self._topic, partitions, replication)
+                created = await admin.create_topic(self._topic, partitions, replication)
             except PenstockError as error:
                 self.refused(pending, error)
                 await self.pause(LOOK_S)
             else:
-                self.ok(pending, topic_id=made.topic_id.hex())
-                return made.topic_id
+                self.ok(pending, topic_id=created.topic_id.hex())
+                return created.topic_id
         return None
 
     async def _round(self, admin: Admin, topic_id: bytes) -> None:
@@ -173,9 +173,9 @@ class Remaker(Process):
 
     def _is_overdue(self) -> bool:
         """Whether DRAIN_BOUND_S has passed since the workload stopped writing."""
-        if self._sound_since is None and self.common.settled.is_set():
-            self._sound_since = self.recorder.now()
-        return self._sound_since is not None and self.recorder.now() - self._sound_since >= DRAIN_BOUND_S
+        if self._settled_since is None and self.common.settled.is_set():
+            self._settled_since = self.recorder.now()
+        return self._settled_since is not None and self.recorder.now() - self._settled_since >= DRAIN_BOUND_S
 
     async def _exists(self, admin: Admin, topic_id: bytes) -> bool:
         """Whether the topic may still be there. A deletion of unknown outcome can come late, and hit the next one."""

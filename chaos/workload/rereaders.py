@@ -47,8 +47,8 @@ class Rereader(Process):
     async def _begin(self, admin: Admin) -> None:
         starts: dict[TopicPartition, int] = {}
         for topic in self._topics:
-            found = await ask_starts(self, admin, topic)
-            starts |= {TopicPartition(topic, index): start for index, start in found.items()}
+            offsets = await ask_starts(self, admin, topic)
+            starts |= {TopicPartition(topic, index): start for index, start in offsets.items()}
         self._reading.begin(starts)
 
     async def _read(self, consumer: Consumer) -> None:

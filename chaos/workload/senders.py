@@ -52,10 +52,10 @@ class Sender(Process):
         """See Process."""
         await self.pause(self.rng.uniform(0, TICK_S))  # senders tick at different times
         while not self.is_stopping:
-            await self._live()
+            await self._run_producer()
             self.next_life()
 
-    async def _live(self) -> None:
+    async def _run_producer(self) -> None:
         """Send with one producer until it is abandoned or the workload stops."""
         producer = Producer(self.access.bootstrap, **self._producer_options())
         await producer.open()
@@ -82,10 +82,10 @@ class Sender(Process):
                 return
 
     def _send_due(self, producer: Producer) -> None:
-        most = min(MOST_LATE_S * self._group.rate + 1, self._group.most_under_way - self.under_way)
+        limit = min(MOST_LATE_S * self._group.rate + 1, self._group.most_under_way - self.under_way)
         count = int(self._due)
         self._due -= count
-        sent = max(0, min(count, int(most)))
+        sent = max(0, min(count, int(limit)))
         self.progress.skipped += count - sent
         self._send_burst(producer, (sent + 1) // 2)
         self._send_burst(producer, sent // 2)
@@ -121,10 +121,10 @@ class Sender(Process):
                 key=target.key,
                 headers=tuple(headers),
                 partition=None if target.key is not None else partition,
-                on_delivery=functools.partial(self._told, pending, target.partition),
+                on_delivery=functools.partial(self._on_delivery, pending, target.partition),
             )
         except PenstockError as error:  # the producer refused the record
-            self._told(pending, target.partition, None, error)
+            self._on_delivery(pending, target.partition, None, error)
 
     def _dropping_fields(self, target: _Target, record: bytes | None) -> dict[str, Any]:
         """Return additional history fields for records that may be deleted."""
@@ -137,7 +137,7 @@ class Sender(Process):
             fields["tombstone"] = True
         return fields
 
-    def _told(
+    def _on_delivery(
         self, pending: Pending, partition: TopicPartition, delivery: Delivery | None, error: PenstockError | None
     ) -> None:
         """Record the outcome of a record. Called once for each."""

@@ -98,7 +98,7 @@ class _MessageRecorder:
         """The history's `op` of each commit, by the member's number."""
 
     def take(self, told: dict[str, Any]) -> None:
-        """Handle a message; see penstock.chaos.member.voice."""
+        """Handle `told`, a message of the member; see penstock.chaos.member.voice."""
         recorder = self._slot.recorder
         if "f" in told:
             fields = {name: value for name, value in told.items() if name not in NOT_HISTORY}
@@ -109,8 +109,8 @@ class _MessageRecorder:
         elif "fields" in told:
             self._ops[told["commit"]] = recorder.invoke(self._name, "group_commit", **told["fields"])
         elif "end" in told:
-            why = {name: told[name] for name in ("error", "message") if name in told}
-            recorder.complete(self._ops.pop(told["commit"]), self._name, told["end"], "group_commit", **why)
+            error_fields = {name: told[name] for name in ("error", "message") if name in told}
+            recorder.complete(self._ops.pop(told["commit"]), self._name, told["end"], "group_commit", **error_fields)
         else:
             error = f"{told['error']}: {told['message']}"
             self._slot.note_error(self._name, error, is_fatal=told.get("fatal", False))

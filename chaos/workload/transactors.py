@@ -30,20 +30,22 @@ class _Batch:
     def send(self, transaction: Transaction) -> None:
         """Send all records. Raises PenstockError."""
         for partition, value in self.rows:
-            told = partial(self._told, value)
-            transaction.send_nowait(partition.topic, payload(value), partition=partition.partition, on_delivery=told)
+            on_delivery = partial(self._on_delivery, value)
+            transaction.send_nowait(
+                partition.topic, payload(value), partition=partition.partition, on_delivery=on_delivery
+            )
 
-    def _told(self, value: int, delivery: Delivery | None, error: PenstockError | None) -> None:
+    def _on_delivery(self, value: int, delivery: Delivery | None, error: PenstockError | None) -> None:
         """Note a delivery. The end of the transaction reports errors."""
         if error is None and delivery is not None:
             self._deliveries[value] = delivery
 
     def delivered(self) -> dict[str, list[int]]:
         """Return the fields of a committed transaction."""
-        found = [self._deliveries[value] for _, value in self.rows]
+        deliveries = [self._deliveries[value] for _, value in self.rows]
         return {
-            "offsets": [delivery.offset for delivery in found],
-            "leader_epochs": [delivery.leader_epoch for delivery in found],
+            "offsets": [delivery.offset for delivery in deliveries],
+            "leader_epochs": [delivery.leader_epoch for delivery in deliveries],
         }
 
 
@@ -111,31 +113,31 @@ class Transactor(Process):
         """Write one transaction. Return False if this producer can begin no other one."""
         pending, batch = self._begin()
         aborts = self.rng.random() < self._options.aborted
-        asked = None
+        commit_at = None
         try:
             async with producer.transaction() as transaction:
                 batch.send(transaction)
                 if aborts:
                     await transaction.abort()
-                asked = self.recorder.now()
+                commit_at = self.recorder.now()
         except PenstockError as error:
-            return self._failed(pending, error, asked)
+            return self._failed(pending, error, commit_at)
         if aborts:
             self.failed(pending, ABORTED, "aborted by the program")
         else:
-            self._committed(pending, batch, asked)
+            self._committed(pending, batch, commit_at)
         return True
 
-    def _failed(self, pending: Pending, error: PenstockError, asked: float | None) -> bool:
+    def _failed(self, pending: Pending, error: PenstockError, commit_at: float | None) -> bool:
         if is_unknown(error) or isinstance(error, ProducerFencedError):
             # a commit whose answer was lost is answered as fenced after the next instance has taken over
-            self.unknown(pending, error.reason.name, error.message, **_asked(asked))
+            self.unknown(pending, error.reason.name, error.message, **_asked(commit_at))
             return False
         self.failed(pending, error.reason.name, error.message)
         return True
 
-    def _committed(self, pending: Pending, batch: _Batch, asked: float | None, **fields: bool) -> None:
-        self.ok(pending, **batch.delivered(), **_asked(asked), **fields)
+    def _committed(self, pending: Pending, batch: _Batch, commit_at: float | None, **fields: bool) -> None:
+        self.ok(pending, **batch.delivered(), **_asked(commit_at), **fields)
         for (partition, _), offset in zip(batch.rows, batch.delivered()["offsets"], strict=True):
             self.common.acknowledged(partition, offset)
 
@@ -161,7 +163,7 @@ class Transactor(Process):
         return successor
 
     async def _commit_too_late(self, transaction: Transaction, pending: Pending, batch: _Batch) -> None:
-        asked = self.recorder.now()
+        commit_at = self.recorder.now()
         try:
             async with asyncio.timeout(self.common.patience_s):
                 await transaction.__aexit__(None, None, None)
@@ -170,7 +172,7 @@ class Transactor(Process):
         except TimeoutError:
             self.failed(pending, ABORTED, "it ended with the takeover, and the program was not told in time")
         else:
-            self._committed(pending, batch, asked, replaced=True)
+            self._committed(pending, batch, commit_at, replaced=True)
 
 
 def _asked(at: float | None) -> dict[str, float]:

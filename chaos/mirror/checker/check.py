@@ -53,14 +53,14 @@ def has_mirror(history: Path) -> bool:
 def check(history: Path) -> Verdict:
     """Check a run by its history. Raises HistoryError if the file is not a history, OSError."""
     facts = facts_of(entries(history))
-    found = {one.kind: anomalies for one in CHECKS if (anomalies := list(one.find(facts)))}
+    by_kind = {one.kind: anomalies for one in CHECKS if (anomalies := list(one.find(facts)))}
     for anomaly in _of_health(history):
-        found.setdefault(anomaly.kind, []).append(anomaly)
+        by_kind.setdefault(anomaly.kind, []).append(anomaly)
     reasons = tuple(_reasons(facts))
     return Verdict(
-        False if found else None if reasons else True,
-        tuple(one for anomalies in found.values() for one in anomalies[:EXAMPLES]),
-        {kind: len(anomalies) for kind, anomalies in found.items()},
+        False if by_kind else None if reasons else True,
+        tuple(one for anomalies in by_kind.values() for one in anomalies[:EXAMPLES]),
+        {kind: len(anomalies) for kind, anomalies in by_kind.items()},
         dict(Counter(one.why for one in records.absent(facts) if one.why != records.MISSING)),
         facts.counts(),
         reasons,
@@ -69,10 +69,10 @@ def check(history: Path) -> Verdict:
 
 def _of_health(history: Path) -> Iterator[Anomaly]:
     """Check the health reports of each cluster, leaving out the lines of the other cluster's clients."""
-    for other in (SOURCE, TARGET):
+    for other_cluster in (SOURCE, TARGET):
         facts = Facts()
         for line, entry in enumerate(entries(history), 1):
-            if host_of(entry["process"]) != other and entry["f"] in ("send", "fault", "health"):
+            if host_of(entry["process"]) != other_cluster and entry["f"] in ("send", "fault", "health"):
                 facts.course.feed(entry, line)
         yield from (*FalseGreen().find(facts), *FalseRed().find(facts))
 
@@ -95,10 +95,12 @@ def _reasons(facts: MirrorFacts) -> Iterator[str]:
 
 def _copied_under_faults(facts: MirrorFacts) -> bool:
     """Whether the copy has grown after a fault with an effect had begun, and before the last one was healed."""
-    hit = {entry["id"]: entry["time"] for entry in facts.lines["fault"] if entry.get("hit")}
-    begun = [entry["time"] for entry in facts.lines["fault"] if entry["id"] in hit]
-    if not hit:
+    healed_at = {entry["id"]: entry["time"] for entry in facts.lines["fault"] if entry.get("hit")}
+    begun = [entry["time"] for entry in facts.lines["fault"] if entry["id"] in healed_at]
+    if not healed_at:
         return False
-    until = min([max(hit.values()), *(call.invoke["time"] for call in facts.calls["promote"])])
-    seen = [entry for entry in facts.lines["copied"] if min(begun) <= entry["began"] and entry["time"] <= until]
-    return any(earlier < later for earlier, later in pairwise(sum(end for *_, end in one["ends"]) for one in seen))
+    until = min([max(healed_at.values()), *(call.invoke["time"] for call in facts.calls["promote"])])
+    observations = [entry for entry in facts.lines["copied"] if min(begun) <= entry["began"] and entry["time"] <= until]
+    return any(
+        earlier < later for earlier, later in pairwise(sum(end for *_, end in one["ends"]) for one in observations)
+    )

@@ -140,8 +140,11 @@ class MirrorFacts:
     @cached_property
     def committed(self) -> dict[str, dict[Partition, dict[int, Known]]]:
         """What was written to each cluster and committed, by offset: it was acknowledged, or is there in the end."""
-        found: dict[str, dict[Partition, dict[int, Known]]] = {SOURCE: defaultdict(dict), TARGET: defaultdict(dict)}
-        for cluster, partitions in found.items():
+        by_cluster: dict[str, dict[Partition, dict[int, Known]]] = {
+            SOURCE: defaultdict(dict),
+            TARGET: defaultdict(dict),
+        }
+        for cluster, partitions in by_cluster.items():
             for partition, log in self.logs[cluster, COMMITTED].items():
                 for one in log.records.values():
                     if self.is_written_at(cluster, one.value):
@@ -149,8 +152,8 @@ class MirrorFacts:
         for value, partition, offset, call in self.writes.values():
             if offset is not None:
                 known = Known(value, call.invoke.get("key"), call.invoke.get("tombstone", False))
-                found[call.cluster][partition][offset] = known
-        return found
+                by_cluster[call.cluster][partition][offset] = known
+        return by_cluster
 
     @cached_property
     def copy_ends(self) -> dict[Partition, int]:
@@ -158,17 +161,17 @@ class MirrorFacts:
         ends = {partition: log.end for partition, log in self.logs[TARGET, UNCOMMITTED].items()}
         for entry in self.lines["copy_ended"]:
             ends |= {(topic, index): end for topic, index, end in entry["ends"]}
-        for partition, own in self.committed[TARGET].items():
-            ends[partition] = min([*own, ends.get(partition, 0)])
+        for partition, written_there in self.committed[TARGET].items():
+            ends[partition] = min([*written_there, ends.get(partition, 0)])
         return ends
 
     def trimmed_below(self, *outcomes: str) -> dict[Partition, int]:
         """Return how far trims with these outcomes reach."""
-        found: dict[Partition, int] = defaultdict(int)
+        offsets: dict[Partition, int] = defaultdict(int)
         for trim in (call.invoke for call in self.calls["trim"] if call.outcome in outcomes):
             partition = trim["topic"], trim["partition"]
-            found[partition] = max(found[partition], trim["before"])
-        return found
+            offsets[partition] = max(offsets[partition], trim["before"])
+        return offsets
 
     def counts(self) -> dict[str, dict[str, int]]:
         """Count the operations by function and outcome."""
@@ -178,14 +181,14 @@ class MirrorFacts:
 
 def facts_of(history: Iterable[Entry]) -> MirrorFacts:
     """Read a history. Raises HistoryError."""
-    facts, begun = MirrorFacts(), {}
+    facts, open_calls = MirrorFacts(), {}
     for number, entry in enumerate(history, 1):
         try:
             if entry["type"] == "invoke":
-                begun[entry["op"]] = Call(entry)
-                facts.calls[entry["f"]].append(begun[entry["op"]])
+                open_calls[entry["op"]] = Call(entry)
+                facts.calls[entry["f"]].append(open_calls[entry["op"]])
             elif "op" in entry:
-                begun.pop(entry["op"]).end = entry
+                open_calls.pop(entry["op"]).end = entry
             elif entry["f"] == "final_log":
                 log = Log(entry["start"], entry["end"], {row[0]: Stored(*row) for row in entry["records"]})
                 facts.logs[host_of(entry["process"]), entry["isolation"]][entry["topic"], entry["partition"]] = log

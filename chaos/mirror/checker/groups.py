@@ -24,13 +24,13 @@ class GroupSkips:
         """As Check."""
         for ended in facts.lines["group_ended"]:
             group = ended["group"]
-            got = {row[3] for poll in facts.lines["consumed"] if poll["group"] == group for row in poll["records"]}
+            consumed = {row[3] for poll in facts.lines["consumed"] if poll["group"] == group for row in poll["records"]}
             for partition, log in facts.logs[TARGET, COMMITTED].items():
                 if partition[0] not in facts.lines["mirror"][0]["groups"][group]:
                     continue
                 is_compacted = partition[0] in facts.compacted
-                lasting = {one.key if is_compacted else one.offset: one for one in log.records.values()}
-                for one in (one for one in lasting.values() if one.value not in got):
+                due_records = {one.key if is_compacted else one.offset: one for one in log.records.values()}
+                for one in (one for one in due_records.values() if one.value not in consumed):
                     text = f"group {group} never got value {one.value} at offset {one.offset}"
                     yield anomaly(self.kind, text, partition, *facts.operations_of(one.value))
 
@@ -57,16 +57,16 @@ class GroupRepeats:
         polls = (poll for poll in facts.lines["consumed"] if host_of(poll["process"]) == TARGET)
         for poll in sorted(polls, key=lambda poll: poll["began"]):
             while commits and commits[-1].ended <= poll["began"]:
-                self._note(highest[commits[-1].invoke["group"]], commits.pop())
-            first = {(topic, index): offset for topic, index, offset, _ in reversed(poll["records"])}
+                self._raise_highest(highest[commits[-1].invoke["group"]], commits.pop())
+            first_offsets = {(topic, index): offset for topic, index, offset, _ in reversed(poll["records"])}
             for partition, (committed, call) in highest[poll["group"]].items():
-                if (offset := first.get(partition, committed)) < committed:
+                if (offset := first_offsets.get(partition, committed)) < committed:
                     text = (
                         f"group {poll['group']} got offset {offset} after committing {committed} at the {call.cluster}"
                     )
                     yield anomaly(self.kind, text, partition, call.operation, operation_of(poll))
 
-    def _note(self, highest: dict[Partition, tuple[int, Call]], commit: Call) -> None:
+    def _raise_highest(self, highest: dict[Partition, tuple[int, Call]], commit: Call) -> None:
         for topic, index, offset in commit.invoke["offsets"]:
             if (topic, index) not in highest or highest[topic, index][0] < offset:
                 highest[topic, index] = offset, commit

@@ -23,9 +23,9 @@ class EarlyWrite:
     def find(self, facts: MirrorFacts) -> Iterator[Anomaly]:
         """As Check."""
         began = min((call.invoke["time"] for call in facts.calls["promote"]), default=float("inf"))
-        for partition, own in list(facts.committed[TARGET].items()):
+        for partition, written_there in list(facts.committed[TARGET].items()):
             source_end = facts.log(SOURCE, partition).end if facts.is_whole else 0
-            for offset, one in sorted(own.items()):
+            for offset, one in sorted(written_there.items()):
                 call, text = facts.writes[one.value].call, f"value {one.value} was written to offset {offset}"
                 if call.outcome == "ok" and call.ended < began:
                     yield anomaly(self.kind, f"{text} before any promotion", partition, call.operation)

@@ -34,10 +34,10 @@ def absent(facts: MirrorFacts) -> Iterator[Absent]:
     trimmed = facts.trimmed_below("ok", "info")
     for cluster, partitions in facts.committed.items():
         for partition, known in list(partitions.items()):
-            there = {one.value for one in facts.log(TARGET, partition).records.values()}
+            target_values = {one.value for one in facts.log(TARGET, partition).records.values()}
             replaced = _replaced(facts, cluster, partition)
             for offset, one in sorted(known.items()):
-                if one.value in there:
+                if one.value in target_values:
                     continue
                 why = MISSING
                 if cluster == SOURCE and offset < trimmed[partition]:
@@ -54,9 +54,9 @@ def _replaced(facts: MirrorFacts, cluster: str, partition: Partition) -> set[int
     if partition[0] not in facts.compacted:
         return set()
     known = facts.committed[cluster][partition]
-    last = {one.key: offset for offset, one in sorted(known.items())}
-    later = {one.key for one in facts.committed[TARGET][partition].values()} if cluster == SOURCE else set()
-    return {offset for offset, one in known.items() if offset < last[one.key] or one.key in later}
+    last_offsets = {one.key: offset for offset, one in sorted(known.items())}
+    rewritten_keys = {one.key for one in facts.committed[TARGET][partition].values()} if cluster == SOURCE else set()
+    return {offset for offset, one in known.items() if offset < last_offsets[one.key] or one.key in rewritten_keys}
 
 
 def _of_source(facts: MirrorFacts) -> Iterator[tuple[Partition, Stored]]:
@@ -188,10 +188,10 @@ class DeletedKeyLives:
                 yield from self._find(facts, partition, known)
 
     def _find(self, facts: MirrorFacts, partition: Partition, known: dict[int, Known]) -> Iterator[Anomaly]:
-        here = {one.key: one for one in facts.log(TARGET, partition).records.values()}
+        at_target = {one.key: one for one in facts.log(TARGET, partition).records.values()}
         for key, (offset, last) in {one.key: (offset, one) for offset, one in sorted(known.items())}.items():
             is_covered = facts.is_whole or offset < facts.copy_ends.get(partition, 0)
-            living = here.get(key)
+            living = at_target.get(key)
             if last.is_tombstone and is_covered and living and living.crc is not None and living.offset < offset:
                 text = f"key {key!r} was deleted at offset {offset}, but has the value of offset {living.offset}"
                 yield anomaly(self.kind, text, partition, *facts.operations_of(last.value))
