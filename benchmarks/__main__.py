@@ -159,7 +159,7 @@ def _report(asked: argparse.Namespace) -> int:
     soak = report.read_soak(asked.soak)
     files = []
     if asked.into:
-        files += report.write_into(asked.into, summary, soak)
+        files += report.write_into(asked.into, summary)
     if asked.out:
         files += report.write_folder(summary, asked.out, soak)
     if files:

@@ -6,7 +6,7 @@ from typing import Any
 
 from benchmarks import plots
 from benchmarks.summary import Summary
-from benchmarks.table import machine_lines, tables
+from benchmarks.table import machine_lines, published_tables, tables
 
 BEGIN = "<!-- results: written by `python -m benchmarks report RESULTS.json --into` this file; do not edit -->"
 END = "<!-- results end -->"
@@ -30,18 +30,14 @@ def write_folder(summary: Summary, folder: Path, soak: dict[str, Any] | None = N
     return [report, *plots.draw(summary, folder)]
 
 
-def markdown(summary: Summary, folder: str, drawn: list[Path], soak: dict[str, Any] | None = None) -> str:
-    """Return the report as Markdown. `folder`: where the plots are, relative to the document.
-
-    The tables of ratios and aims are left out: they follow from the figures.
-    """
+def markdown(summary: Summary, folder: str, drawn: list[Path]) -> str:
+    """Return the report as Markdown. `folder`: where the plots are, relative to the document."""
     lines = ["Machine and software:", "", *(f"- {line}" for line in machine_lines(summary))]
     lines += ["", *(f"![{plots.CAPTIONS[file.stem]}]({folder}/{file.name})\n" for file in drawn)]
-    shown = [table for table in tables(summary, soak) if not table.title.startswith(("Ratio to ", "Aims"))]
-    return "\n".join(lines) + "\n" + "\n\n".join(table.markdown() for table in shown)
+    return "\n".join(lines) + "\n" + "\n\n".join(table.markdown() for table in published_tables(summary))
 
 
-def write_into(document: Path, summary: Summary, soak: dict[str, Any] | None = None) -> list[Path]:
+def write_into(document: Path, summary: Summary) -> list[Path]:
     """Replace the text between BEGIN and END. Plots go to a folder named after the document. Raises ReportError."""
     before = document.read_text()
     if before.count(BEGIN) != 1 or before.count(END) != 1 or before.index(BEGIN) > before.index(END):
@@ -50,7 +46,7 @@ def write_into(document: Path, summary: Summary, soak: dict[str, Any] | None = N
     _, _, tail = rest.partition(END)
     folder = document.with_suffix("")
     drawn = plots.draw(summary, folder, ["svg"])
-    document.write_text(f"{head}{BEGIN}\n\n{markdown(summary, folder.name, drawn, soak)}\n\n{END}{tail}")
+    document.write_text(f"{head}{BEGIN}\n\n{markdown(summary, folder.name, drawn)}\n\n{END}{tail}")
     return [document, *drawn]
 
 

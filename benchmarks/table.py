@@ -4,7 +4,7 @@ A cell over several repeats has the median, with minimum and maximum in parenthe
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from benchmarks.aims import Judgement, judge, number
@@ -61,13 +61,35 @@ def cell(found: Spread | None) -> str:
 def tables(summary: Summary, soak: dict[str, Any] | None = None) -> list[Table]:
     """Return all tables for which there are results."""
     every = [
-        *_plain(summary),
+        *_rates(summary),
+        _latencies(summary),
         *(_ratios(summary, system, name) for system, name in REFERENCES.items()),
         _costs(summary),
         aims(judge(summary, soak)),
         _problems(summary),
     ]
     return [table for table in every if table.rows]
+
+
+def published_tables(summary: Summary) -> list[Table]:
+    """Return the shorter tables for the manual, with a column for each system.
+
+    Ratios and aims follow from the figures, and so does the latency of many clients that each wait for an answer.
+    """
+    header, systems = ["workload", *summary.systems], summary.systems
+    timed = [w.name for w in summary.workloads(*LATENCY_KINDS) if w.rate or w.clients == 1]
+    costs = [(w.name, w.name, "cpu_us") for w in summary.workloads(*RATES)]
+
+    def median(system: str, workload: str, figure: str) -> Spread | None:
+        spread = summary.value(system, workload, figure)
+        return spread and replace(spread, count=1)
+
+    every = _rates(summary)
+    for percentile in ("p50", "p99"):
+        lines = [(name, name, f"{percentile}_ms") for name in timed]
+        every.append(Table(f"Latency in milliseconds: {percentile}", "", header, _grid(systems, lines, summary.value)))
+    every.append(Table("Microseconds of CPU for a record", "All servers.", header, _grid(systems, costs, median)))
+    return [table for table in (*every, _problems(summary)) if table.rows]
 
 
 def _grid(systems: Sequence[str], lines: Iterable[Line], get: Get) -> list[list[str]]:
@@ -85,22 +107,24 @@ def _by_system(summary: Summary, workload: str, figures: Sequence[str]) -> list[
     return [row for row in rows if any(text != NOTHING for text in row[2:])]
 
 
-def _plain(summary: Summary) -> list[Table]:
+def _rates(summary: Summary) -> list[Table]:
     rates = summary.workloads(*RATES)
-    paced = summary.workloads(*LATENCY_KINDS)
     header = ["workload", *summary.systems]
     records = [(w.name, w.name, "records_s") for w in rates]
     volume = [(w.name, w.name, "mb_s") for w in rates if w.record_bytes >= 1024]
-    latency = [row for w in paced for row in _by_system(summary, w.name, _LATENCIES)]
-    percentiles = [figure.removesuffix("_ms") for figure in _LATENCIES]
     grid = summary.systems
     units = {"commits": "For commits-*: commits a second.", "queue": "For queue-*: jobs settled a second."}
     note = " ".join(text for kind, text in units.items() if summary.workloads(kind))
     return [
         Table("Records a second", note, header, _grid(grid, records, summary.value)),
         Table("Megabytes of values a second", "", header, _grid(grid, volume, summary.value)),
-        Table("Latency in milliseconds", "", ["workload", "system", *percentiles], latency),
     ]
+
+
+def _latencies(summary: Summary) -> Table:
+    rows = [row for w in summary.workloads(*LATENCY_KINDS) for row in _by_system(summary, w.name, _LATENCIES)]
+    percentiles = [figure.removesuffix("_ms") for figure in _LATENCIES]
+    return Table("Latency in milliseconds", "", ["workload", "system", *percentiles], rows)
 
 
 _LATENCIES = ("p50_ms", "p99_ms", "p99.9_ms", "max_ms")
@@ -144,11 +168,16 @@ def _problems(summary: Summary) -> Table:
     """Return the table of missing results and their reasons."""
     results = summary.results
     rows = [[system, "all", "skipped: " + _one_line(why)] for system, why in results.skipped.items()]
-    rows += [[run.system, f"{run.workload}, repeat {run.repeat}", _one_line(run.error)] for run in results.failed]
+    rows += [[run.system, f"{run.workload}, repeat {run.repeat}", _cause(run.error)] for run in results.failed]
     rows += [[*text.split(": ", 1), "there was no time left"] for text in results.left_out]
     for system, reasons in results.skipped_workloads.items():
         rows += [[system, workload, "skipped: " + _one_line(why)] for workload, why in reasons.items()]
     return Table("What is missing", "", ["system", "workload", "reason"], rows)
+
+
+def _cause(error: str) -> str:
+    """Return the text of an error, or only the last line of a traceback, which names the cause and no local path."""
+    return _one_line(error.strip().splitlines()[-1] if '  File "' in error else error)
 
 
 def _one_line(text: str, most: int = 300) -> str:

@@ -1,6 +1,7 @@
 """Ratios, aims, tables and documents from given results."""
 
 import json
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -268,3 +269,13 @@ def test_the_program_refuses_what_there_is_not(tmp_path: Path, capsys: pytest.Ca
     assert "there is no system fastest" in capsys.readouterr().err
     assert main(["list"]) == 0
     assert "small-rf3-all: throughput" in capsys.readouterr().out
+
+
+def test_a_document_names_the_cause_of_a_failed_run_and_no_local_path() -> None:
+    error = (
+        'the client ended with 1:   File "/home/ada/drive.py", line 49, in main\n    drive()\nClientError: refused\n'
+    )
+    runs = [run("penstock", "open-5k", 1), replace(run("limit", "open-5k", 1), load=None, error=error)]
+    written = report.markdown(Summary(results([OPEN], runs)), "plots", [])
+    assert "| limit | open-5k, repeat 1 | ClientError: refused |" in written
+    assert "### Latency in milliseconds: p99" in written
