@@ -451,9 +451,11 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
         """Return how many offsets each partition's position is behind the end of its log."""
         self._runtime.check_no_queue("lag()")
         ends = self.end_offsets(self.assignment())
-        present = self.assignment()  # a group may have taken some away meanwhile
+        still_assigned = self.assignment()  # a group may have taken some away meanwhile
         return {
-            partition: max(0, end - self.position(partition)) for partition, end in ends.items() if partition in present
+            partition: max(0, end - self.position(partition))
+            for partition, end in ends.items()
+            if partition in still_assigned
         }
 
     def subscribe(

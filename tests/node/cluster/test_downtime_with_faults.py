@@ -104,7 +104,7 @@ MUTANTS = [
         "rest",
     ),
     SourceMutant(
-        test_the_last_replica_without_damage_must_stay, downtime_checks, "_objection", "gone | lacking", "gone"
+        test_the_last_replica_without_damage_must_stay, downtime_checks, "_objection", "gone | damaged_on", "gone"
     ),
     SourceMutant(test_an_unfit_node_is_not_counted_on, downtime_checks, "objections", ", *faults.unfit", ""),
     SourceMutant(

@@ -360,7 +360,7 @@ MUTANTS = [
         "coordinator.membership.is_committing(name)",
         "False",
     ),
-    SourceMutant(test_restarts_are_no_flapping, FlappingDetector, "observe", "if new", "if False"),
+    SourceMutant(test_restarts_are_no_flapping, FlappingDetector, "observe", "if new_starts", "if False"),
     SourceMutant(
         test_moves_are_no_flapping,
         FlappingDetector,
