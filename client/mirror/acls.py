@@ -95,29 +95,33 @@ def plan_acls(
 ) -> AclPlan:
     """Return the ACLs that give everybody the same rights to the mirrored topics under their names here.
 
-    `present` and `here` are the target's topics and ACLs. A pattern that the target has stays, and needs the denials
-    that limit it.
+    `present` and `here` are the target's topics and ACLs. A *pattern* is a prefixed or `*` ACL. One that the
+    target has already is not narrowed, so the denials that limit it are copied too.
     """
     source, renaming = sorted(set(found), key=astuple), TopicRenaming(names)
     withheld = {acl: why for acl in source if not acl.denies and (why := _why_not_allowed(acl))}
+    # `allowing`, `denying` and `copied` map each ACL of the source to its translations.
     allowing = {acl: renaming.allowing(acl) for acl in source if not acl.denies and acl not in withheld}
     unmirrored_topics = set(present) - set(names.values())
-    new = {acl: [one for one in translated if one not in here] for acl, translated in allowing.items()}
-    too_wide = {
+    new_translations = {acl: [one for one in translated if one not in here] for acl, translated in allowing.items()}
+    opening_unmirrored = {
         acl: opened_topics
-        for acl, translated in new.items()
+        for acl, translated in new_translations.items()
         if (opened_topics := _topics_matched(translated, unmirrored_topics))
     }
-    allowing |= {acl: renaming.one_by_one(acl) for acl in too_wide}
+    # A pattern that would also open unmirrored topics here is replaced by one ACL for each mirrored topic.
+    allowing |= {acl: renaming.one_by_one(acl) for acl in opening_unmirrored}
     patterns = {one for translated in allowing.values() for one in translated if _is_pattern(one)}
     denying = {acl: renaming.denying(acl, patterns) for acl in source if acl.denies}
-    for acl, translated in denying.items():
+    for acl, translated in denying.items():  # if a denial cannot be copied, neither is what it restricts
         if problem := next(filter(None, map(_problem, translated)), None):
             withheld[acl] = problem
-            limited = [
-                other for other, ours in allowing.items() if any(_limits(a, b) for a in translated for b in ours)
+            restricted_allows = [
+                allow_acl
+                for allow_acl, allow_translations in allowing.items()
+                if any(_limits(a, b) for a in translated for b in allow_translations)
             ]
-            withheld |= dict.fromkeys(limited, f"{_text(acl)} limits it, and cannot be copied")
+            withheld |= dict.fromkeys(restricted_allows, f"{_text(acl)} limits it, and cannot be copied")
     withheld |= {
         acl: problem for acl, translated in allowing.items() for problem in map(_problem, translated) if problem
     }
@@ -127,9 +131,9 @@ def plan_acls(
     notes = [
         *_write_denial_notes(copied, names),
         *(f"{_text(acl)} is not copied: {why}" for acl, why in withheld.items()),
-        *_pattern_notes(copied, too_wide),
+        *_pattern_notes(copied, opening_unmirrored),
         *_other_notes(
-            copied.keys() - too_wide.keys(),
+            copied.keys() - opening_unmirrored.keys(),
             [acl for acl in source if acl not in copied and acl not in withheld],
             renaming,
         ),

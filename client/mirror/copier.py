@@ -57,6 +57,7 @@ REPORTS_PER_SECOND = 200
 """Each partition's report is a record in the target, so many partitions report less often."""
 T = TypeVar("T")
 _LOST = frozenset({Reason.MIRROR_FENCED, Reason.UNKNOWN_TOPIC})
+"""The target's errors which mean that the topic is no longer held."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +111,7 @@ class RecordCopier:
         self.on_doubt: Callable[[], None] = lambda: None
         """Called when a topic is no longer held, or the source does not know one."""
         self.coverage: MirrorCoverage | None = None
-        """This is set before the first topic is held."""
+        """What the mirror reports beyond single partitions. It is set before the first topic is held."""
         self.sampling = asyncio.Event()
         """Set whenever the source's ends are asked for."""
         self.outlasts_refusals = False
@@ -122,12 +123,14 @@ class RecordCopier:
         self._tasks = tasks
         self._clock = target.clock
         self._fetchers: set[int] = set()
+        """The node ids of the source's leaders that have a fetch task."""
         self._due: dict[HeldPartition, None] = {}
         """The partitions that may have a request for the target."""
         self._has_due = asyncio.Event()
         self._answered = asyncio.Event()
         """Set and replaced whenever the target has answered."""
         self._interval_ms = LEAST_INTERVAL_MS
+        """The time between two reports of the lag."""
         for work in (self._start_fetchers, self._send, self._sample_and_report):
             tasks.spawn(work())
 
@@ -191,12 +194,12 @@ class RecordCopier:
                 await wait_for_event(self._answered, TICK_MS)
                 continue
             reads = await self._source.fetch(leader, list(by_position), round(max_bytes * payload_share), wait_ms)
-            size = await self._take([(by_position[read.position], read) for read in reads])
-            if size:
+            queued_bytes = await self._take([(by_position[read.position], read) for read in reads])
+            if queued_bytes:
                 overhead = BATCH_OVERHEAD_BYTES * sum(len(read.batches) for read in reads)
-                payload_share = max(FIRST_PAYLOAD_SHARE / 2, min(2 * payload_share, 1 - overhead / size))
-            del reads
-            if size < max_bytes // 32:
+                payload_share = max(FIRST_PAYLOAD_SHARE / 2, min(2 * payload_share, 1 - overhead / queued_bytes))
+            del reads  # frees the answers before the next wait
+            if queued_bytes < max_bytes // 32:  # a small fetch
                 await self._clock.sleep_ms(GATHER_MS)
         self._fetchers.discard(leader)
 

@@ -1,6 +1,7 @@
 """Compares a mirror's copies with their source's end offsets, and decides when group offsets may be copied.
 
-"Here" is the target cluster. See rules 61 and 78 of docs/replication-rules.md.
+"Here" is the target cluster. The *bounds* of a log are its start, last stable offset and high watermark.
+See rules 61 and 78 of docs/replication-rules.md.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -28,6 +29,7 @@ class PartitionCopy(NamedTuple):
 
     topic: TargetTopic
     token: str
+    """The token in the topic's setting `mirror`, without which nobody may write to it."""
     end: int
     """The high watermark here."""
     bounds: SourceBounds | None
@@ -36,6 +38,7 @@ class PartitionCopy(NamedTuple):
     position: SourcePosition
     """The position about which the source was asked."""
     has_caught_up: bool
+    """The first copy of the partition is complete."""
 
 
 async def compare_partitions(
@@ -55,7 +58,9 @@ async def compare_partitions(
         setting = topic.setting
         for index, state in enumerate(states.get(topic.topic_id, ())):
             if (end := ends.get(TopicPartition(topic.name, index))) is not None:
-                is_after_gap = 0 < end == state.skipped_below  # the epoch may have ended inside it
+                # If the copy ends with offsets that the source had deleted, the last copied epoch may have ended among
+                # them. The source is then not asked to check it.
+                is_after_gap = 0 < end == state.skipped_below
                 epoch = state.source_epoch if state.HasField("source_epoch") and not is_after_gap else None
                 partition = TopicPartition(setting.origin.topic, index)
                 position = SourcePosition(partition, setting.origin.topic_id, end, epoch)
@@ -113,7 +118,10 @@ class OutputBarrier:
         selection: TopicSelection | None = None,
         ignored: Collection[str] = (),
     ) -> None:
-        """Topics that are not here yet count if `selection` or a mirror wants them. `ignored` has complete copies."""
+        """Topics that are not here yet count if `selection` or a mirror wants them.
+
+        `ignored` names topics whose copies the caller knows to be complete.
+        """
         self.copies: dict[TopicPartition, PartitionCopy] = {}
         """The partitions of the `own` topics, as of the last `look`."""
         self._source = source
@@ -126,7 +134,7 @@ class OutputBarrier:
     async def look(self, own: Collection[TargetTopic] = ()) -> str:
         """Return a text that says what is not copied yet, or "" if the barrier is passed. Raises both clusters' errors.
 
-        `own` has the caller's topics, with its tokens.
+        `own` has the topics that the caller writes, with its tokens. `copies` is filled for those.
         """
         target_topics = await self._target.topics()
         mirrored = {name: one for name, one in target_topics.items() if one.mirror and name not in self._ignored}
@@ -140,6 +148,7 @@ class OutputBarrier:
         )
         selections = [*self._selections, *selections_of(copies_of(cluster, target_topics.values()))]
         logs = await source_logs(self._source, cluster, missing_topics(cluster, target_topics, selections))
+        # A topic that is missing here matters only if its log at the source is unknown or not empty.
         reasons = [f"topic {at.topic} is not copied" for at, log in sorted(logs.items()) if log is None or log]
         self.copies = {}
         for topics in with_distinct_origins(copies_of(cluster, (mirrored | own_topics).values())):

@@ -25,6 +25,7 @@ from penstock.v1 import mirror_service_pb2 as pb
 
 RETRY_MS = 250
 EXPIRY_MS = 10_000
+"""The time limit for finding out where groups are, and what retention will delete."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,11 +42,13 @@ class ForcedPartition:
     problem: str = ""
     """Why the partition was stopped or delayed."""
     may_lack_tombstones: bool = False
+    """The source may have compacted tombstones away before they were copied."""
     skipped_below: int = 0
+    """The source had deleted records below this offset before they were copied. 0 if it had not."""
     offsets_ms: int | None = None
     """The offsets that groups had this long ago are here. None if they never caught up, or that was not reported."""
     left_out: str = ""
-    """See MirrorProgress.left_out."""
+    """What the mirror last reported as not copied, such as a topic or a group."""
 
     @property
     def missing_records(self) -> int:
@@ -103,6 +106,7 @@ class ForcedPromotionJob:
     async def _open(self, topic: TargetTopic) -> None:
         """Remove the topic's setting `mirror`, which makes it writable."""
         ends = [self._ends.get(TopicPartition(topic.name, index)) for index in range(topic.partitions)]
+        # If all ends are known, the topic records their sum, which shows a mirror later whether the source has grown.
         await self._target.set_mirror(topic if None in ends else topic.ending_at(filter(None, ends)), None)
         self.result.promoted.append(topic.name)
 
@@ -134,7 +138,7 @@ class ForcedPromotionJob:
         tokens = {name: topic.setting.token for name, topic in self._topics.items()}
         for first in range(0, len(partitions), REQUEST_ITEMS):
             chunk, request = partitions[first : first + REQUEST_ITEMS], data_pb2.CopyBatchesRequest()
-            for name, index in chunk:
+            for name, index in chunk:  # a request without batches asks for the log's start and end
                 request.partitions.add(topic_id=self._topics[name].topic_id, partition=index, token=tokens[name])
             try:
                 results = await self._target.copy_batches(address, request)

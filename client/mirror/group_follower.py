@@ -2,7 +2,8 @@
 
 An offset is raised only after the group's *outputs*, the records that it wrote before that commit, are copied too (rule
 78 of docs/replication-rules.md). "Here" is the target cluster. A group has *moved* once it was handed over to the
-target with its final offsets.
+target with its final offsets. An offset's `origin` here says who wrote it: the mirror, a move (FINAL), or a consumer.
+The mirror never overwrites the last two kinds (KEPT_ORIGINS).
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -33,6 +34,7 @@ from penstock.v1.group_service_pb2 import OFFSET_ORIGIN_FINAL
 RENEW_MS = 600_000
 """An offset that has not changed is copied again after this long, or it would expire here."""
 TOLERATED_ROUNDS = 3
+"""A temporary error is raised once this many calls of `follow` in a row have had one."""
 RUNS_TWICE = (
     "it has moved or committed here, but has members or other offsets at the source. "
     "Move it again, delete it on the side where it is not needed, or use --exclude-group"
@@ -44,6 +46,7 @@ class _Waiting(NamedTuple):
 
     read_ms: int
     offsets: dict[tuple[str, TopicPartition], int]
+    """By group id and partition."""
     barrier: OutputBarrier
 
 
@@ -65,6 +68,7 @@ class GroupOffsetFollower:
         self._groups = groups
         self._here = TargetOffsets(target, groups)
         self._tokens: set[str] = set()
+        """The topics' write tokens at the last call. A token changes when another process takes its topic."""
         self._waiting: _Waiting | None = None
         self._stopped: dict[str, dict[TopicPartition, int]] = {}
         """The offsets of groups at the source when they were moved, or first seen to have committed here."""
@@ -78,7 +82,7 @@ class GroupOffsetFollower:
         """
         now_ms, tokens = self._target.clock.monotonic_ms(), {topic.setting.token for topic in topics}
         renews = now_ms >= self._renew_ms
-        if renews or self._tokens - tokens:  # under another token, a promotion may have copied others
+        if renews or self._tokens - tokens:  # then another process may have changed the offsets here
             self._here = TargetOffsets(self._target, self._groups)
         self._tokens, here = tokens, await self._here.read(topics)
         groups, no_room_note = fitting(
@@ -113,7 +117,9 @@ class GroupOffsetFollower:
         source_offsets = {at: group.offsets.get(at, NO_OFFSET).offset for at in kept}
         stopped |= {at: one.offset for at, one in kept.items() if one.origin == OFFSET_ORIGIN_FINAL}
         return group.members > 0 or any(
-            0 <= offset != stopped.setdefault(at, offset) for at, offset in source_offsets.items()
+            # The source has an offset, and it differs from the one at which the group had stopped.
+            0 <= offset != stopped.setdefault(at, offset)
+            for at, offset in source_offsets.items()
         )
 
     async def _copy(
@@ -133,7 +139,7 @@ class GroupOffsetFollower:
     def _wait(self, groups: Sequence[SourceGroup], now_ms: int) -> _Waiting:
         """Return the offsets that wait at a barrier.
 
-        Newer ones do not replace them, so a lagging copy still passes it.
+        Newer offsets do not replace them, or a copy that always lags would never pass the barrier.
         """
         offsets = {(one.group_id, at): offset.offset for one in groups for at, offset in one.offsets.items()}
         if self._waiting is None:

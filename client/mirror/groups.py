@@ -7,6 +7,9 @@ An offset is copied only if the partition has not diverged from the source, whic
 (rule 61 of docs/replication-rules.md). It is capped at the end of the copy (rule 65). An offset that was committed at
 the target is never overwritten (rule 66). An offset is lowered or deleted at once, but raised only after the output
 that its consumer had written is copied too (rule 78).
+
+An offset's `origin` here says who wrote it: a mirror (COPIED), a move (FINAL), or a consumer or operator (HERE). A
+source group is *settled* if no open transaction has offsets for it, so that its list of offsets is complete.
 """
 
 from collections import Counter
@@ -40,6 +43,7 @@ COPIED_GROUPS = MAX_GROUPS * 9 // 10
 NAMED_GROUPS = 10
 OLD_NODES = "until all nodes here are upgraded, offsets that the source deletes stay, and moved groups are not compared"
 KEPT_ORIGINS = frozenset({OFFSET_ORIGIN_HERE, OFFSET_ORIGIN_FINAL})
+"""The origins of offsets that a running mirror leaves as they are."""
 
 Offsets: TypeAlias = Mapping[TopicPartition, CommittedOffset]
 """The offsets that a group has here, by the names of their topics at the source."""
@@ -79,7 +83,7 @@ def origins_of(topics: Iterable[TargetTopic]) -> dict[bytes, str]:
 
 
 def by_origin(offsets: Iterable[GroupOffset], origins: Mapping[bytes, str]) -> Offsets:
-    """Return those of the offsets that belong to these topics."""
+    """Return the offsets in these topics, by the topics' names at the source. `origins` is from `origins_of`."""
     known = (one for one in offsets if one.topic_id in origins)
     return {TopicPartition(origins[one.topic_id], one.partition): one.committed for one in known}
 
@@ -119,7 +123,7 @@ async def read_groups(
 
     by_id = in_topics(await source.groups(None))
     listed_offsets = {one.group_id: one.offsets for one in by_id.values()}
-    ids = set(by_id if exact else ()) | {
+    ids_to_reread = set(by_id if exact else ()) | {
         group_id
         for group_id, offsets in here.items()
         if any(
@@ -127,9 +131,9 @@ async def read_groups(
             for at, one in offsets.items()
         )
     }
-    answers = {one.group_id: one for one in await source.groups(ids)} if ids else {}
-    reread = (with_deletions(answers.get(one) or SourceGroup(one, 0, {}), here.get(one, {})) for one in ids)
-    by_id = {group_id: one for group_id, one in by_id.items() if group_id not in ids} | in_topics(reread)
+    answers = {one.group_id: one for one in await source.groups(ids_to_reread)} if ids_to_reread else {}
+    reread = (with_deletions(answers.get(one) or SourceGroup(one, 0, {}), here.get(one, {})) for one in ids_to_reread)
+    by_id = {group_id: one for group_id, one in by_id.items() if group_id not in ids_to_reread} | in_topics(reread)
     return [by_id[group_id] for group_id in sorted(by_id)]
 
 
@@ -164,7 +168,7 @@ def set_back(
             if moved.origin == OFFSET_ORIGIN_FINAL and at.topic in topics and copy and copy.bounds:
                 source_offset = max(group.offsets.get(at, NO_OFFSET).offset, copy.bounds.start)
                 skipped[group.group_id] += max(0, moved.offset - source_offset)
-    for group_id, count in sorted((+skipped).items()):
+    for group_id, count in sorted((+skipped).items()):  # `+` drops the counts of 0
         text = f"group {group_id!r} was set back at the source after its move, and would skip {count} offsets here"
         yield f"{text}. Stop it here and run `penstock mirror move-group` again, or delete it at the source"
 
@@ -249,7 +253,7 @@ async def copy_groups(
 async def raise_to_starts(
     target: MirrorTarget, topics: Mapping[str, TargetTopic], starts: Mapping[TopicPartition, int]
 ) -> list[PenstockError]:
-    """Raise copied offsets that are below the log's start: they would send their groups to the end. Return errors."""
+    """Raise copied offsets to the log's start, as a consumer below it may reset to the end. Return errors."""
     errors: list[PenstockError] = []
 
     async def raise_group(group_id: str) -> None:

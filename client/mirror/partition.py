@@ -1,7 +1,8 @@
 """The state machine of a mirror for one partition: what to read next, what to send, and when to stop. Pure.
 
 Batches are read from the source cluster and wait in a queue until the target cluster ("here") has them. A *run* is a
-sequence of batches of one *source epoch*, a leader epoch of the source.
+sequence of batches of one *source epoch*, a leader epoch of the source. A *stop* ends the copy until an operator acts,
+and a *trouble* only delays it. A *gap* is a range of offsets that the source deleted before they were copied.
 
 Invariants: the target's log and the queue together are a prefix of one history of the source (rule 61 of
 docs/replication-rules.md). The target has stored a source epoch before it gets a batch of it (rule 62). There is one
@@ -25,7 +26,7 @@ from penstock.v1 import mirror_service_pb2 as pb
 APPEND_BYTES = 4 * 1024 * 1024
 """Runs are joined up to this size."""
 STATE_TIMEOUT_MS = 10_000
-"""How long the same state is resent. A report may be this old on arrival, and its age counts only from then."""
+"""How long a state report is retried. The target counts its age from its arrival, so it may be this much older."""
 PROBLEM_CHARACTERS = 1_000
 NEVER_MS = -(2**62)
 CAUSE_CHARACTERS = 500
@@ -68,7 +69,7 @@ class MirrorCoverage:
     """What a running mirror knows beyond single partitions. Each partition reports it. Times are monotonic."""
 
     left_out: str = ""
-    """See MirrorProgress.left_out."""
+    """A sentence about what the mirror should copy and does not, such as a topic or a group."""
     topics_ms: int = NEVER_MS
     """Each wanted partition that the source had at this time is here, or is named in `left_out`."""
     offsets_ms: int | None = None
@@ -122,6 +123,8 @@ class PartitionMirrorCore:
         self.skipped_below = 0
         """The end of the last gap that was skipped because the source had deleted its records, or 0."""
         self.may_lack_tombstones = False
+        """The copy lagged for so long that compaction at the source may have removed tombstones before they were
+        read."""
         self.schema_trouble = self.offsets_trouble = self.settings_trouble = ""
         """Why schemas, the offsets of groups, and the topic's settings are not copied now."""
         self.failed_fetches = self.failed_appends = 0
@@ -143,6 +146,7 @@ class PartitionMirrorCore:
         self._read_end = 0
         """Batches below this offset have been read, and may be on their way to the target. It never falls."""
         self._wanted_start = 0
+        """The offset to which the target should raise its log start, following the source's."""
         self._schemas_end = 0
         """The target has the schemas of the records below this offset."""
         self._queue: deque[EpochRun] = deque()
@@ -198,7 +202,8 @@ class PartitionMirrorCore:
         )
         if coverage.offsets_ms is not None:
             since_ms = former.topics_ms if former.offsets_ms is None else former.offsets_ms
-            is_covered = coverage.offsets_ms >= self._held_ms  # an earlier round has not known this partition
+            # Offsets that were read before this process took the partition over do not include it.
+            is_covered = coverage.offsets_ms >= self._held_ms
             progress.offsets_behind_ms = max(0, now_ms - (coverage.offsets_ms if is_covered else since_ms))
             progress.offsets_have_caught_up = self._had_offsets or (is_covered and coverage is not former)
         return pb.MirrorPartitionState(
@@ -213,7 +218,7 @@ class PartitionMirrorCore:
         if not self._knows_end or self._lag is None or self.topic_stop or self._stop:
             return None
         is_after_gap = self.skipped_below > 0 and max(self._offset, self._read_end) <= self.skipped_below
-        epoch = None if self._epoch == NO_EPOCH or is_after_gap else self._epoch  # it may have ended inside the gap
+        epoch = None if self._epoch == NO_EPOCH or is_after_gap else self._epoch  # the epoch may end inside a gap
         return SourcePosition(self.source, self._source_topic_id, self._offset, epoch)
 
     @property
@@ -356,7 +361,8 @@ class PartitionMirrorCore:
     def _choose_request(self, now_ms: int, interval_ms: int) -> tuple[TargetRequest | None, int]:
         if not self._knows_end:
             return AppendBatches((), 0), 0
-        if self._lag is None:  # only now: until the leader knew our token, another process could store an epoch
+        # The state is read after the end: until the leader knew our token, another process could still change it.
+        if self._lag is None:
             return SaveState(None), 0
         if self._queue and not self._may_send(self._queue[0]):
             state = self.state(now_ms, interval_ms)
@@ -407,7 +413,7 @@ class PartitionMirrorCore:
         if self._lag is not None:
             return
         progress = state.progress
-        self._lag = MirrorLagTracker(  # not from now: the answer may have been long on its way
+        self._lag = MirrorLagTracker(  # counts from the request, as the answer may have been delayed
             self._sent_ms - progress.age_ms - progress.behind_ms,
             has_caught_up=progress.has_caught_up,
             doubt_ms=STATE_TIMEOUT_MS if state.HasField("progress") else 0,

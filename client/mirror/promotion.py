@@ -3,7 +3,8 @@
 A mirrored topic accepts writes only with the token in its `mirror` setting. A promotion takes the topics from the
 running mirror by replacing that token. It copies the remaining records and the groups' offsets, checks the source a
 last time, and removes the setting. If it refuses to promote, it gives the topics back. It may be repeated.
-"Here" means the target cluster. Rule numbers refer to docs/replication-rules.md.
+"Here" means the target cluster. A group has *moved* if it was handed over to the target earlier. Its *outputs* are the
+records that it wrote before a commit. Rule numbers refer to docs/replication-rules.md.
 """
 
 import contextlib
@@ -314,12 +315,12 @@ class PromotionJob:
 
     async def _copy_rest(self, copier: RecordCopier, tasks: BackgroundTasks, ends: Ends) -> None:
         self._tell("copying the rest")
-        reached, deadline_ms = -1, 0
+        best_end_sum, deadline_ms = -1, 0
         while waiting := [one for one in copier.partitions() if not _has_reached(one, ends)]:
             self._check_held(copier)
             _refuse([f"{_name_here(one)} is stopped: {one.core.stop.problem}" for one in waiting if one.core.stop][:1])
-            if (total := sum(one.core.end for one in copier.partitions())) > reached:
-                reached, deadline_ms = total, self._clock.monotonic_ms() + self._options.patience_ms
+            if (end_sum := sum(one.core.end for one in copier.partitions())) > best_end_sum:
+                best_end_sum, deadline_ms = end_sum, self._clock.monotonic_ms() + self._options.patience_ms
             if self._clock.monotonic_ms() >= deadline_ms:
                 first = waiting[0]
                 _refuse([f"{_name_here(first)} stays at offset {first.core.end}: {first.core.trouble or 'no answer'}"])
@@ -369,6 +370,7 @@ class PromotionJob:
             self.result.notes.append(f"groups may have offsets below the starts of logs: {why}")
 
     async def _follow_queues(self, topics: Collection[TargetTopic], planned: Mapping[str, str]) -> None:
+        """Copy the queues that read `topics`. With `planned` names instead, only check that this would work."""
         if self._options.with_groups:
             await self._persist(lambda: self._queues.follow(topics, planned), "queues are not copied", "Try again")
             _refuse([f"{one}. --exclude-group leaves it out" for one in self._queues.left_out if one != OLD_TARGET])
@@ -381,7 +383,7 @@ class PromotionJob:
         try:
             groups, target_offsets = await self._read_groups()
             if any(rises(one, target_offsets.get(one.group_id, {})) for one in groups):
-                await self._check_quiet(ends)  # the barrier leaves these topics out
+                await self._check_quiet(ends)  # outputs may be in the promoted topics too, which the barrier ignores
                 await self._persist(
                     OutputBarrier(source, target, ignored=self._topics).look,
                     "the outputs of groups that read these topics may not be here",

@@ -1,8 +1,11 @@
 """The part of a mirror that copies job queues from a Penstock source: their settings and their progress (rule 80).
 
-A queue hands the records of its topics to workers, as jobs. Its progress in a partition is a cursor and the "open"
-(unfinished) jobs below it. A queue "follows" if its copy is kept up to date. "Here" is the target, "there" the source.
-Rule numbers refer to docs/replication-rules.md.
+A queue hands the records of its topics to workers, as jobs. Its progress in a partition is a *cursor*, from which on
+all records are still to do, and the *open* (unfinished) jobs below it. Below the *floor*, no dead letter can be
+retried. A queue *follows* if its copy is kept up to date. Progress is copied only after the jobs' *outputs*, the
+records that their workers wrote, are copied too; an OutputBarrier checks that.
+
+"Here" is the target, "there" the source. Rule numbers refer to docs/replication-rules.md.
 """
 
 import contextlib
@@ -33,7 +36,7 @@ from penstock.v1 import queue_service_pb2 as pb
 OLD_TARGET = "queues do not follow until all nodes of this cluster are upgraded"
 ONLY_HERE = "is only here. If it reads a copy, it gives all of its jobs: delete it if it is old"
 SAME_CLUSTER = "does not follow within one cluster. In the copy it begins where its setting `start` says"
-Names = Mapping[str, str]
+Names = Mapping[str, str]  # topic names: from those of one cluster to those of the other
 Listing = dict[str, QueueSummary]
 Progress = dict[TopicPartition, pb.QueuePartitionState]  # of one queue, by the names of its topics at the source
 Queues = dict[str, Progress]
@@ -66,12 +69,12 @@ def first_jobs(queues: Queues) -> dict[str, dict[TopicPartition, int]]:
 
 def held_back(newest: Progress, other: Progress, ends: Mapping[TopicPartition, int]) -> Progress:
     """Return the progress that both have reached, up to `ends`. A job whose dead letter is not written stays open."""
-    common = {at: pb.QueuePartitionState(partition=at.partition, source=one.source) for at, one in newest.items()}
+    common = {at: pb.QueuePartitionState(partition=at.partition, source=newer.source) for at, newer in newest.items()}
     for at, state in common.items():
-        one, older = newest[at], other.get(at, pb.QueuePartitionState(cursor=LOG_START))
-        jobs = {job.offset: job for job in (*older.jobs, *one.jobs)}
-        state.cursor = min(one.cursor, older.cursor, ends.get(at, one.cursor))
-        state.floor = min(one.floor, older.floor, max(0, state.cursor))
+        newer, older = newest[at], other.get(at, pb.QueuePartitionState(cursor=LOG_START))
+        jobs = {job.offset: job for job in (*older.jobs, *newer.jobs)}
+        state.cursor = min(newer.cursor, older.cursor, ends.get(at, newer.cursor))
+        state.floor = min(newer.floor, older.floor, max(0, state.cursor))
         state.jobs.extend(jobs[offset] for offset in sorted(jobs) if offset < state.cursor)
         for job in state.jobs:
             job.ClearField("give_up_reason")
@@ -93,7 +96,7 @@ def cut_short(queues: Queues) -> Iterator[str]:
 def copy_pages(states: Iterable[pb.QueuePartitionState]) -> list[pb.QueueStatePage]:
     """Split states into pages, each safe without the later ones: no cursor passes jobs of a following page."""
     pages = list(pages_of(states, ()))
-    for page, following in pairwise(pages):
+    for page, following in pairwise(pages):  # `continued`: a partition's jobs go on from the page before
         if following.partitions[0].continued:
             last = page.partitions[-1]
             last.cursor = following.partitions[0].jobs[0].offset
@@ -108,8 +111,9 @@ def _only(queues: Queues, keeps: Callable[[pb.QueuePartitionState], bool]) -> Qu
 
 def _origins(topic: TargetTopic) -> list[str]:
     """Return the source's name for a topic that is mirrored or was promoted. The list is empty for other topics."""
-    marks = [promoted_from(topic.setting.origin)] if topic.mirror else topic.explicit
-    return [one.split(" ")[1] for one in marks if one.startswith(PROMOTED_FROM) and " " in one]
+    config_entries = [promoted_from(topic.setting.origin)] if topic.mirror else topic.explicit
+    # After its prefix, the entry is "<topic id> <topic name> <cluster id>".
+    return [one.split(" ")[1] for one in config_entries if one.startswith(PROMOTED_FROM) and " " in one]
 
 
 class QueueFollower:
@@ -129,10 +133,14 @@ class QueueFollower:
         """Notes on queues that are not copied, and do not block a promotion."""
         self._source, self._target, self._selection, self._topics = source, target, own, topics
         self._waiting: tuple[int, OutputBarrier, Queues] | None = None
+        """The progress that waits for its outputs: when it was read, its barrier, and the progress itself."""
         self._refusals, self._troubles, self._tokens = set[str](), list[str](), dict[str, str]()
 
     async def follow(self, topics: Collection[TargetTopic], planned: Names | None = None) -> str:
-        """Copy the queues of `topics`. Return why that is incomplete, or "". `planned` names make it a dry run."""
+        """Copy the queues of `topics`. Return why that is incomplete, or "".
+
+        A dry run passes no `topics`, but `planned`: the topics' names here, by their names at the source.
+        """
         self._refusals, self._troubles, read_ms = set(), [], self._target.clock.monotonic_ms()
         self._tokens = {one.name: one.setting.token for one in topics}
         names = planned or {one.setting.origin.topic: one.name for one in topics}
@@ -171,40 +179,47 @@ class QueueFollower:
             self._target, self._selection, {new: old for old, new in names.items()}
         )
         self.working = sorted(name for name in self.there if listed[name].workers)
-        others = (one for one in existing.values() if one.name not in listed)
-        stale = (one.name for one in others if not one.topics or {*names.values()} & {*one.topics})
-        self.notes = [f"queue {name!r} {ONLY_HERE}" for name in stale]
+        only_here = (one for one in existing.values() if one.name not in listed)
+        maybe_stale = (one.name for one in only_here if not one.topics or {*names.values()} & {*one.topics})
+        self.notes = [f"queue {name!r} {ONLY_HERE}" for name in maybe_stale]
         partitions = {(one.setting.origin.topic_id, index) for one in topics for index in range(one.partitions)}
         there = _only(self.there, lambda one: not topics or (one.topic_id, one.partition) in partitions)
         there = {name: first_page(one) if self._topics else one for name, one in there.items()}
-        here = _only(target_progress, lambda one: not one.source.endswith(one.topic_id))  # skips the target's own state
+        # `source` is the id by which dead letters name the topic. It ends with the topic's id in the cluster where the
+        # queue began to read it. So this keeps only the progress that was copied.
+        here = _only(target_progress, lambda one: not one.source.endswith(one.topic_id))
         read_ms, barrier, oldest = self._waiting or (now_ms, OutputBarrier(source, self._target, self._topics), there)
         waiting = {name: held_back(there[name], one, {}) for name, one in oldest.items() if name in there}
-        if why := await barrier.settle(topics) if topics and there != here else "":
-            self._troubles.append(f"queues wait for the outputs of their jobs: {why}")
-        self._waiting = (read_ms, barrier, waiting) if why else None
+        if missing_outputs := await barrier.settle(topics) if topics and there != here else "":
+            self._troubles.append(f"queues wait for the outputs of their jobs: {missing_outputs}")
+        self._waiting = (read_ms, barrier, waiting) if missing_outputs else None
         ends = {at: one.end for at, one in barrier.copies.items() if one.bounds}
         present = await self._target.topics() if there else {}
-        copies = {origin: one.name for one in present.values() for origin in _origins(one)}
-        copies |= {origin: name if name in present else "" for origin, name in names.items()}
+        copy_names = {origin: one.name for one in present.values() for origin in _origins(one)}
+        copy_names |= {origin: name if name in present else "" for origin, name in names.items()}
 
         async def follow(name: str) -> None:
-            progress, copy = there.get(name, {}), here.get(name, {})
-            safe = copy if why else {at: one for at, one in waiting.get(name, {}).items() if at in ends}
-            wanted = copy if progress == copy else held_back(progress, safe, ends)
+            progress, copied = there.get(name, {}), here.get(name, {})
+            with_outputs = (
+                copied if missing_outputs else {at: one for at, one in waiting.get(name, {}).items() if at in ends}
+            )
+            wanted = copied if progress == copied else held_back(progress, with_outputs, ends)
             with self._noting(f"queue {name!r} is left out"):
-                if dropped := {names[at.topic] for at in copy if at in ends} - {names[at.topic] for at in progress}:
+                if dropped := {names[at.topic] for at in copied if at in ends} - {names[at.topic] for at in progress}:
                     await self._drop(source.admin, existing[name], dropped, is_listed=name in listed)
                 if progress:
                     read_topics = set(existing[name].topics if name in existing else ())
-                    promoted = {topic for topic in read_topics & {*copies.values()} if not present[topic].mirror}
-                    followed = {*map(copies.get, listed[name].topics), *(names[at.topic] for at in (*copy, *progress))}
+                    promoted = {topic for topic in read_topics & {*copy_names.values()} if not present[topic].mirror}
+                    followed = {
+                        *map(copy_names.get, listed[name].topics),
+                        *(names[at.topic] for at in (*copied, *progress)),
+                    }
                     if extra := sorted(read_topics - promoted - followed):
                         raise PenstockError(
                             Reason.QUEUE_EXISTS, f"another queue of its name reads topic {extra[0]} here"
                         )
-                    changed = {} if wanted == copy else wanted
-                    await self._copy(listed[name], existing.get(name), changed, copies, is_live=bool(promoted))
+                    changed = {} if wanted == copied else wanted
+                    await self._copy(listed[name], existing.get(name), changed, copy_names, is_live=bool(promoted))
 
         await for_each(sorted(here | there), follow, GROUPS_AT_ONCE)
         return read_ms

@@ -2,7 +2,8 @@
 
 A mirrored topic accepts writes only with its fencing token. A mirror "takes" a topic by replacing that token with its
 own (rule 63). At its start, it takes each existing topic once, even from another mirror. Later it takes only topics
-that have no owner or are already its own. So of two mirrors the later one wins, and the earlier one ends.
+that have no owner or are already its own. So of two mirrors the later one wins, and the earlier one ends. A *promotion*
+takes a topic to make it writable for producers. "Here" is the target cluster.
 Rule numbers refer to docs/replication-rules.md.
 """
 
@@ -51,6 +52,7 @@ TOPICS_AT_ONCE = 8
 OUTLINE_PAUSES = 10
 """The pause between two queries for new topics is this many times the duration of the quickest query."""
 _NOT_COPIED = frozenset({TopicAction.SKIP, TopicAction.TAKEN, TopicAction.WAIT})
+"""SKIP: promoted, or a service's own. TAKEN: another topic has its name here. WAIT: its settings are not known yet."""
 _LEFT_OUT = frozenset({TopicAction.TAKEN, TopicAction.WAIT})
 _OVERTAKEN = frozenset({Reason.MIRROR_FENCED, Reason.TOPIC_EXISTS, Reason.UNKNOWN_TOPIC})
 """The errors which mean that somebody else has taken, created or deleted the topic meanwhile."""
@@ -134,12 +136,12 @@ class MirrorRunner:
         self._prefix = target.unique() + "-"
         self._tokens: Iterator[str] = (f"{self._prefix}{number}" for number in count(1))
         self._untaken: set[str] | None = None
-        """The topics found at the start that this process has not held yet. Their tokens do not show whether the owner
-        started after this process: the first answer may be old, and the request of a killed process may still take
-        effect."""
+        """The topics found at the start that this process has not held yet. It takes them whatever their token is: even
+        a token that has changed since may come from a late request of a killed mirror, not from a newer one."""
         self._configs: dict[bytes, topic_service_pb2.TopicConfig] = {}
         """The settings that this process has applied, by topic id."""
         self._troubled_ms: dict[str, int] = {}
+        """Since when the copy of each delayed topic has been delayed."""
         self._look_trouble = ""
         """Why the last refresh of topics and schemas has failed."""
         self._problems: dict[str, str] = {}
@@ -173,15 +175,15 @@ class MirrorRunner:
             copier.coverage = self._coverage
             if self._schemas is not None:
                 await self._schemas.wait()
-            is_settled = await self._follow_topics(copier)
+            can_wait_long = await self._follow_topics(copier)
             self.has_started = True
             tasks.spawn(self._watch(copier))
             tasks.spawn(self._notice_topics(copier, tasks))
             if self._options.with_groups:
                 tasks.spawn(self._follow_groups(copier))
             while True:
-                await self._pause(tasks, TOPICS_MS if is_settled else TOPICS_SOON_MS)
-                is_settled = await self._look_again(copier)
+                await self._pause(tasks, TOPICS_MS if can_wait_long else TOPICS_SOON_MS)
+                can_wait_long = await self._look_again(copier)
 
     async def _pause(self, tasks: BackgroundTasks, most_ms: int) -> None:
         await self._target.clock.sleep_ms(WATCH_MS)  # a minimum pause, even if `wake` is called
@@ -190,18 +192,18 @@ class MirrorRunner:
     async def _look_again(self, copier: RecordCopier) -> bool:
         """Refresh topics and schemas. Return False if that must be repeated soon."""
         try:
-            is_settled = await self._follow_topics(copier)
+            can_wait_long = await self._follow_topics(copier)
             if self._schemas is not None:
                 await self._schemas.wait()
         except FINAL_ERRORS:
             raise
         except (MirrorError, PenstockError) as error:
             self._look_trouble = f"cannot look for new topics, settings and schemas; trying again: {error}"
-            is_settled = not isinstance(error, SourceUnavailableError | PenstockError)  # a refusal will not end soon
+            can_wait_long = not isinstance(error, SourceUnavailableError | PenstockError)  # a refusal will not end soon
         else:
             self._look_trouble = ""
         self._messages.say("topics", "", self._look_trouble)
-        return is_settled
+        return can_wait_long
 
     # ---- topics
 
@@ -251,17 +253,17 @@ class MirrorRunner:
 
     async def _watch_promoted(self, cluster: SourceCluster, plans: Sequence[TopicPlan]) -> None:
         """Warn if the source still gets records for a promoted topic, as in a failover drill. Nothing copies them."""
-        ends = {
+        end_sums = {
             one.source.name: offsets
             for one in plans
             if one.action is TopicAction.SKIP and one.source and one.present
             if (offsets := one.present.promoted_offsets) is not None
         }
-        for at, log in (await source_logs(self._source, cluster, ends)).items():
+        for at, log in (await source_logs(self._source, cluster, end_sums)).items():
             # The sum of the ends at the promotion becomes negative if the source's logs have grown since.
-            ends[at.topic] -= 0 if log is None else log.stop
+            end_sums[at.topic] -= 0 if log is None else log.stop
         text = "is promoted, but the source has further records. Use --exclude; after a drill, delete it here"
-        self._leave_out("promoted", [f"topic {name} {text}" for name, left in ends.items() if left < 0])
+        self._leave_out("promoted", [f"topic {name} {text}" for name, left in end_sums.items() if left < 0])
 
     async def _notice_topics(self, copier: RecordCopier, tasks: BackgroundTasks) -> None:
         """Poll for new topics and partitions whenever the copier measures its lag, which must include their records."""

@@ -4,8 +4,8 @@ Both logs are walked together. Two records at one offset must be equal. A record
 unless compaction may have removed it from the other one: then the last values of its key decide.
 
 Compaction goes on meanwhile. So a key counts as different only if neither side has a record of it beyond the compared
-end, and if the record that makes the difference is still there afterwards: had it been replaced by a tombstone that was
-removed before the walk came by, it would be gone too (rule 68 of docs/replication-rules.md).
+end, and if the differing record is still there when it is read again. Otherwise a tombstone may have deleted the key,
+and been compacted away itself before the walk reached it (rule 68 of docs/replication-rules.md).
 """
 
 import asyncio
@@ -171,12 +171,14 @@ class PartitionComparison:
                 while records := await cursor.take():
                     for record in records:
                         self._forget(record)
+                # The cursor's start has risen if retention overtook it while it read.
                 self._floor = max(self._floor, bounds.start, cursor.start if cursor.start > read_to[side] else 0)
                 read_to[side] = max(read_to[side], bounds.stable_end)
             if read_to == before or not self._keys.has_differences():
                 return
 
     async def _confirm_keys(self, side: int) -> None:
+        """Report each key whose last value is newer on `side`, if that record is still there."""
         cursor = LogCursor(self._logs[side], self._floor, self.result.end)
         for offset, other_offset in self._keys.newer_on(side):
             cursor.skip_to(offset)
@@ -186,6 +188,7 @@ class PartitionComparison:
     # ---- after a promotion
 
     async def _judge_promoted(self) -> None:
+        """For a copy that was made writable: find where the logs diverge, and count what only the source has."""
         result, (source, copy) = self.result, self._bounds
         if result.differences and self._last_equal < result.differences[0].offset == self._first_walk_difference:
             result.diverged_at = self._first_walk_difference

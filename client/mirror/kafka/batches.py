@@ -1,7 +1,8 @@
 """Turns a partition's part of a Fetch response into the batches that a mirror stores. Pure.
 
-Rule 59 of docs/replication-rules.md says which those are.
-All batches of the initial copy pass through here. Only records from before Kafka 0.11 are decompressed and parsed.
+Markers and aborted batches become empty batches, and the others lose their producer fields (rule 59 of
+docs/replication-rules.md). All batches of the initial copy pass through here. Only records from before Kafka 0.11 are
+decompressed and parsed.
 """
 
 import struct
@@ -25,10 +26,11 @@ from penstock.v1.record_pb2 import RecordSet
 
 # base offset, length, leader epoch, magic, CRC, attributes, last offset delta, largest timestamp, producer id, count
 _HEADER = struct.Struct(">qiiBIHi8xqq6xi")
+# The part of the header that the CRC covers:
 _COVERED = struct.Struct(">H20s14si")  # attributes, offset delta and timestamps, the producer's fields, count
 _SEAL = struct.Struct(">BI")  # magic, CRC
-_NOT_STAMPED = b"\xff" * 14
-_LENGTH_END = 12
+_NOT_STAMPED = b"\xff" * 14  # producer id, epoch and sequence, each -1
+_LENGTH_END = 12  # the base offset and the length field, which the length does not count
 _CRC_END = PREFIX_BYTES + _SEAL.size
 _RECORDS_BEGIN = PREFIX_BYTES + HEADER_BYTES
 _CODEC, _APPEND_TIME, _TRANSACTIONAL, _CONTROL = 0x07, 0x08, 0x10, 0x20  # attributes
@@ -120,15 +122,15 @@ def _in_format_2(data: bytes) -> Iterator[bytes]:
     """Yield a batch for each old message with which a response begins, and then the rest of it."""
     end = 0
     while len(data) - end > PREFIX_BYTES and (magic := data[end + PREFIX_BYTES]) < MAGIC:
-        last, length = struct.unpack_from(">qI", data, begin := end)
+        last_offset, length = struct.unpack_from(">qI", data, begin := end)
         if (end := end + _LENGTH_END + length) > len(data):
             return
         try:
             batch = old.as_batch() if (old := _OldMessage(data[begin:end], magic)).validate_crc() else None
         except Exception as error:  # truncated input makes the library raise all kinds of errors
-            raise _BatchError(last, f"has format {magic}, and cannot be converted: {error}") from error
+            raise _BatchError(last_offset, f"has format {magic}, and cannot be converted: {error}") from error
         if batch is None:
-            raise _BatchError(last, "has a wrong CRC", SourceFaultKind.UNAVAILABLE)
+            raise _BatchError(last_offset, "has a wrong CRC", SourceFaultKind.UNAVAILABLE)
         yield batch
     yield data[end:]
 
@@ -152,7 +154,8 @@ def _read(  # noqa: C901  one loop, because a call for each step would cost more
             return
         is_marker = attributes & _CONTROL != 0
         is_empty = (attributes & _TRANSACTIONAL and is_aborted(producer, last, is_marker)) or is_marker or not count
-        # Penstock's Kafka listener puts a marker at the last offset of a batch that has lost its last record.
+        # Skip batches below the wanted offset, and markers at an offset already passed: Penstock's Kafka listener puts
+        # one at the last offset of a batch that has lost its last record.
         if last < next_offset and delta >= 0 and (is_marker or not batches):
             continue
         if delta < 0 or base < (next_offset if batches else 0):

@@ -20,8 +20,8 @@ MAX_RESPONSE_BYTES = 256 << 20
 MAX_GREETING_BYTES = 1 << 20
 """The size limit of the first response, which shows whether the peer is a broker at all."""
 MAX_THROTTLE_S = 300.0
-_TLS_RECORDS = (b"\x15\x03", b"\x16\x03")
-_SPARE_BYTES = 64
+_TLS_RECORDS = (b"\x15\x03", b"\x16\x03")  # how a TLS alert and a TLS handshake begin
+_SPARE_BYTES = 64  # a buffer for bytes that arrive after a failure, and are dropped
 
 
 class ConnectionLostError(SourceUnavailableError):
@@ -29,12 +29,13 @@ class ConnectionLostError(SourceUnavailableError):
 
 
 class _Frames(asyncio.BufferedProtocol):
-    """Receives each response straight into a buffer of its size."""
+    """Receives a response's 4-byte size into `_size`, and then the response straight into a buffer of that size."""
 
     def __init__(self) -> None:
         self.max_bytes = MAX_GREETING_BYTES
         self.awaited: asyncio.Future[memoryview] | None = None
         self.heard_s = 0.0
+        """The time from which silence counts: when the last byte came, or when the answer is due."""
         self.failure: Exception | None = None
         self.loop = asyncio.get_running_loop()
         self._size = memoryview(bytearray(4))

@@ -33,6 +33,7 @@ _OFFSETS_TOPIC = "__consumer_offsets"
 _CONSUMING = {"", "consumer", "streams"}
 """The protocol types of consumer groups. A group that only has offsets has the empty type."""
 _BATCHED_COORDINATORS_SINCE, _STABLE_SINCE, _BATCHED_OFFSETS_SINCE = 4, 7, 8
+"""The first version of FindCoordinator for many groups, and of OffsetFetch with `require_stable` and many groups."""
 
 _Wanted = Mapping[str, Sequence[int]] | None
 """The wanted partitions by topic. None means all that have an offset."""
@@ -48,7 +49,7 @@ class ListedGroup(NamedTuple):
 @dataclass(slots=True)
 class _Offsets:
     committed: dict[TopicPartition, SourceOffset] = field(default_factory=dict)
-    is_stable: bool = True
+    is_stable: bool = True  # no open transaction has offsets for the group
 
 
 class _CoordinatorError(SourceUnavailableError):

@@ -35,6 +35,7 @@ _CAUSES = {
     ErrorCode.OFFSET_NOT_AVAILABLE: "the new leader does not know yet how much is committed",
 }
 Judge = Callable[["Query", SourceFault], SourceFault | None]
+"""Decides a divergence that may only be an epoch lost by compaction. Returns None if the copy is sound."""
 _UNKNOWN_TOPIC = SourceFault(SourceFaultKind.UNKNOWN_TOPIC, "the source has no topic with this name and id")
 
 
@@ -120,7 +121,7 @@ def _first_fault(answers: Sequence[Any]) -> SourceFault | None:
     if any(answer is None for answer in answers):
         return unavailable("the leader left the partition out of its answer")
     code = next((answer.error_code for answer in answers if answer.error_code), None)
-    if code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:  # its metadata has the topic
+    if code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:  # `_topic_fault` has found the topic in the leader's metadata
         return unavailable("the leader does not have the partition yet")
     if code is None and any(answer.offset < 0 for answer in answers[:3]):
         return unavailable("the leader tells no offsets")
@@ -132,7 +133,7 @@ def _judged(query: Query, answers: Sequence[Any], judge: Judge) -> SourceRead:
     start, stable_end, high_watermark = (answer.offset for answer in answers[:3])
     bounds = SourceBounds(start, max(start, stable_end), max(start, high_watermark))
     epoch_end = answers[3] if query.last_epoch != NO_EPOCH else None
-    # Without an end, the epoch is older than the log.
+    # An end offset of -1 means that the epoch is older than the log, which shows no divergence.
     if (
         epoch_end
         and epoch_end.end_offset >= 0
@@ -143,6 +144,7 @@ def _judged(query: Query, answers: Sequence[Any], judge: Judge) -> SourceRead:
             f"epoch {epoch_end.leader_epoch} up to offset {epoch_end.end_offset}"
         )
         divergence = SourceFault(SourceFaultKind.DIVERGED, text)
+        # An epoch that ends below the copy's end proves the divergence. If the epoch is only missing, `judge` decides.
         if fault := divergence if epoch_end.end_offset < offset else judge(query, divergence):
             return SourceRead(position, fault=fault)
     if offset < start:

@@ -41,15 +41,15 @@ _OVER_QUOTA = unavailable(
     "to above a tenth of the largest batch"
 )
 _NO_BATCH = unavailable("it sends no batch below its end. If compaction has removed the last, write one more record")
-_PASSING = {SourceFaultKind.UNAVAILABLE, SourceFaultKind.UNKNOWN_TOPIC}
+_PASSING = {SourceFaultKind.UNAVAILABLE, SourceFaultKind.UNKNOWN_TOPIC}  # faults that new metadata may cure
 
 
 @dataclass(slots=True)
 class _Progress:
     turn: int = 0
     """The sequence number of the last read that got records of the partition. The lowest is fetched first."""
-    is_behind: bool = True
-    unreadable: SourceRead | None = None
+    is_behind: bool = True  # the position is below the last stable offset
+    unreadable: SourceRead | None = None  # the last read, if its batch could not be copied
     paused_until_s: float = 0.0  # above 0: its next batch did not fit into the quota
 
 
@@ -57,8 +57,8 @@ class _Progress:
 class _Throttling:
     """The state of a broker whose last answers were empty, because they would have exceeded the quota."""
 
-    halvings: int = 0
-    since_s: float = 0.0
+    halvings: int = 0  # how often the size of requests was halved
+    since_s: float = 0.0  # when the first of these answers came
     is_trial: bool = False  # the next request is for one batch alone
 
 
@@ -66,7 +66,8 @@ class PartitionReader:
     """Reads committed batches, without fetch sessions."""
 
     def __init__(self, cluster: Cluster, judge: LostEpochJudge, *, verifies: bool) -> None:
-        self.compacts: dict[str, bool] = {}  # by topic
+        """`judge` decides whether a divergence is real. With `verifies`, a Fetch names topics by id (Kafka 3.1)."""
+        self.compacts: dict[str, bool] = {}  # whether each topic is compacted
         self._cluster, self._judge, self._verifies = cluster, judge, verifies
         self._progress: dict[TopicPartition, _Progress] = {}
         self._turns = itertools.count(1)
@@ -175,9 +176,9 @@ class PartitionReader:
     def _throttled(self, connection: Connection, first: SourcePosition, *, was_trial: bool) -> list[SourceRead]:
         """Handle an empty answer due to a quota (KIP-219). Return the fault of a partition whose batch never fits.
 
-        Each such answer halves the next request. After a whole window without records, one batch is asked for. Kafka
-        then delays the connection, but charges nothing to the quota. So the other partitions continue on a new
-        connection, within the quota.
+        Each such answer halves the next request. After QUOTA_WINDOW_S without records, a *trial* asks for one batch. If
+        even that is too much, Kafka delays the connection, but charges nothing to the quota. So the other partitions
+        continue on a new connection, within the quota.
         """
         now_s, until_s = asyncio.get_running_loop().time(), connection.throttled_until_s
         throttling = self._throttlings.setdefault(connection.address, _Throttling())
@@ -212,6 +213,7 @@ class PartitionReader:
                     "partition": index,
                     "current_leader_epoch": query.current_epoch,
                     "fetch_offset": query.position.offset,
+                    # A verdict of None means that the epoch is only lost, so the broker must not check it.
                     "last_fetched_epoch": query.last_epoch if self._judge.verdicts.get(query, True) else -1,
                     "partition_max_bytes": share,
                 }
@@ -229,8 +231,11 @@ class PartitionReader:
             fault = unavailable(f"the broker answered {error_text(response.error_code)}")
             return [SourceRead(query.position, fault=fault) for query in queries]
         names = {one.topic_id: one.position.partition.topic for one in queries}
-        by_partition, is_full = {one.position.partition: one for one in queries}, bool(response.throttle_time_ms)
-        reads, doubtful, now_ms = [], [], time.time_ns() // 1_000_000
+        by_partition, may_be_cut_short = (
+            {one.position.partition: one for one in queries},
+            bool(response.throttle_time_ms),
+        )
+        reads, maybe_diverged, now_ms = [], [], time.time_ns() // 1_000_000
         for topic in response.responses:
             name = names.get(topic.topic_id.bytes, "") if topic.topic_id else topic.topic
             for data in topic.partitions:
@@ -239,14 +244,14 @@ class PartitionReader:
                     continue
                 diverging = data.diverging_epoch
                 if data.error_code == ErrorCode.OFFSET_OUT_OF_RANGE or (diverging and diverging.end_offset >= 0):
-                    doubtful.append(query)
+                    maybe_diverged.append(query)
                 else:
-                    read, is_full = self._read(query, data, now_ms), is_full or bool(data.records)
-                    reads.append(read if is_full else self._with_gap(read, query, connection))
+                    read, may_be_cut_short = self._read(query, data, now_ms), may_be_cut_short or bool(data.records)
+                    reads.append(read if may_be_cut_short else self._with_gap(read, query, connection))
                 data.records = None  # its memory is free for the next partition's batches
-        if doubtful:
+        if maybe_diverged:
             changed = unavailable("the leader refused the offset, and then found no fault with it")
-            judged = await inspect_at(self._cluster, address, doubtful, self._judge)
+            judged = await inspect_at(self._cluster, address, maybe_diverged, self._judge)
             reads += [read if read.fault else read._replace(fault=changed) for read in judged]
         return reads
 

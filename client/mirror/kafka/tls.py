@@ -35,8 +35,8 @@ _REFUSED = (
 )
 _VERSIONS = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
 _STORE_TYPES = {"", "PEM", "PKCS12", "JKS", "JCEKS"}
-_JAVA_STORES = (b"\xfe\xed\xfe\xed", b"\xce\xce\xce\xce")
-_DER = re.compile(rb"\x30[\x80-\x83]")
+_JAVA_STORES = (b"\xfe\xed\xfe\xed", b"\xce\xce\xce\xce")  # how JKS and JCEKS files begin
+_DER = re.compile(rb"\x30[\x80-\x83]")  # how a DER certificate or a PKCS #12 file begins
 _NOT_IN_PEM = bytes((0, *range(0x80, 0x100)))
 _PEM_BLOCK = re.compile(r"-----BEGIN ([A-Z0-9 ]{1,40})-----((?:[^-]|-(?!----))*+)-----END \1-----")
 _PEM_HEADER = re.compile(r"Proc-Type: *4,ENCRYPTED|DEK-Info: *[\w-]+,[0-9A-Fa-f]+")
@@ -69,7 +69,7 @@ def broker_context(values: Mapping[str, str]) -> ssl.SSLContext:
 
 
 def provider_context(values: Mapping[str, str]) -> ssl.SSLContext:
-    """Return a context with the truststore, or else the system's CAs, and with the keystore if there is one."""
+    """Return a context with only the truststore (or the system's CAs) and any keystore, as for an OAuth provider."""
     for key in ("ssl.truststore.type", "ssl.keystore.type"):
         if values.get(key, "").upper() not in _STORE_TYPES:
             raise ValueError(f"{key} is not supported with this value: use PEM or PKCS12")

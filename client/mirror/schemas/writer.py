@@ -4,6 +4,9 @@ That registry ("here") is locked meanwhile: it accepts schemas only from the mir
 
 The target validates all new schemas before anything is changed. A subject with a conflict is left unchanged. If there
 is a conflict and no mirror has written to the registry yet, the whole registry is left unchanged, and is not locked.
+
+A registry's `release_epoch` rises with each release. A released registry is locked again only by a source with a higher
+one, which shows that the source has taken over since.
 """
 
 import logging
@@ -89,6 +92,7 @@ class SchemaWriter:
         self._versions: dict[VersionKey, pb.SchemaVersion] = {}
         self._levels: dict[str, int] = {}
         self._header = pb.ImportSchemasRequest()
+        """The last request that locked the registry or reserved ids."""
         self._told: set[str] = set()
 
     async def plan(self, source: RegistryContents) -> SchemaPlan:
@@ -140,10 +144,11 @@ class SchemaWriter:
             outcomes.update(zip(map(key_of, request.versions), answer.versions, strict=True))
         # A version does not record its origin. One that this writer has not copied is replaced only if all mirrored
         # topics are from this source.
-        unseen = [key for key, one in outcomes.items() if one.replaced_in and key not in self._versions]
-        if unseen and answer is not None and self.are_topics_own is not None:
-            is_own = all(await self.are_topics_own() or [not answer.locked])  # not locked: the source has taken over
-            outcomes |= {} if is_own else dict.fromkeys(unseen, _FOREIGN)
+        replacing_uncopied = [key for key, one in outcomes.items() if one.replaced_in and key not in self._versions]
+        if replacing_uncopied and answer is not None and self.are_topics_own is not None:
+            # Without mirrored topics, the versions count as the source's only if no mirror has locked the registry.
+            is_own = all(await self.are_topics_own() or [not answer.locked])
+            outcomes |= {} if is_own else dict.fromkeys(replacing_uncopied, _FOREIGN)
         return outcomes, answer
 
     async def _write_settings(self, source: RegistryContents, blocked: Collection[str]) -> None:
