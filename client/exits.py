@@ -64,12 +64,13 @@ class ProducerExitHooks:
     has_own_loop: bool = False
     """The loop is that of the blocking clients: it runs, or is about to."""
     closed: concurrent.futures.Future[None] = field(default_factory=concurrent.futures.Future)
+    """Done once the producer has closed, or was given up."""
 
 
 _raise_signal = signal.raise_signal
 _open: dict[ProducerExitHooks, None] = {}
 _watched: set[str] = set()
-"""The host frameworks, such as uvicorn, whose shutdown this process watches already."""
+"""The hooks that are installed: "celery", "multiprocessing", "uvicorn", and "termination" for SIGTERM."""
 
 
 def opened(producer: ProducerExitHooks) -> None:
@@ -111,7 +112,7 @@ def _close(producers: Sequence[ProducerExitHooks], timeout_s: float, occasion: s
         concurrent.futures.wait([one.closed for one in producers], timeout_s + CLOSING_S)
     for one in producers:
         _give_up(one, f"{EXITING} before the producer had closed")
-    log_relay.relay()
+    log_relay.relay()  # pass the queued warnings to the log handlers, then wait for those
     log_relay.catch_up(int(CLOSING_S * 1000))
 
 
@@ -125,7 +126,7 @@ def _submit(producer: ProducerExitHooks, work: Coroutine[Any, Any, None]) -> con
 
 def _running() -> list[ProducerExitHooks]:
     """Return the producers whose event loops are running, and finish the others."""
-    forks.notice()
+    forks.notice()  # runs the fork hooks if Python has missed a fork
     for one in list(_open):
         if not (one.has_own_loop or one.loop.is_running()):
             if one.is_busy() and not one.loop.is_closed():
@@ -153,7 +154,7 @@ def _give_up(producer: ProducerExitHooks, why: str) -> None:
         closed(producer)
 
 
-# -- hosts that end a process without its atexit handlers
+# -- hosts: frameworks that run the program, and end its process without calling the atexit handlers
 
 
 def _watch_hosts() -> None:
@@ -175,7 +176,8 @@ def _watch_hosts() -> None:
     if multiprocessing.current_process().daemon:
         _watch_termination()
         _watch_own_handler()
-    # A spawned child exits as a program does. A forked one may have chosen that method for children of its own.
+    # A spawned child runs atexit handlers, and needs no finalizer. The start method alone does not show that it is
+    # one, because a forked child may have chosen "spawn" for its own children.
     is_spawned = (
         multiprocessing.get_start_method(allow_none=True) == "spawn" and "--multiprocessing-fork" in sys.orig_argv
     )
@@ -198,9 +200,10 @@ def _watch_skipping(finalizer: Any) -> None:
         if sys.modules["multiprocessing.util"].is_exiting() and finalizer.still_active():
             _child_ends()
 
-    atexit.register(flush_all)  # newer Pythons run it before that wait, older ones never
-    with suppress(RuntimeError):  # newer Pythons are waiting for the threads already
-        threading._register_atexit(before_threads)  # type: ignore[attr-defined]  # noqa: SLF001 - older ones run it after
+    atexit.register(flush_all)  # in a child, newer Pythons run it before that wait, older ones never
+    # Older Pythons call `before_threads` after that wait. Newer ones may refuse it, as they join the threads already.
+    with suppress(RuntimeError):
+        threading._register_atexit(before_threads)  # type: ignore[attr-defined]  # noqa: SLF001 - no public API
 
 
 def _close_before_signal(number: int, /) -> None:
@@ -208,7 +211,8 @@ def _close_before_signal(number: int, /) -> None:
     is_uvicorn = sys._getframe(1).f_globals.get("__name__") == "uvicorn.server"  # noqa: SLF001 - it is documented
     is_fatal = signal.getsignal(number) is signal.SIG_DFL
     if is_uvicorn and os.getpid() > 1 and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
-        # systemd and Ctrl-C signal each process, and the parent then sends SIGTERM to its workers.
+        # systemd and Ctrl-C signal each process, and uvicorn's parent then sends SIGTERM to its workers too. That
+        # second signal must not kill this process while its producers close.
         _watched.add("uvicorn")
         hold_back(signal.SIGTERM, (lambda _: None) if is_fatal else lambda again: _close_and_die(again, UVICORN_S))
     if not (is_uvicorn and is_fatal and os.getpid() > 1):
@@ -270,14 +274,17 @@ def _watch_termination() -> None:
         return
     try:
         signal.signal(signal.SIGTERM, _terminated)
-    except ValueError:  # only the main thread may; any thread may set faulthandler's, which writes to a pipe
+    except ValueError:  # only the main thread may set a handler, but `hold_back` works in any thread
         _watched.add("termination")
         with suppress(RuntimeError):  # the interpreter exits, so `_AtExitHandler` closes them
             hold_back(signal.SIGTERM, _close_and_die)
 
 
 def hold_back(number: int, act: Callable[[int], object]) -> None:
-    """Call `act` in a thread of its own in place of the signal's handler, until `faulthandler.unregister`."""
+    """Call `act` in a thread of its own in place of the signal's handler, until `faulthandler.unregister`.
+
+    faulthandler writes a traceback to the pipe when the signal comes, and that wakes the thread.
+    """
     reading, writing = os.pipe()
     os.set_blocking(writing, False)
     threading.Thread(target=lambda: os.read(reading, 1) and act(number), name="penstock-exit", daemon=True).start()

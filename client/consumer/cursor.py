@@ -3,6 +3,8 @@
 `position` is the offset of the next record for the application. `fetch_offset` is the next offset expected from the
 leader. Invariants: accepted batches follow each other without a gap, beginning at the fetch offset. Their leader epochs
 never go down. Their CRCs are correct, unless `check_crc` is off.
+
+A batch uses up flow-control *credit* of `source`, the gRPC call that brought it, until it is opened, given or dropped.
 """
 
 from collections import deque
@@ -53,8 +55,8 @@ class PartitionCursor:
         self._records: list[Record] = []
         """All records of the open batch."""
         self.left: Iterator[Record] = iter(self._records)
-        """The records of the open batch that were not given out yet. A record taken from here counts as given out.
-        Dropping the records exhausts the iterator."""
+        """The records of the open batch that were not given out yet. The caller may hold this iterator: a record
+        that it takes counts as given out."""
         self._begin = self._end = position
         """The position before the first of `_records`, and the position after all of them."""
 
@@ -176,7 +178,7 @@ class PartitionCursor:
 
     def _stand_at(self, position: int) -> None:
         """Drop the open batch and set the position. This exhausts its iterator, which others may hold."""
-        deque(self.left, maxlen=0)
+        deque(self.left, maxlen=0)  # consumes the iterator
         self._records, self.left, self._current = [], iter(()), None
         self._begin = self._end = position
 

@@ -88,9 +88,11 @@ class ConsumerFetcher:
         self._mending: dict[PartitionCursor, asyncio.Task[None]] = {}
         """The recovery task of each cursor that has failed. It runs `_mend`."""
         self._nearest = NearestReplicaChooser(config.rack, session.metadata.catalog)
+        """Chooses a follower in the consumer's rack. A partition that it has *paused* is read from the leader."""
         self._at_followers: dict[PartitionCursor, None] = {}
         """The cursors in `_stream_of` whose stream leads to a follower."""
         self._return_task: asyncio.Task[None] | None = None
+        """Moves partitions back to their followers when those pauses end."""
         session.metadata.listeners.append(self._metadata_changed)
         session.connections.cluster.on_gone.append(self._start_afresh)
 
@@ -366,7 +368,7 @@ class ConsumerFetcher:
         return stream
 
     def _start_afresh(self, _: PenstockError) -> None:
-        """Drop what was fetched from a cluster that is gone. The next metadata says which topics went with it."""
+        """Drop what was fetched from a cluster that another has replaced. New metadata shows which topics are gone."""
         for cursor in self.cursors.values():
             self._cancel_recovery(cursor)
             self._leave(cursor)
@@ -422,7 +424,8 @@ class ConsumerFetcher:
             return await self._above_end(cursor, error)
         if reason is Reason.DIVERGED:
             return self._diverged(cursor, error)
-        if reason is Reason.RECORDS_LOST and cursor.has_data:  # a seek past the loss would drop the records before it
+        # Report the loss only after the buffered records were read: the application's seek past it would drop them.
+        if reason is Reason.RECORDS_LOST and cursor.has_data:
             return True
         is_missing = reason in {Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION}
         if is_unknown(error):

@@ -1,7 +1,8 @@
 """The running state of a consumer, from `open` to `close`: its connections, partitions and group membership.
 
 Both consumers (asyncio and blocking) and `process()` work on this. Owns the session, the fetcher, the polling and the
-group reader, and through them all tasks of the consumer. `close` ends these tasks.
+group reader, and through them all tasks of the consumer. `close` ends these tasks. A *cursor* is the fetcher's position
+in one partition, with the batches fetched beyond it.
 """
 
 import asyncio
@@ -111,7 +112,7 @@ class ConsumerRuntimeSettings(NamedTuple):
     topics: tuple[str, ...] = ()
     """The topics to read without a group."""
     waits_for_start: bool = False
-    """See BrokerConnectionPool."""
+    """Whether to keep waiting for a cluster that refuses connections and was never reached."""
     schemas: DeserializerSettings | None = None
     """None if keys and values stay bytes."""
     queue: QueueConfig | None = None
@@ -133,7 +134,7 @@ class ConsumerRuntime:
         )
         self.session.metadata.operation = "READ"
         self.session.connections.needs_each_node = queue is None
-        self.session.connections.client_id = ("" if (named := group or queue) is None else named.client_id) or ""
+        self.session.connections.client_id = ("" if (member := group or queue) is None else member.client_id) or ""
         self.decoding = RecordDeserializer(schemas, self.session, config.request_timeout_ms) if schemas else None
         self.fetcher = ConsumerFetcher(
             config, self.session, deletions_are_normal=group is not None, decoding=self.decoding
@@ -277,7 +278,8 @@ class ConsumerRuntime:
         self.check_no_queue("position()")
         cursor = self._cursor(partition)
         if self.group is not None and cursor.partition in self.fetcher.aside:
-            handed_out = self.group.positions.position(cursor.partition)  # the cursor may be after a thread's lookahead
+            # The partition is revoked. Its cursor may be ahead, by records that the blocking consumer has buffered.
+            handed_out = self.group.positions.position(cursor.partition)
             return cursor.position if handed_out is None else handed_out
         return cursor.position
 

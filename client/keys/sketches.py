@@ -85,15 +85,15 @@ class HeavyKeySketch:
     def _drop_light(self) -> None:
         """Drop at least half of the keys: a quarter at most is heavy in records, and another one in bytes."""
         cutoff = len(self._keys) * 3 // 4
-        records = sorted([key[0] for key in self._keys.values()])[cutoff]
-        size = sorted([key[1] for key in self._keys.values()])[cutoff]
+        cutoff_records = sorted([counters[0] for counters in self._keys.values()])[cutoff]
+        cutoff_size = sorted([counters[1] for counters in self._keys.values()])[cutoff]
         self._keys = {
-            name: (max(0.0, key[0] - records), max(0.0, key[1] - size), key[2])
-            for name, key in self._keys.items()
-            if key[0] > records or key[1] > size
+            identity: (max(0.0, counters[0] - cutoff_records), max(0.0, counters[1] - cutoff_size), counters[2])
+            for identity, counters in self._keys.items()
+            if counters[0] > cutoff_records or counters[1] > cutoff_size
         }
-        self.missing_records += records
-        self.missing_size += size
+        self.missing_records += cutoff_records
+        self.missing_size += cutoff_size
 
 
 def identity_of(key: bytes) -> bytes:

@@ -38,6 +38,7 @@ MAX_UNACKNOWLEDGED = 64
 """How many unacknowledged heartbeats are remembered."""
 _ENDS_MEMBERSHIP = frozenset({Reason.UNKNOWN_MEMBER, Reason.UNKNOWN_GROUP})
 _CONTINUES = frozenset({Reason.MEMBER_REPLACED})
+"""Errors that end only the stream, not the membership."""
 
 
 class PartitionOwnershipState(Enum):
@@ -118,9 +119,10 @@ class OwnedPartitions:
         release_again = [key for key in (*granted, *revoked) if self._is_released(key, granted.get(key))]
         lost = self.drop([hold for key, hold in self._held.items() if not self._stays(hold, key, granted, revoked)])
         lost += (replaced := self.drop(self._replaced(granted)))
-        ended_keys = dict.fromkeys([*revoked, *(hold.key for hold in replaced)])
-        release_again += [key for key in ended_keys if key not in self._held and key not in release_again]
-        # The coordinator knows of all other releases. For a partition lost by a timeout, only later grants count.
+        keys_to_give_up = dict.fromkeys([*revoked, *(hold.key for hold in replaced)])
+        release_again += [key for key in keys_to_give_up if key not in self._held and key not in release_again]
+        # Forget the releases that the coordinator knows of. If a partition was lost without a release, only a grant of
+        # this generation or a later one counts.
         self._released = {key: self._released.get(key, assignment.generation - 1) for key in release_again}
         changes = [AssignmentChange("lost", tuple(lost))] if lost else []
         changes += self._restore(granted)
@@ -254,6 +256,7 @@ class GroupMemberCore:
         """Subscribed topics that the user may not read. The member joins without them."""
         self.holds = OwnedPartitions()
         self.polls = 0
+        """Rises when the application asks for records. Heartbeats carry it, for `max_poll_interval`."""
         self.waiting = False
         """The application is waiting for records."""
         self.wants_new_stream = False
@@ -265,6 +268,7 @@ class GroupMemberCore:
         self._unique = unique
         self._last_poll_ms = now_ms
         self._acked_ms = now_ms
+        """The send time of the last acknowledged heartbeat, on the stream or from the heartbeat thread."""
         self._stream_acked_ms = now_ms
         """The send time of the last heartbeat that was acknowledged on the stream."""
         self._opened_ms = now_ms

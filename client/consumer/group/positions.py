@@ -1,9 +1,11 @@
 """Positions of a consumer in a group: what was handed out, what is done, and what is committed. Pure.
 
-Records count as done when the application asks for more records. Invariants, for each partition: automatic commits
-cover only records that are done (`asked`). `asked` is never beyond what was handed out (`position`). A seek moves both.
-Automatic commits go back only after the application has gone back by a seek. Nothing is kept of a partition that was
-lost.
+Records count as done when the application asks for more records, so the point up to which they are done is named
+`asked`. A *point* is an offset with a leader epoch. A position is *settled* if it needs no commit (any more).
+
+Invariants, for each partition: automatic commits cover only records that are done. `asked` is never beyond what was
+handed out (`position`). A seek moves both. Automatic commits go back only after the application has gone back by a
+seek. Nothing is kept of a partition that was lost.
 """
 
 from collections.abc import Iterable
@@ -19,7 +21,7 @@ class _PartitionPositions:
     position: CommitPoint
     """The point after the last record that was handed out."""
     asked: CommitPoint
-    """The point after the last record that is done."""
+    """The point after the last record that is done: `position` when the application last asked for records."""
     settled: int | None
     """The last committed offset that was acknowledged, or the first position if that needs no commit."""
     began: CommitPoint
@@ -29,7 +31,7 @@ class _PartitionPositions:
     overruled: CommitPoint | None = None
     """`asked` at the time when the application committed an offset itself. That commit stands until `asked` moves."""
     ahead: bool = False
-    """Records were passed to the application's thread. It is not known which of them were handed out."""
+    """The blocking consumer has passed records to the application's thread, and any of them may have been read."""
     restart: int | None = None
     """The target of a seek that the application made while it had no uncommitted records. An aborted transaction goes
     back there."""
@@ -39,7 +41,7 @@ class _PartitionPositions:
 
     @property
     def stable(self) -> int:
-        """The last committed offset, or the first position if nothing was committed."""
+        """The last committed offset, or else the first position. This is not Kafka's last stable offset."""
         return self.began.offset if self.settled is None else self.settled
 
     @property
@@ -116,7 +118,7 @@ class ConsumerPositions:
         """Note that the application reads from `position` on."""
         state = self._states.get(partition)
         if state is not None:
-            if state.position.offset == state.back:
+            if state.position.offset == state.back:  # no records are uncommitted
                 state.restart = position
             state.position = state.asked = CommitPoint(position)
             state.sought = True
@@ -175,7 +177,8 @@ class ConsumerPositions:
         if state is not None:
             state.settled = offset
             state.restart = None
-            state.sought = state.sought and offset > state.position.offset  # a higher offset is from before the seek
+            # A commit above the position was sent before the seek, so the seek still has to be committed.
+            state.sought = state.sought and offset > state.position.offset
 
     def is_uncommitted(self, partition: TopicPartition) -> bool:
         """Return whether records of this partition were handed out and are not committed."""

@@ -2,7 +2,7 @@
 
 It combines the member's state machine (the core), the stream to the coordinator, offset commits and positions, and owns
 their tasks. `changed` carries out the core's decisions immediately, on the event loop. So reading of a lost partition
-stops before anything else runs.
+stops before anything else runs. A *hold* is the member's ownership of one partition.
 """
 
 import asyncio
@@ -94,7 +94,8 @@ class ConsumerGroupReader:
         self._start_positions = StartPositionResolver(group, client, session)
         shared = RebalanceHandlerDependencies(self._core, fetcher, self._commits, self._start_positions)
         self.positions = shared.positions
-        fetcher.on_cut = self.positions.seek  # commit the lower offset, or the next owner skips what is written there
+        # After a log was truncated, the lower offset must be committed, or the next owner would skip new records.
+        fetcher.on_cut = self.positions.seek
         self.rebalances = RebalanceHandler(shared, session, self, auto_commit=group.auto_commit)
         self.rebalances.listener = group.listener
         self.staged_offsets = GroupTransactionOffsets(
@@ -106,12 +107,14 @@ class ConsumerGroupReader:
         """Until when iterating may hand out records without any other check."""
         self._tasks: list[asyncio.Task[None]] = []
         self._watchdog: HeartbeatThread | None = None
+        """The thread that sends heartbeats while the application blocks the event loop."""
         if dependencies.watchdog is not None:
             self._watchdog = dependencies.watchdog(session.clock, session.connections.dial_blocking)
         session.connections.cluster.on_gone.append(self._start_afresh)
 
     def start(self) -> None:
         """Begin to join."""
+        # Tasks that are cancelled from outside, as by asyncio.run, restart at once only if a commit waits for them.
         self._session.restarts.are_needed = lambda: self._commits.waiting > 0
         for work in (self._stream.run, self._commits.run, self._tick, self._commit_regularly):
             self._run(work)
@@ -130,10 +133,10 @@ class ConsumerGroupReader:
                 await self._finish(told=told)
 
     async def _finish(self, *, told: bool) -> None:
-        change = self.rebalances.announced()
+        final_revocation = self.rebalances.announced()
         try:
-            if change is not None and not told:
-                await self.rebalances.tell(change)
+            if final_revocation is not None and not told:
+                await self.rebalances.tell(final_revocation)
         finally:
             positions = self.positions
             points = positions.asked_past() if self.rebalances.auto_commit else positions.unsettled()
@@ -326,7 +329,7 @@ class ConsumerGroupReader:
     def _task_ended(self, task: asyncio.Task[None]) -> None:
         """End the membership after a bug in this client, with a message and an error for the application."""
         if task.cancelled() or isinstance(task.exception(), SystemExit | KeyboardInterrupt):
-            if self._watchdog is not None:  # without its tasks the member must not keep its partitions
+            if self._watchdog is not None:  # an empty address stops its heartbeats, so the partitions are freed
                 self._watchdog.alive(HeartbeatSnapshot(0, "", self._core.heartbeat_interval_ms, b""))
             return
         if task.exception() is None:

@@ -1,7 +1,7 @@
 """The consumer's side of a rebalance: starts reading assigned partitions, and gives up revoked and lost ones.
 
 A *hold* is the member's ownership of one partition. Reading of lost and revoked partitions stops immediately. Then a
-revoked partition is settled: the application finishes its records, the RebalanceListener is called, offsets are
+revoked partition is *settled*: the application finishes its records, the RebalanceListener is called, offsets are
 committed, and the partition is released. If process() is running, it finishes its records first (see
 RevocationDrainer), and only its own offsets are committed. If there is no listener, and the application has no records
 of the partition, this happens in the background. Otherwise the change waits until the application asks for records.
@@ -55,7 +55,7 @@ class StartPosition(NamedTuple):
     last_epoch: int | None = None
     """Leader epoch of the record before it, if it is known."""
     is_settled: bool = True
-    """If False, the position must be committed immediately, so that the next owner begins there too."""
+    """Whether it needs no commit. Otherwise it is committed immediately, so that the next owner begins there too."""
     error: PenstockError | None = None
     """An error for the next poll to raise. The partition then waits for a seek."""
 
@@ -114,6 +114,7 @@ class StartPositionResolver:
                 start_positions[hold] = StartPosition(answer.found[hold.partition].offset, is_settled=is_settled)
         resolved = {hold: start_position for hold, start_position in start_positions.items() if self._is_known(hold)}
         if len(resolved) < len(holds):
+            # `final` is a permanent error of the lookup, and `passing` a temporary one.
             why = answer.final or answer.passing or "the leader or the topic is not known"
             level = logging.DEBUG if answer.final is None else logging.WARNING
             _LOG.log(
@@ -240,11 +241,13 @@ class RebalanceHandler:
         self._session = session
         self._owner = owner
         self._for_application: deque[AssignmentChange] = deque()
+        """The changes that wait until the application next asks for records."""
         self._begun: set[OwnedPartition] = set()
         """Holds whose position is known."""
         self._announced: set[OwnedPartition] = set()
         """Holds that the application knows of."""
         self._tasks: dict[asyncio.Task[None], tuple[OwnedPartition, ...]] = {}
+        """Each task with the holds that it works on. It is cancelled when all of them are lost."""
 
     # -- from the core
 
@@ -313,7 +316,7 @@ class RebalanceHandler:
         self._begun.discard(hold)
         self._dependencies.fetcher.remove(partition)
         positions.remove(partition)
-        self._lost.pop(partition, None)  # the oldest are the first
+        self._lost.pop(partition, None)  # so that the new entry goes last, and is evicted last
         self._lost[partition] = _PartitionLoss(hold.key[0], why)
         self._lost_since_asked.add(partition)
         if len(self._lost) > MAX_REMEMBERED_LOSSES:
@@ -419,7 +422,7 @@ class RebalanceHandler:
                 )
                 self._announced.update(holds)
                 for hold in holds:
-                    self._lost.pop(hold.partition, None)  # what the application does from now on is of this hold
+                    self._lost.pop(hold.partition, None)  # from now on the application commits for the new hold
             elif change.kind == "revoked":
                 holds = tuple(
                     h

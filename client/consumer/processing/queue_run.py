@@ -1,7 +1,8 @@
 """One run of `Consumer.process` for a queue: passes jobs to handlers, settles them, and ends gracefully.
 
 A job is a record that is leased to this worker, as in Kafka's share groups. To *settle* it is to report it as done, to
-be delivered again, or given up. The queue gives a job up after a number of deliveries that *count*.
+be delivered again, or given up. The queue gives a job up after a number of deliveries that *count*: all but those
+that are settled as UNTOUCHED.
 
 Owns `concurrency` tasks and a timer. A run ends with `stop`, with the first failure that stops it, or when it is
 cancelled. Then no more handlers are called, and unstarted jobs go back. Running handlers have `stop_timeout_ms` to
@@ -58,7 +59,7 @@ from penstock.protocol.errors import PenstockError
 
 Decode: TypeAlias = Callable[[Record], Awaitable[Record | None]]
 TURN_MS = 2
-"""How long handlers that never wait may run one after the other. A call needs several turns of the event loop."""
+"""How long handlers that never wait may keep the event loop. It is short, as each RPC needs several turns."""
 TOO_LONG = "its handler took longer than job_timeout_ms"
 STOP_TIMEOUT_MS = 25_000
 """The default of `stop_timeout_ms`. Kubernetes kills a program 30 s after SIGTERM."""
@@ -105,6 +106,8 @@ class _Handling:
         self.is_on_loop = True
         """The handler is a coroutine, so it can be cancelled. A thread cannot."""
         self.is_unwanted = self.is_overdue = self.is_hung = self.is_abandoned = False
+        """Unwanted: `interrupt` was called. Overdue: it has run for `job_timeout_ms`. Hung: for HUNG_TIMEOUTS times as
+        long. Abandoned: the run has ended without waiting for it."""
         self.is_reported = False
         """The job was logged and counted as lost."""
 
@@ -223,6 +226,7 @@ class JobProcessingLoop:
         """See JobHandlers."""
         handling = self._running.get(lease)
         if handling is None:
+            # No handler runs. Count the job only if one had started it, and its expiry was not seen before.
             self.counters.lost += lease.extend_until_ms is not None and not lease.is_over
             return
         if not handling.is_reported:
@@ -247,10 +251,11 @@ class JobProcessingLoop:
         assert task is not None
         while not self._ended.is_set():
             now_ms = reader.now_ms()
-            job = core.first(now_ms) if core.unstarted and reader.is_fit else None
+            job = core.first(now_ms) if core.unstarted and reader.is_fit else None  # fit: its settings were checked
             if job is None:
                 await self._sleep()
                 continue
+            # The lease is extended until well after the handler would count as hung.
             core.start(now_ms, (HUNG_TIMEOUTS + 2) * self._timeout_ms(job.lease))
             reader.plan()
             if self._timer is None:
@@ -393,7 +398,8 @@ class JobProcessingLoop:
             self._reader.settle(lease, UNTOUCHED, now_ms, KEPT_MS)
             outcome = f"put back for {KEPT_MS // 1000} s, and not given up, because the queue has no dead-letter topic"
         else:
-            if isinstance(failure.error, SystemExit) and not lease.is_last:  # later deliveries may run alone
+            if isinstance(failure.error, SystemExit) and not lease.is_last:
+                # With this reason, the queue suspects the job of ending workers, and has it run alone next time.
                 reason = limits.UNSETTLED_REASON
             self._reader.settle(lease, AGAIN, now_ms, 0, reason)
             outcome = _describe_outcome(lease, 0)
@@ -488,7 +494,7 @@ class JobProcessingLoop:
             raise self._error
 
     def _abandon(self, handlings: Iterable[_Handling]) -> None:
-        """Leave handlers behind. Their jobs wait for a while, in which the program should exit."""
+        """Stop waiting for handlers. Their jobs are put back with a delay, so that the program can exit first."""
         for handling in handlings:
             handling.is_abandoned = True
             self._put_back(handling, min(handling.job.lease.duration_ms, limits.DEFAULT_LEASE_MS))

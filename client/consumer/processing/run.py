@@ -5,6 +5,9 @@ that polls, and one that commits. A record is committed only after it is done. A
 failure that stops it, or when it is cancelled. Then no more handlers are called. Those that are running finish, but
 asynchronous ones are cancelled if process() itself was cancelled. What is done is committed, and the consumer's
 position is the first record that is not done.
+
+In names, `work` is an InFlightRecord, `progress` tracks its partition, and *feeding* is polling. *Room* is how many
+more records `max_in_flight` allows. To *cut* a partition is to call no more handlers for it.
 """
 
 import asyncio
@@ -272,7 +275,7 @@ class ProcessingLoop:
             if work not in self._interrupted:
                 raise
         finally:
-            self._core.give_up(work)
+            self._core.give_up(work)  # does nothing if the record is done or postponed
             if work in self._interrupted:
                 del self._interrupted[work]
                 task.uncancel()

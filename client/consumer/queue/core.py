@@ -24,6 +24,7 @@ from penstock.v1 import queue_service_pb2 as pb
 DONE, AGAIN, GIVE_UP = pb.SETTLEMENT_ACTION_DONE, pb.SETTLEMENT_ACTION_AGAIN, pb.SETTLEMENT_ACTION_GIVE_UP
 EXTEND, UNTOUCHED = pb.SETTLEMENT_ACTION_EXTEND, pb.SETTLEMENT_ACTION_UNTOUCHED
 OK, GONE, LOST = pb.SETTLEMENT_RESULT_OK, pb.SETTLEMENT_RESULT_GONE, pb.SETTLEMENT_RESULT_LOST
+"""GONE: the job is finished already. LOST: the lease has ended, and the job is not finished."""
 Action: TypeAlias = pb.SettlementAction.ValueType
 NEVER_MS = 1 << 62
 AHEAD_MS = 100
@@ -73,14 +74,14 @@ class Pace:
         if self.since_ms is not None:
             self.rest(now_ms)
             self.since_ms = now_ms
-        if self.busy_ms > PACE_MS:
+        if self.busy_ms > PACE_MS:  # scale both down, so that older jobs count less
             self.jobs, self.busy_ms = self.jobs * PACE_MS / 2 / self.busy_ms, PACE_MS / 2
         self.jobs = min(self.jobs, MAX_TAKEN_JOBS * max(self.busy_ms, AHEAD_MS))
         return int(min(2 * self.jobs, self.jobs * AHEAD_MS / max(self.busy_ms, 1)))
 
 
 class _TakenJobs(NamedTuple):
-    """The jobs of one answer that are not started."""
+    """The unstarted jobs of one answer of `size` bytes. They are put back at `return_ms`."""
 
     jobs: deque[Job]
     return_ms: int
@@ -109,6 +110,7 @@ class WorkerCore:
         self._pace = Pace()
         self._suspects: list[Lease] = []
         self._pause_until_ms = 0
+        """While the last suspect is held, no jobs are taken before this time."""
         self.has_waiting_suspect = False
         """The queue keeps a suspect back until this worker is no longer busy."""
 
@@ -133,7 +135,7 @@ class WorkerCore:
             return 0
         ahead = min(self.ahead(now_ms), most_held, MAX_TAKEN_JOBS)
         lacking = free + ahead - self.unstarted
-        if lacking <= ahead // 2 and self.unstarted >= free:
+        if lacking <= ahead // 2 and self.unstarted >= free:  # too few to be worth a call
             return 0
         if sum(taken.size for taken in self._taken) >= self._prefetch_bytes:
             return 0
@@ -296,7 +298,7 @@ class WorkerCore:
         """
         lost = []
         for (number, lease, action, _, _), result in zip(sent, results, strict=True):
-            if self._unanswered.pop(number, False) is False:
+            if self._unanswered.pop(number, False) is False:  # `forget` has dropped it
                 continue
             if action == EXTEND:
                 is_lost = self._on_extension(lease, result, sent_ms, now_ms)

@@ -1,7 +1,8 @@
 """The IO around a queue's worker: takes jobs while the application asks for them, and sends settlements.
 
 A job is a record that the queue leases to this worker, and a settlement is the worker's result for it. The call Take
-fetches jobs, and Settle sends settlements. `WorkerCore` makes the decisions.
+fetches jobs, and Settle sends settlements. `WorkerCore` makes the decisions. A *suspect* is a job that may crash its
+worker. To *flush* is to send all settlements at once, and wait for their answers.
 
 Owns one timer and at most two tasks: one for a Take, and one for a Settle. A Take is never cancelled, except by its
 timeout, because the jobs in a response that nobody reads would use up a delivery attempt. For that reason each Take
@@ -108,18 +109,21 @@ class QueueReader:
         self._queue_id = 0
         """The queue's id, or 0 until it is known. The reader works for no other queue, and never recreates it."""
         self._has_begun = False
+        """The queue was checked once. Until then, even temporary errors are raised to the application."""
         self._lease_ms = config.lease_ms or limits.DEFAULT_LEASE_MS
         self._handlers: JobHandlers | None = None
         self._polls: dict[_Poll, None] = {}
         self._flushes = 0
+        """How many flushes are under way."""
         self._watchers: list[asyncio.Future[None]] = []
         self._preparing: asyncio.Task[None] | None = None
         self._taking: asyncio.Task[None] | None = None
         self._settling: asyncio.Task[None] | None = None
         self._take_waits = False
+        """The Take in flight may wait for jobs, so settlements do not wait for the next one."""
         self._backoff = Backoff(session.rng)
         self._resume_ms = 0
-        """After a failure, no call is made before this time."""
+        """After a failure, no call is made before this time. It is NEVER_MS after `close`."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ms = NEVER_MS
         self._is_planned = self._is_closed = False
@@ -138,6 +142,7 @@ class QueueReader:
         self._is_closed = True
         self._notify()
         since_ms = self._coordinator.failing_since_ms
+        # The time that was already spent on a failing coordinator counts against the timeout.
         waited_ms = self._timeout_ms if self._waited_in_vain else 0 if since_ms is None else self.now_ms() - since_ms
         self.core.return_started(self.now_ms(), limits.UNSETTLED_REASON)
         try:
@@ -182,8 +187,8 @@ class QueueReader:
         self._flushes += 1
         try:
             self.plan()
-            least_ms = 0 if self._waited_in_vain else TAKE_WAIT_MS + ANSWER_MS
-            await self._until(lambda: self._taking is None, max(until_ms, self.now_ms() + least_ms))
+            least_take_wait_ms = 0 if self._waited_in_vain else TAKE_WAIT_MS + ANSWER_MS
+            await self._until(lambda: self._taking is None, max(until_ms, self.now_ms() + least_take_wait_ms))
         finally:
             self._flushes -= 1
         self.core.return_unstarted(self.now_ms())
@@ -355,8 +360,8 @@ class QueueReader:
             if self._settling is None and is_urgent and core.has_unsent:
                 sent = core.to_send(with_extensions=True)
                 self._settling = self._spawn(self._settle(sent), sent)
-        call_ms = self._resume_ms if now_ms < self._resume_ms else NEVER_MS if self._settling else core.send_ms
-        self._set_timer(min(core.due_ms, call_ms), now_ms)
+        next_call_ms = self._resume_ms if now_ms < self._resume_ms else NEVER_MS if self._settling else core.send_ms
+        self._set_timer(min(core.due_ms, next_call_ms), now_ms)
 
     def _set_timer(self, due_ms: int, now_ms: int) -> None:
         if due_ms < self._timer_ms:
@@ -424,7 +429,7 @@ class QueueReader:
             self.core.on_refusal(sent)
             self._refusal = error
         else:
-            self.core.on_failure(sent)  # the refusal may concern only the topics
+            self.core.on_failure(sent)  # a Take may be refused for its topics only: resend its settlements
             self._fitted = self._fitted if isinstance(error, UnknownQueueError) else None
         self._error = error
         if self._handlers is not None:
@@ -450,7 +455,7 @@ class QueueReader:
         response = await self._coordinator.take(request, self._timeout(TAKE_TIMEOUT_MS) + (0 if sent else wait_ms))
         self._lease_ms, self.has_dead_letter_topic = response.lease.ToMilliseconds(), response.has_dead_letter_topic
         self._on_results(sent, response.results, sent_ms)
-        if owner == self._owner:
+        if owner == self._owner:  # else the cluster was replaced during the call
             jobs, now_ms = jobs_of(response, sent_ms, owner), self.now_ms()
             self.core.has_waiting_suspect = response.suspect and not jobs
             if response.suspect and jobs and self._handlers is not None:
