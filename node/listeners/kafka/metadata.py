@@ -40,19 +40,19 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import INTERNAL_TOPICS, topic_name_problem
 from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
 
-LEVEL_TIMEOUT_S = 10.0
+LEVEL_TIMEOUT_S = 10.0  # how long a request waits for `_reach_level`
 CACHED_RESPONSES = 64
 """How many encoded answers are kept. Clients ask again and again for the same topics."""
 MOST_TOPICS = 1_000
 """The response to a request that names more topics than this is not cached."""
-NOT_ASKED = -(2**31)
+NOT_ASKED = -(2**31)  # Kafka's value for authorized operations that the request did not ask for
 NO_ID = bytes(16)
 NO_NODE = -1
 PARTITIONS_AT_ONCE = 4_000
 """For a response with all topics, about this many partitions are encoded before the event loop does other work."""
 MOST_PASSES = 3
 """How many passes encode the topics in portions, since they may change meanwhile. The rest is then encoded at once."""
-_SINCE_NULL_IS_ALL = 1
+_SINCE_NULL_IS_ALL = 1  # the first API version with this feature; before it, an empty list asks for all topics
 _SINCE_LISTENER_NOT_FOUND = 6
 _SINCE_OPERATIONS = 8
 
@@ -63,8 +63,8 @@ class _MetadataCacheKey(NamedTuple):
     version: int
     controller_id: int
     request: object
-    asker: CallerIdentity | None
-    refused: frozenset[str]
+    asker: CallerIdentity | None  # the client, or None if no ACLs are enforced
+    refused: frozenset[str]  # the topics that the client may not create
 
 
 class MetadataResponseCache:
@@ -102,11 +102,11 @@ class TopicEncodingCache:
         self._preparing = asyncio.Lock()
 
     async def prepare(self, context: RequestContext) -> None:
-        """Encode the topics that the client may see, in portions. Clients take turns, so portions do not add up."""
+        """Encode the topics that the client may see, in portions. A lock keeps it to one portion per loop turn."""
         version, permissions = context.version, context.permissions
         async with self._preparing:
             for _ in range(MOST_PASSES):
-                image, work = context.advertised, 0
+                image, work = context.advertised, 0  # `advertised`: the metadata, with the addresses of this listener
                 self._follow(image)
                 for topic in image.topics.values():
                     work += 1
@@ -189,8 +189,8 @@ def _with_topics(empty: bytes, topics: Collection[bytes], version: int) -> bytes
 
 def _with_operations(topic: bytes, operations: int, version: int) -> bytes:
     """Set an encoded topic's authorized operations. That is its last field, before the empty tagged ones."""
-    unsubscribe = len(topic) - (version >= METADATA_RESPONSE.flexible)
-    return topic[: unsubscribe - 4] + operations.to_bytes(4, "big", signed=True) + topic[unsubscribe:]
+    field_end = len(topic) - (version >= METADATA_RESPONSE.flexible)
+    return topic[: field_end - 4] + operations.to_bytes(4, "big", signed=True) + topic[field_end:]
 
 
 _CACHES = StateKey[dict[str, tuple[MetadataResponseCache, TopicEncodingCache]]]()
@@ -208,7 +208,7 @@ async def answer(
     """Answer from this node's metadata. `refused`: topics that the client wants to have, but may not create."""
     await wait_for_startup(context.services)
     await _reach_level(context.services)
-    if not context.services.access.authorizer.is_current():
+    if not context.services.access.authorizer.is_current():  # the node is starting, or is cut off
         raise DisconnectError("the node does not serve, and its metadata may be outdated")
     services, version, permissions = context.services, context.version, context.permissions
     requested = request.topics if request.topics is None else tuple(request.topics)
@@ -248,7 +248,7 @@ def _all_topics(
 
 
 async def _reach_level(services: HandlerDependencies) -> None:
-    """Raise an upgraded cluster's feature level so that it stores Kafka addresses. Clients send Metadata first."""
+    """Raise an upgraded cluster's feature level, so that it can serve Kafka's clients. Each sends Metadata first."""
     if takes_kafka_batches(services.image):
         return
     changed = asyncio.Event()

@@ -1,7 +1,9 @@
 """Quotas of Kafka's clients: what a connection's client uses, and when its next request may begin (ADR 29).
 
 As in Kafka since 2.0 (KIP-219), a response is sent at once and says how long the client should wait. Many clients do
-not, so the node also delays a request until the client's earlier usage fits its quota.
+not, so the node also delays a request until the client's earlier usage fits its quota. The time until then is its
+*debt*, and to *pay* is to wait that long. A *meter* counts one client's usage. `quotas.table()` is empty if no quotas
+are set, and `quotas.measures` is empty unless somebody is measuring the clients' usage.
 
 Invariant: a delayed Produce is not started if its client may have timed it out, because the client sends it again. The
 connection is closed instead, once all requests in progress are answered.
@@ -107,7 +109,7 @@ class QuotaThrottle:
         self._quotas = quotas
         self._connection = connection
         self._on_turn = on_turn
-        self._granted = False
+        self._granted = False  # the next request has passed its quotas, and may begin
         self._waiting: asyncio.Task[None] | None = None
         self._paying: asyncio.Task[None] | None = None
 
@@ -144,6 +146,7 @@ class QuotaThrottle:
         meter = meter_of(self._quotas, self._connection.info, request.client_id)
         if request.api.key == PRODUCE:
             debt_s = debt_of(meter, PRODUCED)[0]
+            # A debt below LOOK_S, the interval at which a waiting request checks its quota again, counts as short.
             if debt_s > LOOK_S and not request.message.acks and self._connection.is_crowded:
                 self._pay_afterwards(meter)
             elif debt_s:
@@ -168,7 +171,10 @@ class QuotaThrottle:
         self._waiting, self._paying, self._granted = None, None, False
 
     def _pay_afterwards(self, meter: QuotaMeter) -> None:
-        """Begin an acks=0 request now, and delay the client afterwards: it may neither keep memory nor be dropped."""
+        """Let an acks=0 request begin, and delay its client afterwards.
+
+        The request cannot wait, because others need its memory. Nor can it be dropped, because it is never resent.
+        """
         if self._paying is not None:
             self._paying.cancel()
         self._paying = asyncio.create_task(self._pay(meter))
@@ -183,22 +189,24 @@ class QuotaThrottle:
         self._grant()
 
     async def _wait_to_write(self, meter: QuotaMeter, request: ThrottledRequest) -> None:
+        """Hold a Produce back until its quota lets it begin, or close the connection if that takes too long."""
         deadline_s, now_s = _last_beginning_s(request), asyncio.get_running_loop().time
-        least_s, debt = 0.0, debt_of(meter, PRODUCED)  # the seconds to wait, and the key of the exceeded quota
+        min_wait_s, debt = 0.0, debt_of(meter, PRODUCED)  # `debt`: seconds to wait, and the exceeded quota's key
         if debt[0] > LOOK_S and request.message.acks and self._connection.shed():
-            del request
+            del request  # it was dropped, so free its memory before the wait
             await asyncio.sleep(min(debt[0], deadline_s - now_s()))
             await self._give_up(meter, debt[1])
             return
+        # Poll until the debt can be paid by the deadline, and within PATIENCE_S, the longest queue for a quota.
         while (debt := debt_of(meter, PRODUCED))[0] > min(PATIENCE_S, deadline_s - now_s()):
             if now_s() >= deadline_s:
                 await self._give_up(meter, debt[1])
                 return
             await asyncio.sleep(min(LOOK_S, deadline_s - now_s()))
-            least_s = PROBE_S  # even if nothing is owed by now
+            min_wait_s = PROBE_S  # after such a wait, probe the client even if no debt is left
         try:
-            with in_line(meter, request.size):
-                await (self._watch(max(debt[0], least_s)) if request.message.acks else asyncio.sleep(debt[0]))
+            with in_line(meter, request.size):  # charges the bytes now, and refunds them if the wait fails
+                await (self._watch(max(debt[0], min_wait_s)) if request.message.acks else asyncio.sleep(debt[0]))
         except DisconnectError as error:
             self._connection.refuse(str(error))
         else:
@@ -214,6 +222,7 @@ class QuotaThrottle:
             raise DisconnectError("it has given up requests that waited for its limits")
 
     async def _give_up(self, meter: QuotaMeter, key: str) -> None:
+        """Close the connection, LAST_ANSWERS_S after its last response was sent. `key` names the exceeded quota."""
         while True:
             had_answered = self._connection.has_answered
             await asyncio.sleep(LAST_ANSWERS_S)
@@ -291,7 +300,7 @@ def begin(request: ThrottledRequest, context: RequestContext) -> Awaitable[Any]:
     began_s = perf_counter()
     work: Any = request.api.handle(request.message, context)
     meter.charge_time(perf_counter() - began_s)
-    return timed(work, meter.charge_time) if hasattr(work, "send") else work  # a future only waits
+    return timed(work, meter.charge_time) if hasattr(work, "send") else work  # only a coroutine has more work to time
 
 
 def charge_fetched(context: RequestContext, size: int) -> None:

@@ -3,6 +3,9 @@
 Clients with KIP-890 get a new epoch at the end of each transaction, as gRPC clients do. Older ones keep their first
 epoch, and add partitions and groups to the transaction before they write to them. In Penstock the leaders register
 those themselves, so AddPartitionsToTxn and AddOffsetsToTxn only check that the transaction may go on.
+
+A request is *late* if it was stuck in a connection that its client has given up. The *fence* of late_requests.py
+remembers each caller's newest connection (`hear`), and refuses once a request that may be late (`check`).
 Rule numbers refer to docs/replication-rules.md.
 """
 
@@ -77,12 +80,12 @@ END_EPOCHS_RISE_SINCE = 5
 LAST_ADDING = 3
 """The last version of AddPartitionsToTxn for clients. Later versions are for Kafka's brokers."""
 TAKEOVERS = 10
-"""How often a producer tries to take an id that others take at the same time."""
+"""How often InitProducerId tries to take a transactional id that other producers are taking at the same time."""
 CREATE_TIMEOUT_S = 10.0
 """How long a call waits for the creation of __transactions."""
 PRODUCER_ID_TIMEOUT_S = 20.0
 NO_PRODUCER = -1
-JAVA = "apache-kafka-java"
+JAVA = "apache-kafka-java"  # the software name that Java's client sends in ApiVersions
 _ABORTED = frozenset({Reason.TRANSACTION_ABORTED, Reason.TRANSACTION_OVER})
 _COMPLAINTS = StateKey[RateLimitedLogger]()
 
@@ -144,6 +147,7 @@ async def init_transactional_producer(
 async def _take_over(
     transactional_id: str, begin: InitProducerEvent, present: TransactionKey | None, context: RequestContext
 ) -> TransactionKey:
+    """Make the client the id's only producer. `present` is its last producer id and epoch, if it has any (KIP-360)."""
     coordinators = context.services.transactions.coordinators
     await coordinators.ensure_topic(transactional_id, CREATE_TIMEOUT_S)
     for attempts_left in reversed(range(TAKEOVERS)):
@@ -151,7 +155,7 @@ async def _take_over(
             coordinator = coordinators.find(transactional_id)
             if present is None:
                 call = call_at(coordinator, transactional_id, context.connection)
-                may_begin = not coordinator.has(transactional_id)
+                may_begin = not coordinator.has(transactional_id)  # a late request cannot fence anybody then
                 late_request_fence(context.services).check(call, begin.timeout_ms, may_begin=may_begin)
             producer = await coordinator.take_over(transactional_id, begin, present)
         except PenstockError as error:
@@ -210,6 +214,7 @@ async def add_offsets(request: AddOffsetsToTxnRequest, context: RequestContext) 
 
 
 def _is_registered(services: HandlerDependencies, transactional_id: str, group_id: str) -> bool:
+    """Whether the group is a part of the producer's open transaction. False if that is coordinated elsewhere."""
     try:
         coordinator = services.transactions.coordinators.find(transactional_id)
     except PenstockError:
@@ -294,11 +299,11 @@ _CODES_WITHOUT_KIP_890 = {
     Reason.TRANSACTION_OVER: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,  # a replaced coordinator gave the epoch; retry
     Reason.TRANSACTION_ABORTED: ErrorCode.ILLEGAL_GENERATION,  # the producer aborts and continues
 }
-"""Replacement codes for producers that keep their epoch, which would give up after the most accurate ones."""
+"""Replacement codes for producers that keep their epoch, which would treat the accurate codes as fatal."""
 
 
 async def txn_offset_commit(request: TxnOffsetCommitRequest, context: RequestContext) -> TxnOffsetCommitResponse:
-    """Stage the offsets. They are committed with the transaction, or not at all."""
+    """*Stage* the offsets: the group's coordinator holds them, and commits them only if the transaction commits."""
     keys = {(topic.name, one.partition_index) for topic in request.topics for one in topic.partitions}
     permitted_topics = {topic.name for topic in request.topics if context.permissions.permits(TOPIC, topic.name)}
     denied = {key: int(ErrorCode.TOPIC_AUTHORIZATION_FAILED) for key in keys if key[0] not in permitted_topics}
@@ -390,6 +395,7 @@ def _check_in_turn(
         TransactionKey(request.producer_id, request.producer_epoch),
         coordinator_at(context, request.group_id),
     )
+    # When any of these changes, as after an abort or a move of the coordinator, the fence forgets the producer.
     term = coordinator.leader_epoch, client_key, present.transaction.producer_id, present.committed_since
     call = CoordinatorCall(("TxnOffsetCommit", request.group_id, client_key.producer_id), term, context.connection.id)
     offsets = frozenset(
@@ -416,8 +422,8 @@ def _owner(partitions: Set[GroupPartition], core: ConsumerGroupCore) -> tuple[st
 
 def _offsets_code(error: PenstockError, context: RequestContext) -> int:
     code = _best_offsets_code(error, epochs_rise=context.version >= OFFSETS_EPOCHS_RISE_SINCE)
-    is_not_repeated = code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS and context.version < REPEATS_SINCE
-    return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if is_not_repeated else code
+    client_would_not_retry = code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS and context.version < REPEATS_SINCE
+    return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if client_would_not_retry else code
 
 
 def _best_offsets_code(error: PenstockError, *, epochs_rise: bool) -> int:
@@ -459,8 +465,8 @@ def _offsets_response(request: TxnOffsetCommitRequest, codes: Mapping[tuple[str,
 # group's coordinator registers the group with the transaction then. Loop thread only.
 
 STUCK_S = 2.0
-"""A producer that is silent for this long between AddOffsetsToTxn and EndTxn counts as stuck. It must be more than the
-second within which librdkafka does not ask again."""
+"""A producer that is silent for this long between AddOffsetsToTxn and EndTxn counts as stuck. It must exceed one
+second, since librdkafka does not ask for the coordinator again sooner."""
 LIBRDKAFKA_VERSION = 0
 """The only version of AddOffsetsToTxn that librdkafka sends. aiokafka sends it too."""
 

@@ -1,7 +1,8 @@
 """Tracks the members of consumer groups that use Kafka's protocols, between their requests.
 
 The group coordinator knows each member by a stream, which a gRPC member keeps open. Kafka's members send separate
-requests instead, so a `KafkaGroupMember` stands in for that stream.
+requests instead, so a `KafkaGroupMember` stands in for that stream. A member's *target* is the partitions that the
+assignor wants it to have. Its *removal* takes time: it stays in the group's metadata until that change is committed.
 
 Loop thread only. A static member is replaced by its successor at once if its connection is closed, or if the successor
 uses the same one: then it is the same client, which has subscribed anew. Otherwise it stays a member until it leaves or
@@ -45,7 +46,7 @@ ADMISSION_S = 10.0
 INSTANCE_WAIT_S = 20.0
 """How long a static member waits for its connected predecessor, before its client has to ask again. Clients wait 30 s
 for an answer."""
-RETRY_S = 0.5
+RETRY_S = 0.5  # the longest pause between two attempts of that static member
 GONE_S = 1.0
 """How long the answer to a member that leaves may wait for the group's next generation."""
 
@@ -60,8 +61,8 @@ class KafkaGroupMember:
         """The number of the stream that this member stands in for."""
         self.group_id = group_id
         self.member_id = member_id
-        self.classic = ClassicMember()
-        self.consumer = ConsumerMember()
+        self.classic = ClassicMember()  # what it was told in the classic protocol
+        self.consumer = ConsumerMember()  # what it was told in the protocol of KIP-848
         self.subscription = ConsumerSubscription()
         self.speaks_classic = True
         self.order = StaleConnectionFence()
@@ -72,7 +73,7 @@ class KafkaGroupMember:
         self.error: PenstockError | None = None
         self._connection_members: set[KafkaGroupMember] = set()
         """The members whose latest request came by the same connection."""
-        self._ended = ended
+        self._ended = ended  # called with this member when its membership ends
         self._changed = asyncio.Event()
 
     def send_joined(self, joined: SendJoinResponse) -> None:
@@ -179,7 +180,10 @@ class KafkaGroupMembers:
         return session is not None and session.removal is not None
 
     def unconfirmed(self, member_id: str) -> frozenset[GroupPartition]:
-        """Return what a member may still read although it joins: its first request here may be a late one (rule 46)."""
+        """Return all partitions of a member that has not reached this coordinator yet, or else none.
+
+        It may still read them: its first request here may be an old one that was stuck in a connection (rule 46).
+        """
         session = self.core.sessions.get(member_id)
         if session is None or not session.is_awaited:
             return frozenset()
@@ -225,6 +229,7 @@ class KafkaGroupMembers:
         holder = self.holder(wanted.instance_id) if wanted.instance_id else ""
         if holder != wanted.member_id and self._is_being_removed(holder):
             self._make_room(holder, connection)
+        # A client that joins without partitions has stopped reading for its former members on this connection too.
         for member in () if joining.reads else list(_members_of(connection)):
             if self._known(member.member_id) is member and self._is_being_removed(member.member_id):
                 self._leave(member.member_id, "", returning=False)
@@ -235,7 +240,7 @@ class KafkaGroupMembers:
         member = self._act(
             member_id, connection, lambda core, stream, now_ms: begin_join(core, stream, joining, now_ms)
         )
-        member.order.admits(connection.id)
+        member.order.admits(connection.id)  # records the connection as the member's newest
         return member
 
     def _make_room(self, member_id: str, connection: ConnectionState) -> bool:
@@ -329,6 +334,7 @@ class KafkaGroupMembers:
         if member is None:
             return frozenset()
         held_back = member.consumer.held_back | member.classic.held_back
+        # `consumer.named` has the partitions that the member last said it owns. This tests that their topics exist.
         if all(one.topic_id in self.catalog.counts for one in member.consumer.named):
             return held_back
         targets = frozenset().union(*(one.target for one in self.core.group.members.values()))
@@ -342,6 +348,7 @@ class KafkaGroupMembers:
     # ---- streams
 
     def _known(self, member_id: str) -> KafkaGroupMember | None:
+        """Return the stand-in for a member's stream, or None if it has none here or is a gRPC member."""
         stream = self._shell.streams.find(self.core.stream_of(member_id))
         return stream if isinstance(stream, KafkaGroupMember) else None
 

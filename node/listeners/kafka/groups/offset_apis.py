@@ -1,5 +1,7 @@
 """The committed offsets of groups: OffsetCommit, OffsetDelete and OffsetFetch. gRPC clients share these offsets.
 
+A request is *late* if it was stuck in a connection that its client has given up (late_requests.py). In a
+*client-assigned* group, the members assign the work themselves, not the coordinator.
 Rule numbers refer to docs/replication-rules.md.
 """
 
@@ -62,7 +64,7 @@ from penstock.v1 import group_service_pb2 as pb
 COMMIT_IDS_SINCE = 10
 """From this version on, OffsetCommit names topics by id."""
 EPOCHS_SINCE = 9
-"""From this version on, members of the newer protocol can commit."""
+"""From this version on, members of the consumer protocol (KIP-848) can commit."""
 DELETE_TIMEOUT_S = 10.0
 
 
@@ -71,7 +73,7 @@ DELETE_TIMEOUT_S = 10.0
 
 async def offset_commit(request: OffsetCommitRequest, context: RequestContext) -> OffsetCommitResponse:
     """Commit offsets. The answer comes when they are durable on all in-sync replicas."""
-    codes: list[int] = []
+    codes: list[int] = []  # one for each partition of the request; NONE for those that go into `commits`
     commits: list[pb.OffsetCommit] = []
     image, by_id = context.services.image, context.version >= COMMIT_IDS_SINCE
     is_permitted = context.permissions.permits(GROUP, request.group_id)
@@ -158,14 +160,14 @@ async def _commit(
 
 
 def _check_in_turn(request: OffsetCommitRequest, commits: Sequence[pb.OffsetCommit], context: RequestContext) -> None:
-    """Raise COORDINATOR_LOADING if a member's commit may be late, and would take back one of its later ones (rule 46).
+    """Raise COORDINATOR_LOADING if a member's commit may be late, and would rewind one of its later ones (rule 46).
 
     Other commits are accepted on any connection: some clients have several, and many do not retry a commit.
     """
     coordinator, fence = coordinator_at(context, request.group_id), late_request_fence(context.services)
     caller = "OffsetCommit", request.group_id, request.member_id[:MAX_MEMBER_ID]
     call = call_at(coordinator, caller, context.connection)
-    is_overtaken = fence.is_overtaken(call)
+    is_overtaken = fence.is_overtaken(call)  # the member has used a newer connection since
     if is_overtaken or not fence.knows(call):
         offsets = {GroupPartition(one.topic_id, one.partition): one.offset for one in commits}
         goes_back = any(
@@ -175,13 +177,14 @@ def _check_in_turn(request: OffsetCommitRequest, commits: Sequence[pb.OffsetComm
         if is_overtaken and (goes_back or members_at(context, request.group_id).core.is_in_flight(offsets)):
             raise may_be_late()  # even if refused before: a client can have several equal commits in flight
         if goes_back:
-            fence.check(call)
-    fence.hear(call)
+            fence.check(call)  # refuses the commit once, and accepts its retry on the same connection
+    fence.hear(call)  # remembers the member's connection
 
 
 def _is_classic(request: OffsetCommitRequest, context: RequestContext) -> bool:
     """Return whether the member speaks the classic protocol. A new coordinator may have had no heartbeat of it yet."""
     may_be_classic = members_at(context, request.group_id).is_classic(request.member_id)
+    # `is_given`: the member id has the form that JoinGroup generates, so it is a classic member's.
     return may_be_classic and (context.version < EPOCHS_SINCE or is_given(request.member_id))
 
 
@@ -223,7 +226,7 @@ def _read_topics(group: ConsumerGroupMetadata, context: RequestContext) -> froze
     if coordinator.client_assigned.has_members(group.group_id):
         names = client_assigned.read_topics(group.group_id, context)
         if names is None:
-            coordinator.check_unused(group.group_id)
+            coordinator.check_unused(group.group_id)  # raises, since the group has members
         return frozenset(catalog.ids[name] for name in names or () if name in catalog.ids)
     subscriptions = {subscription_of(member) for member in group.members.values()}
     return frozenset().union(*(subscription.selected(catalog) for subscription in subscriptions))
@@ -281,10 +284,10 @@ def _groups_once(groups: Iterable[OffsetFetchRequestGroup]) -> list[OffsetFetchR
         entries.setdefault(group.group_id, []).append(group)
     merged = []
     for group_entries in entries.values():
-        named = (topic for one in group_entries for topic in one.topics or ())
+        requested_topics = (topic for one in group_entries for topic in one.topics or ())
         merged.append(
             group_entries[0]._replace(
-                topics=None if any(one.topics is None for one in group_entries) else _topics_once(named)
+                topics=None if any(one.topics is None for one in group_entries) else _topics_once(requested_topics)
             )
         )
     return merged

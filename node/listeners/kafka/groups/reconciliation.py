@@ -2,7 +2,8 @@
 
 The coordinator's state machine, ConsumerGroupCore, computes each member's target assignment, and *grants* it the
 partitions. This module knows what a member has been told and what it may still read, and decides when a revoked
-partition is released (rule 46). None of it is stored. members.py does the IO.
+partition is *released*, so that another member may get it (rule 46). None of it is stored. members.py does the IO. A
+*number* is the generation id or member epoch that a Kafka member is told (see below).
 Rule numbers refer to docs/replication-rules.md.
 """
 
@@ -40,7 +41,7 @@ class MemberAssignmentView(NamedTuple):
     revoked: frozenset[GroupPartition]
     """The partitions that the member must give up."""
     is_whole: bool
-    """Whether the member has exactly its target. The metadata must say so too, since a release can be lost."""
+    """Whether the member has exactly its target, both in memory and in the metadata, which a release may not reach."""
     revoked_grants: Mapping[GroupPartition, int] = MappingProxyType({})
     """The generation in which each revoked partition was granted."""
     kept_number: int = 0
@@ -122,15 +123,15 @@ class ClassicMember:
     def __init__(self) -> None:
         self._number = 0
         """The number in the latest answer to a JoinGroup."""
-        self._promised: MemberAssignmentView | None = None
-        self._told: Mapping[GroupPartition, int] | None = None
+        self._promised: MemberAssignmentView | None = None  # the assignment at the time of that answer
+        self._told: Mapping[GroupPartition, int] | None = None  # what SyncGroup has sent since, with the grants
         self._ever_told: frozenset[GroupPartition] | None = None
         """The member's partitions that this coordinator has ever sent to it, or None before its first SyncGroup."""
         self._former_number = 0
         """The number that the member got from a former coordinator. Not positive if unknown."""
         self.held_back: frozenset[GroupPartition] = frozenset()
         """The member's partitions that it mistakes for those of a deleted topic, and all that were granted later."""
-        self._held_generation = 0
+        self._held_generation = 0  # the generation in which JoinGroup waits (see HOLD_MS), and until when
         self._held_until_ms = 0
 
     def hold_ms(self, view: MemberAssignmentView, now_ms: int) -> int:
@@ -160,11 +161,12 @@ class ClassicMember:
         return self._number
 
     def _note(self, number: int) -> None:
+        """Keep the first number that the member sends before it joins here: a former coordinator gave it."""
         if self._promised is None and self._former_number <= 0:
             self._former_number = number
 
     def _untold(self, view: MemberAssignmentView) -> dict[GroupPartition, int]:
-        """Return the member's partitions that it was never told about, revoked ones too, with their grants."""
+        """Return the partitions that the member was never told about, revoked ones too, with their grant generation."""
         if self._ever_told is None and self._former_number <= 0:
             return {}
         ever_told, latest_generation = self._ever_told or frozenset(), generation_of(self._former_number)
@@ -187,7 +189,7 @@ class ClassicMember:
         """Return whether the member can go on. Otherwise it must join again."""
         self._note(number)
         if number != self._number or self._promised is None:
-            return self._promised is None and was_told(number, view)
+            return self._promised is None and was_told(number, view)  # it has joined at a former coordinator
         return self._told is None or (self._told == view.partitions and not view.revoked)
 
 
@@ -198,15 +200,16 @@ class ClassicMember:
 # names what it finished last. It does not acknowledge an assignment that equals its current one.
 #
 # The coordinator keeps three sets: what the member has `named`, what it was `told`, and all that it `may_read` now or
-# soon. `pending` is `may_read - named`; `wanted` is what the group has for it. The first row that applies counts:
+# soon. `pending` is `may_read - named`; `wanted` is what the group has for it. The first row that applies counts.
+# In the table, `-`, `&` and `|` are set operations, and a set in the column "when" means that it is not empty:
 #
 #     state        when                     the answer tells          the wait ends, if the member says nothing
-#     UNKNOWN      a new connection, and    nothing                   every other answer is an error, to which clients
-#                  it may have missed news                            reply with a full request
-#     REVOKING     named - told             the same again            by the rebalance timeout: it must speak
+#     UNKNOWN      a new connection, and    nothing                   every second answer is an error, to which clients
+#                  an answer may be lost                              reply with a full request
+#     REVOKING     named - told             the same again            by the rebalance timeout: it must acknowledge
 #     OUTDATED     named - wanted           told & wanted             at once: it is REVOKING
-#     WITHDRAWING  pending - wanted         pending, with and         one of the two is news to it, so it speaks; else
-#                                           without these by turns    by the rebalance timeout
+#     WITHDRAWING  pending - wanted         pending, with and         one of the two is new to it, so it acknowledges;
+#                                           without these by turns    else by the rebalance timeout
 #     ASSIGNING    pending                  named | pending           after PATIENCE it is told the rest too
 #     STABLE       otherwise                wanted                    there is no wait
 #
@@ -236,8 +239,8 @@ class MemberHeartbeat(NamedTuple):
     connection: int
     """The connection's id. A client that misses a response disconnects, so it has all earlier responses on this one."""
     epoch: int
-    named: Partitions | None = None
-    is_full: bool = False
+    named: Partitions | None = None  # the partitions that the member says it owns; None if the heartbeat has no list
+    is_full: bool = False  # whether it is a full request, with all fields set
     resubscribes: bool = False
     """Whether the heartbeat changes the member's subscription."""
 
@@ -262,7 +265,7 @@ class ConsumerSubscription:
     def __init__(self) -> None:
         self.names: tuple[str, ...] = ()
         self.regex = ""
-        self.readable = AuthorizedPatternResolver()
+        self.readable = AuthorizedPatternResolver()  # limits the regex to the topics that the client may read
 
     def update(self, names: Sequence[str] | None, regex: str | None) -> bool:
         """Apply a heartbeat's subscription fields. Return whether it has any."""
@@ -308,7 +311,7 @@ class ConsumerMember:
             self.may_read, self.waited = may_read, self.waited + 1
             released = sorted(view.revoked - may_read)
             return HeartbeatResult(released, beat.epoch, BUSY_INTERVAL_MS, asks_for_all=self.waited % 2 == 0)
-        former = self.named
+        formerly_named = self.named
         if beat.named is not None:
             may_read = self._narrowed(may_read, beat, beat.named, owned)
         self.connection = beat.connection
@@ -318,7 +321,8 @@ class ConsumerMember:
         has_changed = told != self.told or beat.is_full
         is_busy = told != wanted or not view.is_whole
         self.waited = self.waited + 1 if is_busy and told <= may_read else 0
-        revokes = ((self.told & self.named) | (self.named - former)) - told
+        # What the member owns and is now told to give up, leaving out what an earlier answer has revoked.
+        revokes = ((self.told & self.named) | (self.named - formerly_named)) - told
         self.told, self.may_read = told, may_read | told
         keeps_epoch = beat.epoch > 0 and any(one.topic_id not in topics for one in may_read)
         epoch = beat.epoch if keeps_epoch else view.number
@@ -349,7 +353,8 @@ class ConsumerMember:
             self.waited = 0
         if has_got_answer and (named != former or not beat.is_full):
             return named | self.told
-        deleted = may_read - owned if named & self.held_back else former - owned  # those that it no longer reads
+        # The partitions of deleted topics that it no longer reads: all of them once it names a held-back partition.
+        deleted = may_read - owned if named & self.held_back else former - owned
         return named | self.told | (may_read - deleted)
 
     def _assignment(self, pending: Partitions, wanted: Partitions, owned: Partitions) -> Partitions:

@@ -3,7 +3,8 @@
 A request waits until there is enough data, its wait time is over, or another request comes behind it on the connection.
 Batches that gRPC producers wrote are converted once (`batch_formats`). Batches of aborted transactions are filtered out
 here, so the response never lists any. A consumer that names its rack may be sent to a follower there, and back
-(`fetch_redirects`). Rule numbers refer to docs/replication-rules.md.
+(`fetch_redirects`). All responses of the node share a memory budget, and get fewer records as it fills: see
+shared_limits.py for the `*_RESPONSE_BYTES` limits. Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -69,7 +70,8 @@ LOOK_S = 1.0
 REST_S = 0.5
 PARTITION_REST_S = 0.005
 MAX_REST_S = 5.0
-"""The longest pause of a connection after a fetch that had no memory to wait. It grows with the partitions fetched."""
+"""If the memory for long polls is full, a fetch is answered at once. To keep its client from spinning, the connection
+is then not read for REST_S, plus PARTITION_REST_S for each partition, up to MAX_REST_S."""
 ISOLATIONS = {0: common.ISOLATION_READ_UNCOMMITTED, 1: common.ISOLATION_READ_COMMITTED}
 _SESSION = StateKey[FetchSession]()
 _REDIRECTS = StateKey[RecentRedirects]()
@@ -94,18 +96,18 @@ class _DelayedFetch:
         self._by_id = context.version >= IDS_SINCE
         self._services = context.services
         self._isolation = ISOLATIONS.get(request.isolation_level, common.ISOLATION_READ_COMMITTED)
-        self._locality = self._services.locator.locality_of(request.rack_id)
+        self._locality = self._services.locator.locality_of(request.rack_id)  # the consumer's rack, compared with ours
         self._room = MAX_RESPONSE_BYTES if room is None else room
         self._may_read = room is not None
-        self._bytes = 0
-        self._responses = context.connection.limits.responses
+        self._bytes = 0  # the size of the records found so far
+        self._responses = context.connection.limits.responses  # the memory budget of all responses
         self._is_urgent = False  # an error or a redirect must not wait
         self._changed = asyncio.Event()
-        self._ready: dict[FetchPartitionKey, None] = {}
+        self._ready: dict[FetchPartitionKey, None] = {}  # the partitions that have progressed since they were read
         self._sent: dict[FetchPartitionKey, tuple[TopicTrafficCounters, int, int]] = {}
         """For each partition with results: its traffic counters, and the number and bytes of the records."""
         self.found: dict[FetchPartitionKey, PartitionData] = {}
-        self.leaders: set[LeaderHint] = set()
+        self.leaders: set[LeaderHint] = set()  # the current leaders of refused partitions, for the response
         self.has_sent_back = False
         """Whether the response sends the consumer back to a leader, by naming it as the preferred replica."""
 
@@ -147,10 +149,11 @@ class _DelayedFetch:
     def _is_enough(self) -> bool:
         if self._is_urgent or self._bytes >= self._request.min_bytes or self._bytes >= self._room:
             return True
+        # Memory is scarce: do not wait with records.
         return bool(self._bytes) and self._responses.used > SHORT_RESPONSE_BYTES
 
     def release(self) -> None:
-        """Release the records' memory reservation after this task. By then the connection has sent or counts them."""
+        """Release the records' memory when this task ends. The connection then counts what it cannot send at once."""
         task = asyncio.current_task()
         if task is not None and self in self._responses.held:
             task.add_done_callback(lambda _: self._responses.hold(self, 0))
@@ -227,7 +230,7 @@ class _DelayedFetch:
         records = 0
         if self._may_read and (self._bytes < self._room or not self._bytes):
             buffers, records = await self._buffers(replica, request)
-        if not buffers and not replica.is_leader:  # it may have read nothing, for lack of room
+        if not buffers and not replica.is_leader:  # the read, which checks the position, may have been skipped
             replica.check_position(request)
         size = sum(map(len, buffers))
         if self._bytes and self._bytes + size > self._room:  # one batch alone is sent even if it is too large (KIP-74)
@@ -310,33 +313,33 @@ def _first_size(batches: list[LogBatch]) -> int:
 async def handle(request: FetchRequest, context: RequestContext) -> FetchResponse:
     """Answer a Fetch request, and open, update or close its fetch session."""
     by_id, state = context.version >= IDS_SINCE, context.connection.state
-    changed = asked(request, by_id=by_id)
+    requested = asked(request, by_id=by_id)
     session, limits = state.get(_SESSION), context.connection.limits
     limits.sessions.hold(context.connection.id, 0)
     max_partitions = min(MAX_PARTITIONS, MAX_SESSION_PARTITIONS - limits.sessions.used)
     if any(len(topic.topic) > MAX_TOPIC_NAME for topic in request.topics):
-        max_partitions = 0
+        max_partitions = 0  # no session, which would keep the oversized name in memory
     if request.session_epoch in {FINAL_EPOCH, INITIAL_EPOCH}:
         state.pop(_SESSION)
         session = None
-        if request.session_epoch == INITIAL_EPOCH and 0 < len(changed) <= max_partitions:
+        if request.session_epoch == INITIAL_EPOCH and 0 < len(requested) <= max_partitions:
             session = state[_SESSION] = FetchSession(_new_id(context), by_id=by_id)
-            session.wanted = changed
+            session.wanted = requested
     else:
         problem = ErrorCode.FETCH_SESSION_ID_NOT_FOUND if session is None else session.problem(request, by_id=by_id)
         if session is None or problem is not None:
             limits.sessions.hold(context.connection.id, 0 if session is None else len(session.wanted))
             return FetchResponse(0, problem or ErrorCode.NONE)
-        session.update(changed, forgotten(request, by_id=by_id))
+        session.update(requested, forgotten(request, by_id=by_id))
         if len(session.wanted) > max_partitions:
             state.pop(_SESSION)
             return FetchResponse(0, ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
     if session is not None:
         limits.sessions.hold(context.connection.id, len(session.wanted))
-        if (unnamed := len(session.wanted) - len(changed)) > LIGHT_ITEMS:
-            await limits.heavy.turn(unnamed * ITEM_US)
+        if (implied_partitions := len(session.wanted) - len(requested)) > LIGHT_ITEMS:
+            await limits.heavy.turn(implied_partitions * ITEM_US)  # wait until the loop has time for that many
     max_bytes = await fetch_bytes(context, max(0, min(request.max_bytes, MAX_RESPONSE_BYTES)))
-    fetch = _DelayedFetch(request, changed if session is None else session.wanted, context, max_bytes)
+    fetch = _DelayedFetch(request, requested if session is None else session.wanted, context, max_bytes)
     try:
         await fetch.run()
     finally:

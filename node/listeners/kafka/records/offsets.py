@@ -31,7 +31,7 @@ from penstock.v1 import consumer_service_pb2 as pb
 LATEST, EARLIEST, LARGEST_TIME, EARLIEST_LOCAL, LAST_TIERED, EARLIEST_PENDING_UPLOAD = range(-1, -7, -1)
 """What a negative timestamp of a request asks for."""
 TIERED = (LAST_TIERED, EARLIEST_PENDING_UPLOAD)
-"""These find no offset, because all records are on the nodes' own disks."""
+"""These find no offset: Kafka's clients are shown all records as local, even with tiered storage."""
 LOOKUP_TIMEOUT_S = 5.0
 ISOLATIONS = {0: common.ISOLATION_READ_UNCOMMITTED, 1: common.ISOLATION_READ_COMMITTED}
 NOTHING = -1
@@ -92,7 +92,7 @@ async def _find(
 def _answer(index: int, partition: Partition, found: TimestampAndOffset) -> ListOffsetsPartitionResponse:
     """Build one partition's result.
 
-    Clients may commit its epoch. So that is taken from a record if possible: the leader's own epoch may have none.
+    Clients may commit the result's leader epoch. So it is taken from a record: the current epoch may have no records.
     """
     time_ms = NOTHING if found.timestamp_ms is None else found.timestamp_ms
     epoch = partition.epoch_for_position(found.offset, found.leader_epoch)
@@ -110,11 +110,11 @@ async def largest_time(partition: Partition, leader_epoch: int | None, isolation
     upper_bound_ms = probe_ms + 1
     # Binary search: a record has the timestamp `largest_ms`, and none has `upper_bound_ms` or a later one.
     while largest_ms + 1 < upper_bound_ms:
-        later = await partition.find_timestamp(probe_ms, leader_epoch, isolation)
-        if later.timestamp_ms is None:
+        first_at_or_after = await partition.find_timestamp(probe_ms, leader_epoch, isolation)
+        if first_at_or_after.timestamp_ms is None:
             upper_bound_ms = probe_ms
         else:
-            found, largest_ms = later, later.timestamp_ms
+            found, largest_ms = first_at_or_after, first_at_or_after.timestamp_ms
         probe_ms = (largest_ms + 1 + upper_bound_ms) // 2
     return found
 

@@ -1,9 +1,10 @@
 """Produce: appends the batches of Kafka's producers to their partitions unchanged.
 
 A request's batches are appended before `handle` returns, so that those of the next request follow them. Three cases
-take longer, and then the connection's next request waits. A batch for a compacted topic is read in a thread if it is
-large or the loop is busy. For transactional producers without KIP-890, which keep their epoch, the coordinator is asked
-(see sequences.py). With access control, it is also asked once who owns each producer id (see coordinators/transaction).
+take longer, and then the connection's next request waits. A batch whose records must be checked (for compaction or a
+schema) is read in a thread if it is large or the loop is busy. For transactional producers without KIP-890, which keep
+their epoch, the transaction coordinator is asked (see sequences.py). With access control, it is also asked once which
+user owns each producer id. To *admit* a batch is to validate it. `new` builds a named tuple, only faster.
 """
 
 import asyncio
@@ -51,7 +52,7 @@ from penstock.protocol.tuples import new
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.v1 import common_pb2 as common
 
-IDS_SINCE = 13
+IDS_SINCE = 13  # from this version on, Produce names topics by id
 EPOCHS_RISE_SINCE = 12
 """From this version on, a producer has a new epoch for each transaction (KIP-890)."""
 ACKS = {0: common.ACKS_NONE, 1: common.ACKS_LEADER, -1: common.ACKS_ALL}
@@ -80,7 +81,7 @@ class _ProducedPartitionBatch(NamedTuple):
     topic: TopicInfo
     records: memoryview
     arrival: BatchArrival | None
-    """None if the batch has no producer id."""
+    """The batch's producer, sequence and connection, or None if it has no producer id."""
 
 
 def _check_request(acks: int, image: MetadataImage) -> None:
@@ -103,7 +104,7 @@ class _DelayedProduce:
         self._topics: list[TopicProduceResponse] = []
         self._left = 1
         """The number of batches without a result, plus one until all batches have been found."""
-        self._leaders: set[LeaderHint] = set()
+        self._leaders: set[LeaderHint] = set()  # the current leaders of refused partitions, for the response
         self._refused_batches = refused_batches(context.services)
         self._keeps_epoch = bool(request.transactional_id) and context.version < EPOCHS_RISE_SINCE
         self._now_ms = wall_ms()
@@ -135,14 +136,15 @@ class _DelayedProduce:
             self._finish()
 
     def _append_later(self, batches: list[_ProducedPartitionBatch]) -> None:
+        # The records are views of a receive buffer, which is reused once the handler returns.
         copies = [batch._replace(records=memoryview(bytes(batch.records))) for batch in batches]
-        self._context.connection.is_held = True
+        self._context.connection.is_held = True  # its next request waits until `_append_each` ends
         self._reading = asyncio.get_running_loop().create_task(self._append_each(copies))
 
     def _admit_quickly(self, batch: _ProducedPartitionBatch) -> tuple[BatchHeader, bytes] | None:
         """Check a batch whose records must be read, on the loop. None: a thread must do it."""
         heavy, began_s = self._context.connection.limits.heavy, perf_counter()
-        if len(batch.records) > RECORDS_IN_LOOP_BYTES or heavy.left_us <= 0:
+        if len(batch.records) > RECORDS_IN_LOOP_BYTES or heavy.left_us <= 0:  # or this loop turn has no time left
             return None
         try:
             return admit_kafka(batch.records, batch.topic, self._now_ms, self._locator.schemas, UNPACKED_IN_LOOP_BYTES)
@@ -154,6 +156,7 @@ class _DelayedProduce:
             heavy.spend(min(LONG_US, int(1e6 * (perf_counter() - began_s))))
 
     def _takes_long(self, batch: _ProducedPartitionBatch) -> bool:
+        """Whether the owner of the batch's producer id must be looked up. `is_open`: there is no access control."""
         if self._context.permissions.caller.is_open:
             return False
         producer_id = NO_PRODUCER if batch.arrival is None else batch.arrival.producer.producer_id
@@ -209,7 +212,7 @@ class _DelayedProduce:
             return await asyncio.to_thread(admit_kafka, batch.records, batch.topic, self._now_ms, self._locator.schemas)
 
     async def _append_slowly(self, batch: _ProducedPartitionBatch) -> None:
-        self._leading(batch)
+        self._leading(batch)  # raises before the costly checks if this node does not lead
         if batch.topic.config.reads_records:
             header, payload = self._admit_quickly(batch) or await self._admit_in_thread(batch)
         else:
@@ -247,7 +250,7 @@ class _DelayedProduce:
         if not permissions.caller.is_open:
             self._locator.owners.check_known(permissions.caller, header.producer_id)
         acks, timestamp_type = ACKS[self._request.acks], batch.topic.config.timestamp_type
-        # The fields of AppendRequest, in order: `new` builds a named tuple faster than its constructor does.
+        # The two Nones and False are `expected_offset`, `leader_epoch` and `is_named` of AppendRequest.
         fields = (header, payload, acks, self._now_ms, self._deadline_ms, None, None, timestamp_type, False, continues)
         request, done = new(AppendRequest, fields), partial(self._done, batch.slot, batch.topic)
         if batch.arrival is None:
@@ -278,11 +281,12 @@ class _DelayedProduce:
         self._refuse(batch.slot, error, batch.topic.topic_id)
 
     def _note(self, arrival: BatchArrival | None) -> None:
+        """Record a refusal, so that the producer's next batch is not accepted in this one's place."""
         if arrival is not None:
             self._refused_batches.refuse(arrival)
 
     def _refuse(self, slot: _ResultSlot, error: PenstockError, topic_id: bytes = b"") -> None:
-        error = self._locator.late_schemas.answer(error)
+        error = self._locator.late_schemas.answer(error)  # retriable if this node may not know the schema yet
         code = code_for(error, by_id=self._context.version >= IDS_SINCE)
         if error.reason is Reason.INVALID_ARGUMENT:
             code = (

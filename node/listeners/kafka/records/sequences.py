@@ -1,6 +1,8 @@
 """Decides which batch of a Kafka producer is next in sequence, where the log alone cannot tell (rule 45).
 
-A batch that may be late is refused once, and accepted when its client retries it.
+A batch is *late* if it was stuck in a connection that its client has given up. One that may be late is refused once,
+and accepted when its client retries it. A `TransactionKey` is a producer id with an epoch. `client_key` is the one that
+the client sends, and `present` the one that the coordinator has given to the producer's current transaction.
 Rule numbers refer to docs/replication-rules.md.
 """
 
@@ -173,6 +175,7 @@ class TransactionEpochStamper:
     ) -> None:
         self._find = find
         self._refused_batches = refused
+        # The coordinator's last answer for each producer.
         self._present: OrderedDict[tuple[str, TransactionKey], CurrentTransaction] = OrderedDict()
         self._taken: OrderedDict[_ProducerConnection, TransactionKey] = OrderedDict()
         """For each producer and connection, the transaction of its last batch."""
@@ -209,8 +212,12 @@ class TransactionEpochStamper:
         A connection keeps the order. Once a batch of a later transaction has come on it, no batch of the aborted one
         can follow.
         """
-        present, latest = current.transaction, self._taken.get(sender, sender.producer)
-        if latest.producer_id != present.producer_id or latest.producer_epoch < current.committed_since:
+        present, last_on_connection = current.transaction, self._taken.get(sender, sender.producer)
+        # All transactions from epoch `committed_since` on were committed. So an older epoch may have been aborted.
+        if (
+            last_on_connection.producer_id != present.producer_id
+            or last_on_connection.producer_epoch < current.committed_since
+        ):
             transaction, refused = self._refused.get(sender, (None, frozenset[BatchArrival]()))
             if transaction != present or len(refused) >= REFUSED_BATCHES:
                 refused = frozenset()
@@ -252,7 +259,8 @@ def _next_sequence(partition: Partition, client_key: TransactionKey, present: Tr
     After a commit, the producer continues after its last batch. After an abort, it may not know that this batch was
     written, and may use its sequence again.
     """
-    for producer_id in (present.producer_id, client_key.producer_id):  # its epochs may have run out
+    for producer_id in (present.producer_id, client_key.producer_id):  # they differ once an id has run out of epochs
+        # A marker ends its epoch. So under the client's id, a higher epoch shows that this client ended a transaction.
         logged_epoch = partition.producer_epoch(producer_id)
         if logged_epoch is not None and (
             producer_id != client_key.producer_id or logged_epoch > client_key.producer_epoch
@@ -262,8 +270,8 @@ def _next_sequence(partition: Partition, client_key: TransactionKey, present: Tr
     return 0
 
 
-def _note(current: OrderedDict[Key, Value], key: Key, value: Value) -> None:
-    current[key] = value
-    current.move_to_end(key)
-    if len(current) > REMEMBERED_PRODUCERS:
-        current.popitem(last=False)
+def _note(entries: OrderedDict[Key, Value], key: Key, value: Value) -> None:
+    entries[key] = value
+    entries.move_to_end(key)
+    if len(entries) > REMEMBERED_PRODUCERS:
+        entries.popitem(last=False)

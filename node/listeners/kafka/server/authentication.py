@@ -44,7 +44,8 @@ from penstock.protocol.scram import ITERATIONS
 from penstock.raft.metadata.access import ScramCredential
 
 _OPENING = frozenset({"ApiVersions", "SaslHandshake", "SaslAuthenticate", "Metadata"})
-"""APIs whose handlers deny nothing on a node that does not serve. Without ACLs, neither do Produce and Fetch."""
+"""A node that is starting or cut off (not `is_current`) disconnects clients rather than deny them anything on outdated
+metadata. These APIs are exempt, since their handlers deny nothing then. Without ACLs, so are Produce and Fetch."""
 
 
 class ConnectionAuthenticator:
@@ -59,6 +60,7 @@ class ConnectionAuthenticator:
     def must_log_in(self, connection: ConnectionState) -> bool:
         """Whether the client of a new connection may do nothing without a login."""
         access = self._access
+        # Without `enforces`, denials are only logged.
         if self._is_unguarded or not (access.is_on and access.authorizer.enforces):
             return False
         try:
@@ -97,6 +99,7 @@ class ConnectionAuthenticator:
         )
 
     def _admitted(self, connection: ConnectionState, api: str) -> CallerIdentity:
+        """Return the client's identity. Raises DisconnectError if it needs a login, or its login is void."""
         access = self._access
         try:
             if connection.identity is None:
@@ -138,7 +141,7 @@ MAX_FAILED = 1_000
 """How many failed logins may wait for their response. Further connections are closed at once."""
 BARE_TOKENS = 0
 """The version of SaslHandshake after which a client sends bare tokens instead of requests."""
-_SECRET = secrets.token_bytes(32)
+_SECRET = secrets.token_bytes(32)  # derives a stable dummy salt for users that do not exist
 
 
 class _SaslStepResult(NamedTuple):
@@ -228,6 +231,7 @@ async def authenticate(request: SaslAuthenticateRequest, context: RequestContext
 
 
 def _check_same(connection: ConnectionState, identity: CallerIdentity) -> None:
+    """Raise LoginError if a client that has logged in by SASL re-authenticates as another user."""
     old_identity = connection.identity
     if (
         old_identity is not None
@@ -272,7 +276,7 @@ def _bearer(message: bytes) -> str:
     header, *fields = message.decode("utf-8", "replace").split("\1")
     auth_values = [field.partition("=")[2] for field in fields if field.startswith("auth=")]
     scheme, _, token = auth_values[0].partition(" ") if auth_values else ("", "", "")
-    if not header.startswith(("n,", "y,")) or scheme.lower() != "bearer":
+    if not header.startswith(("n,", "y,")) or scheme.lower() != "bearer":  # the GS2 header, without channel binding
         raise LoginError("the message of OAUTHBEARER is malformed")
     return token.strip()
 

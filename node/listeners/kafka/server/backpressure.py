@@ -71,7 +71,7 @@ class RequestMemoryPool(Generic[R]):
         """The queue of connections that wait for memory, oldest first."""
         self._stuck: dict[R, float] = {}
         """The waiting connections that have no pending response which would free memory, and since when they wait."""
-        self._is_due = False
+        self._is_due = False  # whether `_resume_next` is scheduled
 
     @property
     def is_full(self) -> bool:
@@ -141,7 +141,7 @@ class RequestMemoryPool(Generic[R]):
         return to_close
 
     def _fits(self, size: int, reserved: int) -> bool:
-        return not reserved or reserved + size <= self.limit
+        return not reserved or reserved + size <= self.limit  # a request of any size fits into an empty reserve
 
     def _reserve(self, reader: R) -> bool:
         """Try to reserve all that the connection's request needs. The need grows once, when its size is known."""
@@ -150,6 +150,7 @@ class RequestMemoryPool(Generic[R]):
             return True
         self.arrived(reader)
         if size:
+            # Only the connection that has been stuck for longest may reserve.
             if next(iter(self._stuck), reader) is not reader or not self._fits(size, self._reserved):
                 return False
             if self.used - self.arriving > self._max_complete_bytes:
@@ -191,7 +192,7 @@ class ProduceAdmission:
         self._granted = 0
         """The size of the next request, once the node has admitted it."""
         self._is_small = False
-        """Whether the next request counts as small."""
+        """Whether the next request is *small*: with `_running`, at most SMALL_BYTES. Those overtake large ones."""
         self._waiting: asyncio.Task[None] | None = None
 
     def may_begin(self, size: int) -> bool:
@@ -223,7 +224,7 @@ class ProduceAdmission:
         """Leave the queue and release all admitted bytes, because the connection has ended."""
         if self._waiting is not None:
             self._waiting.cancel()
-        self.begin()
+        self.begin()  # counts a request that was admitted but has not begun, so that it is released too
         size, small, self._running, self._running_small = self._running, self._running_small, 0, 0
         self._of_node.release(small, is_small=True)
         self._of_node.release(size - small)
@@ -261,6 +262,7 @@ class SendTimeEstimator:
     def stopped(self, now_s: float) -> None:
         """Note that reading has paused."""
         stops = self._stops
+        # Pauses that are close together count as one.
         if not stops or self._read_bytes - stops[-1][1] >= BUFFERED_BYTES // MAX_STOPS:
             stops.append((now_s, self._read_bytes))
 
@@ -272,6 +274,7 @@ class SendTimeEstimator:
         self._read_bytes += size
         if reading_s > CAUGHT_UP_S:
             stops.clear()
+        # Forget the oldest pause once more has been read since the next one than the buffers can have held then.
         while len(stops) > 1 and stops[1][1] + BUFFERED_BYTES <= self._read_bytes:
             stops.popleft()
 

@@ -9,6 +9,9 @@ Kafka request ends the connection, and a gRPC connection is passed on.
 A request is parsed only when the loop has time for it (ADR 45). A client that has yet to log in is called a *stranger*,
 and may have one request at a time. Reading is never paused for a stranger, because TLS would keep buffering its data
 unaccounted. Its connection is closed instead.
+
+Memory is counted in three places: a stranger's in the node's *budget* (network/budget.py), which also shares out the
+loop's time; other clients' requests in the *pool* (backpressure.py); long polls and responses in shared_limits.py.
 """
 
 import asyncio
@@ -67,13 +70,13 @@ MAX_WAITING = 100
 """Reading stops when this many requests of a connection have not begun."""
 MAX_UNSENT_BYTES = 1 << 20
 """Unsent responses above this size are sent at once. No request begins while the socket has no room for them."""
-PIECE_BYTES = 256 << 10
+PIECE_BYTES = 256 << 10  # with TLS, responses are written in pieces of this size (see `_send`)
 COPIED_BYTES = 16 << 10
-"""Up to this size, copying a request costs less than finding out whether it must wait."""
+"""Up to this size, copying a request out of the receive buffer costs less than finding out whether it must wait."""
 THROTTLED_BYTES = 256 << 10
 """While the next request waits for its quotas, reading stops once the connection's requests exceed this size."""
 SMALL_SHARE = 1 / 64
-"""A client that holds at most this share of the request pool may be slow to read responses, as consumers are."""
+"""A client with at most this share of the request pool does not count as stalled if it reads responses slowly."""
 SLOW_S = 60.0
 """A request is slow if it takes longer than this to arrive, at the pace that it has had for at least STALLED_S."""
 CLOSE_S = 10.0
@@ -135,7 +138,7 @@ class KafkaListenerState:
         """Takes over a gRPC connection, with the bytes that were already read from it."""
         self.room = memoryview(bytearray(frames.ROOM_BYTES))
         self.connections: dict[int, KafkaConnection] = {}
-        self.opened = 0
+        self.opened = 0  # the number of connections so far, which gives each its id
         self.memory: RequestMemoryPool[KafkaConnection] = RequestMemoryPool(services.config.limits.produce_node_bytes)
         self.limits = SharedLimits(self.memory.is_clogged)
         self.most_items = BASE_ITEMS
@@ -207,12 +210,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._may_write = True
         self._may_read = True
         self._phase = _CLOSED
-        self._has_shed = False
+        self._has_shed = False  # `shed` has dropped its waiting requests
         self._is_in_line = False  # its next request is not parsed until the loop has time for it
         self.is_stranger = False
         """Whether the client must log in before it may do anything else. Then it counts in the budget, not the pool."""
         self._stranger_bytes = self._stranger_requests = 0
-        self._account: ConnectionAccount
+        self._account: ConnectionAccount  # its share of the node's budget
         self._pause: asyncio.TimerHandle | None = None  # a delay for the connection quota or `info.rest_s`
         self._transport: asyncio.Transport
         self._low_watermark: ReceiveLowWatermark
@@ -222,7 +225,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._resumed_s = 0.0  # when reading went on after a stop
         self._arriving_s = 0.0  # for how long the request that is arriving was read, until `used_s`
         self._blocked_s = 0.0  # when the client was last seen to take responses, while some wait
-        self._unread = 0  # how many bytes waited then
+        self._unread = 0  # the bytes of responses that waited at `_blocked_s`
 
     # ---- asyncio's callbacks
 
@@ -314,6 +317,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         may_go_on = self._phase is _OPEN and not self.is_stranger
         self._pieces.clear()
         self._release_responses()
+        # `is_behind`: some received requests are not parsed yet. `_is_unacknowledged`: a Produce with acks=0.
         if may_go_on and (self._frames.is_behind or any(map(_is_unacknowledged, self._waiting))):
             self._phase, self._may_write = _DRAINING, True
             self._shared.memory.leave(self)
@@ -362,11 +366,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
         except (KafkaDecodeError, DisconnectError) as error:
             self.refuse(str(error))
             return
-        held, self._held = self._held, self._frames.keep()
-        if held or self._held:
+        held_before, self._held = self._held, self._frames.keep()
+        if held_before or self._held:
             if self._phase is not _DRAINING:
                 self._low_watermark.expect(self._frames.missing_bytes)
-            self._count(self._held - held, self._held - held)
+            self._count(self._held - held_before, self._held - held_before)
         if not self._held:
             self._shared.memory.arrived(self)
         self.check_room()
@@ -395,6 +399,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if api is None or not api.first <= version <= api.last:
             return self._take_unusual(frame)
         if self.is_stranger and RULES.get(api.name) is not FOR_EVERYBODY:
+            # This raises DisconnectError if the API needs a login.
             self._shared.authenticator.permissions(self.info, api.name)  # the ACLs may admit it by now
         client_id, at = frames.client_id_of(frame, flexible=version >= api.request.flexible)
         if (
@@ -440,7 +445,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             key, version, correlation = frames.header_of(frame)
             if key != API_VERSIONS:
                 raise KafkaDecodeError(f"API {key} in version {version} is not offered")
-            request = QueuedRequest(APIS[API_VERSIONS], 0, correlation, None, "", len(frame))
+            request = QueuedRequest(APIS[API_VERSIONS], 0, correlation, None, "", len(frame))  # answered in version 0
         else:
             token, size, login = authentication.as_request(frame), len(frame), authentication.AUTHENTICATE
             request = QueuedRequest(login, 0, None, token, self.info.client_id, size, 0.0, size + ITEM_BYTES)
@@ -561,7 +566,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _deliver(self) -> None:
         """Send the responses whose turn it is: at once, unless further ones may join them in this turn of the loop."""
-        running, is_due = self._running, bool(self._unsent)
+        running, is_send_scheduled = self._running, bool(self._unsent)
         while running and running[0].buffers is not None:
             done = running.popleft()
             self._unsent += done.buffers or ()
@@ -572,12 +577,13 @@ class KafkaConnection(asyncio.BufferedProtocol):
         # Send a large response now, so that the next request begins only if the client reads it.
         if not self._bytes or sum(map(len, self._unsent)) > MAX_UNSENT_BYTES:
             self._send()
-        elif self._unsent and not is_due:
+        elif self._unsent and not is_send_scheduled:
             self._loop.call_soon(self._send)
 
     def _written(self, request: QueuedRequest, message: Any) -> Sequence[Buffer]:
         """Encode a response, with a throttle time if the client is above a quota."""
         quotas = self._shared.services.quotas
+        # The table is empty if no quotas are set.
         if quotas.table() and (pause_s := throttling.pause_after(request, quotas, self.info)):
             message = throttling.with_pause(message, pause_s)
         return _encoded(request, message)
@@ -635,6 +641,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
     # ---- memory and flow control
 
     def _count(self, size: int, arriving: int = 0) -> None:
+        """Add `size` bytes to the connection's and the pool's usage. `arriving` of them are not parsed yet."""
         self._bytes += size
         if not self.is_stranger:
             if arriving:
@@ -692,6 +699,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             return now_s - self._blocked_s
         oldest_request = self._running[0].request if self._running else None
         if oldest_request is not None and oldest_request.api.key in LONG_POLLS:
+            # A fetch is answered early when another request queues up behind it; JoinGroup and SyncGroup are not.
             freed_soon = oldest_request.weight if oldest_request.api.key in FETCHES else 0
             if self._bytes - freed_soon > LONG_POLL_BYTES:
                 return now_s - self.used_s
@@ -704,10 +712,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Whether this connection's own limits let it read. A request that has begun must be able to arrive whole."""
         if self._pause is not None or self._frames.is_behind or len(self._waiting) >= MAX_WAITING:
             return False
+        # `is_paying`: a request began above its quota, and the client's delay for that has not passed yet.
         if self._throttle.is_active and (
             self._throttle.is_paying or self._has_shed or self._waits_unacknowledged or self._bytes > THROTTLED_BYTES
         ):
             return False
+        # `_bytes` equals `_held` if no parsed request is unanswered.
         return self._bytes == self._held or self._bytes <= self._shared.services.config.limits.produce_stream_bytes
 
     # ---- quotas
@@ -753,7 +763,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Find out whether the client has closed the connection, although its EOF would wait behind unread requests.
 
         If the client has closed its socket, any byte that is sent to it causes a reset. The response to the waiting
-        Produce is shorter than 16 MiB, so its first byte is known in advance.
+        Produce is shorter than 16 MiB, so the first byte of its size prefix is 0, and can be sent in advance.
         """
         if not self._may_read and not self._has_probed and self.has_answered:
             self._has_probed = True

@@ -1,6 +1,6 @@
 """The admin APIs that only share groups have: ShareGroupDescribe, and the three requests for their offsets.
 
-Penstock implements a share group as a *queue*, whose records are called *jobs*.
+Penstock implements a share group as a *queue*, whose records are called *jobs*. `router` calls the queue's coordinator.
 """
 
 from collections.abc import Sequence
@@ -49,8 +49,8 @@ _DescribedTopic = describing.DescribeShareGroupOffsetsResponseTopic
 _DescribedPartition = describing.DescribeShareGroupOffsetsResponsePartition
 
 
-def _check_count(at: int) -> None:
-    if at >= MAX_GROUPS:
+def _check_count(group_index: int) -> None:
+    if group_index >= MAX_GROUPS:
         raise PenstockError(Reason.INVALID_ARGUMENT, f"the request names more than {MAX_GROUPS} groups, the limit")
 
 
@@ -75,7 +75,7 @@ async def share_group_describe(
 def _described(name: str, context: RequestContext, *, with_operations: bool) -> DescribedGroup:
     context.permissions.check(GROUP, name)
     group = members_of(context, name) or ShareGroup(0)
-    context.services.queues.router.info(name)
+    context.services.queues.router.info(name)  # raises if there is no such queue
     topics = {topic for member in group.members.values() for topic in member.topics}
     if not all(context.permissions.may(TOPIC, topic) for topic in topics):
         text = f"share group {name!r} reads topics that you may not describe"
@@ -106,7 +106,7 @@ async def describe_offsets(
     groups, for_all_topics = (
         [],
         {one.group_id: one for one in request.groups if one.topics is None},
-    )  # each of these only once
+    )  # a group that asks for all its topics is answered once, however often it is named
     for at, (name, requested) in enumerate(
         [*for_all_topics.values(), *(one for one in request.groups if one.topics is not None)]
     ):
@@ -147,6 +147,7 @@ def _offset(index: int, partition: v1.QueuePartition | None, image: MetadataImag
     if partition is None or info is None or not partition.HasField("start_offset"):
         return _DescribedPartition(index, UNKNOWN, UNKNOWN, UNKNOWN)
     counts = partition.counts
+    # Leased jobs are Kafka's acquired records. Dying ones were given up, and await their dead letters.
     lag = counts.waiting + counts.leased + counts.dying if partition.HasField("end_offset") else UNKNOWN
     return _DescribedPartition(index, partition.start_offset, info.leader_epoch, lag)
 
@@ -162,7 +163,7 @@ async def alter_offsets(
     try:
         with context.permissions.changing(GROUP, name):
             await context.services.groups.coordinators.ensure_topic(name, CHANGE_TIMEOUT_S)
-            members_of(context, name)
+            members_of(context, name)  # raises unless this node coordinates the group
             topics = [_altered(topic, reset, context) for topic in request.topics]
             if reset.offsets:
                 await queues.changes.ensure(name, SHARE_DEFAULTS, CHANGE_TIMEOUT_S)
@@ -181,7 +182,7 @@ def _altered(
         try:
             topic = topic_of(context, requested.topic_name)
             topic_id = topic.topic_id
-            partition_of_topic(topic, index)
+            partition_of_topic(topic, index)  # raises if the topic has no such partition
         except PenstockError as error:
             partitions.append(altering.AlterShareGroupOffsetsResponsePartition(index, code_of(error), error.message))
         else:
@@ -197,7 +198,7 @@ async def delete_offsets(
     name, reset = request.group_id, v1.ResetQueueRequest(queue=request.group_id, forget=True)
     try:
         with context.permissions.changing(GROUP, name):
-            members_of(context, name)
+            members_of(context, name)  # raises unless this node coordinates the group
             queue_topics = set((await context.services.queues.router.describe(name, CHANGE_TIMEOUT_S)).summary.topics)
             topics = [_deleted(topic.topic_name, queue_topics, context) for topic in request.topics]
             reset.topics.extend({topic.topic_name for topic in topics if not topic.error_code})
@@ -225,6 +226,7 @@ async def _reset(reset: v1.ResetQueueRequest, context: RequestContext) -> None:
     """Reset the queue. In a topic that is new to it, partitions without an offset start as its settings say."""
     router = context.services.queues.router
     if topic_ids := {one.topic_id for one in reset.offsets}:
+        # `attach` fixes the queue's start offsets in these topics, so a dry run first checks that the reset is valid.
         check = v1.ResetQueueRequest(queue=reset.queue, offsets=reset.offsets, validate_only=True)
         await when_unused(
             context, reset.queue, partial(router.call, RESET, check, CHANGE_TIMEOUT_S), loop_s() + UNUSED_S

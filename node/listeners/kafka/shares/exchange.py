@@ -1,7 +1,7 @@
 """Serves one ShareFetch or ShareAcknowledge: checks its session and calls the queue's coordinator. Loop thread only.
 
 Penstock implements a share group as a *queue*. A *job* is one of its records, a *lease* is Kafka's acquisition lock,
-and a *settlement* is an acknowledgement.
+and a *settlement* is an acknowledgement. To the queue the member is a *worker*, and to *take* jobs is to acquire them.
 
 Invariants:
 
@@ -59,8 +59,8 @@ PAUSE_S = 0.1
 
 Result = TypeVar("Result")
 _SESSIONS = StateKey[ShareSessions]()
-_UNAWAITED = StateKey[set[asyncio.Task[Any]]]()
-_HAS_FETCHED = StateKey[bool]()
+_UNAWAITED = StateKey[set[asyncio.Task[Any]]]()  # the tasks of `_unawaited`
+_HAS_FETCHED = StateKey[bool]()  # whether a connection has carried a ShareFetch
 
 
 class ShareRequest(NamedTuple):
@@ -68,10 +68,10 @@ class ShareRequest(NamedTuple):
 
     queue: str
     member_id: str
-    epoch: int
-    named: Mapping[TopicPartition, Sequence[AcknowledgedRange]]
+    epoch: int  # the share session's epoch
+    named: Mapping[TopicPartition, Sequence[AcknowledgedRange]]  # the request's partitions, with acknowledgements
     is_fetch: bool = False
-    forgotten: Sequence[TopicPartition] = ()
+    forgotten: Sequence[TopicPartition] = ()  # the partitions to remove from the session
 
 
 class Demand(NamedTuple):
@@ -80,7 +80,7 @@ class Demand(NamedTuple):
     max_jobs: int = 0
     max_bytes: int = ANSWER_BYTES
     wait_s: float = 0.0
-    yield_ms: int | None = None
+    yield_ms: int | None = None  # after this time, stop waiting if other partitions of its topics have jobs
 
 
 class ShareExchange:
@@ -92,6 +92,7 @@ class ShareExchange:
         self._sessions = context.services.state.get_or_create(_SESSIONS, ShareSessions)
         self._key = SessionKey(request.queue, request.member_id, user_of(context.connection))
         queue = context.services.image.queues.get(request.queue)
+        # The template of all calls to the coordinator; by itself it takes no jobs. Queue id 0: the queue is unknown.
         self._call = WorkerRequest(request.queue, queue.queue_id if queue else 0, self._key.worker(context.client_id))
         self.lease_ms = (queue.settings if queue else SHARE_DEFAULTS).lease_ms
         self.jobs: Sequence[Job] = ()
@@ -112,7 +113,7 @@ class ShareExchange:
         changes = request.named if request.is_fetch else (), request.forgotten
         session_request = SessionRequest(self._key, request.epoch, self._call.queue_id, *origin, *changes)
         self._session = self._sessions.enter(session_request, monotonic_ms())
-        self._opening = self._session.openings
+        self._opening = self._session.openings  # see `_is_awaited`
         if not is_checked_first:
             self._check()
 
@@ -159,6 +160,7 @@ class ShareExchange:
         return settlements
 
     def _releases(self) -> list[Settlement]:
+        """Close the session if the request says so, and return settlements that release its unacknowledged jobs."""
         if self._request.epoch != CLOSES:
             return []
         topics, may = self._services.image.topics, self._context.permissions.may
@@ -171,6 +173,7 @@ class ShareExchange:
         try:
             response = await asyncio.shield(work)
         except PenstockError as error:
+            # `one[:2]` is a settlement's topic id and partition.
             self.acknowledge_refusals |= dict.fromkeys((one[:2] for one in settlements), _acknowledge_refusal(error))
         except asyncio.CancelledError:
             self._unawaited(self._put_back_after(work))
@@ -215,7 +218,7 @@ class ShareExchange:
         return max(meter.pause_s(CONSUMED), meter.pause_s(REQUESTS)), max(1, meter.at_once(CONSUMED, max_bytes))
 
     async def _wait_for_jobs(self, take: WorkerRequest, pause_s: float, deadline_s: float) -> None:
-        """Wait for jobs. A quota's pause ends with the client's own wait, or it would hold up acknowledgements."""
+        """Wait for jobs. A quota's pause is cut to the fetch's wait time, or it would hold up acknowledgements."""
         end_s = max(deadline_s, self._began_s + PAUSE_S)
         if take.max_jobs and self._began_s + pause_s <= end_s:
             if pause_s:
@@ -260,6 +263,7 @@ class ShareExchange:
 
     async def _put_back(self, response: WorkerResponse) -> None:
         """Return jobs that cannot be sent to the queue. If this fails, their leases expire."""
+        # `job[:3]` is topic id, partition and offset. With UNTOUCHED, the delivery does not count.
         if releases := [Settlement(*job[:3], response.lease, UNTOUCHED) for job in response.jobs]:
             with contextlib.suppress(PenstockError):
                 await self._work(self._call._replace(settlements=releases))
