@@ -49,7 +49,7 @@ class BackupSegment(NamedTuple):
     @property
     def path(self) -> str:
         """The segment's path in the object store."""
-        return (TIER if "." in self.name else SEGMENTS) + self.name
+        return (TIER if "." in self.name else SEGMENTS) + self.name  # only a tier's names have dots
 
 
 class SegmentWithContent(NamedTuple):
@@ -190,7 +190,8 @@ class QueueBackup:
     other_topics: tuple[str, ...]
     """The queue's topics that are not in the backup."""
     state: str
-    """Name of the object with its cursors and open jobs: a serialized QueueStatePage with each partition once."""
+    """Name of the object that says how far the queue has read each partition, and which jobs before that are not done.
+    It is a serialized QueueStatePage with each partition once."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -242,6 +243,7 @@ def path_of(name: str) -> str:
 
 def encode_manifest(manifest: BackupManifest) -> bytes:
     """Serialize a manifest as JSON, with its format number and checksum."""
+    # An empty `index` or `queues` is left out, because older versions do not know these fields.
     fields = asdict(manifest, dict_factory=lambda pairs: dict(one for one in pairs if one != ("index", "")))
     if not manifest.queues:
         del fields["queues"]
@@ -327,17 +329,18 @@ def whole_batches(segment: BackupSegment, content: bytes) -> list[data_pb2.Store
     """Return the intact batches in `content`, which is what is left of the segment."""
     pieces = [*_readable(content)]
     is_truncated = len(content) < segment.size
-    ends = [segment.start, *(None if one is None else one.last_offset + 1 for one in pieces)]
+    # Where each batch must begin and end to line up with its neighbours. Next to damage that is unknown: None.
+    previous_ends = [segment.start, *(None if one is None else one.last_offset + 1 for one in pieces)]
     starts = [*(None if one is None else one.base_offset for one in pieces), None if is_truncated else segment.end]
     intact: list[data_pb2.StoredBatch] = []
     lowest = segment.start
-    for batch, previous_end, next_start in zip(pieces, ends, starts[1:], strict=False):
+    for batch, previous_end, next_start in zip(pieces, previous_ends, starts[1:], strict=False):
         if batch is None or not lowest <= batch.base_offset <= batch.last_offset < segment.end:
             continue
         if previous_end in {None, batch.base_offset} and next_start in {None, batch.last_offset + 1}:
             intact.append(batch)
             lowest = batch.last_offset + 1
-    return intact if gaps(segment, intact) else []  # damaged, yet no gap: no batch can be trusted
+    return intact if gaps(segment, intact) else []  # without a gap, the damage could be in any batch
 
 
 def _readable(content: bytes) -> Iterator[data_pb2.StoredBatch | None]:
@@ -346,8 +349,8 @@ def _readable(content: bytes) -> Iterator[data_pb2.StoredBatch | None]:
     while at < len(content):
         batch, end = _batch_at(content, at)
         if batch is None:
-            candidates = chain([end], (prefix.start() for prefix in _LATER_BATCH_PREFIX.finditer(content, at + 1)))
-            end = next((start for start in candidates if _batch_at(content, start)[0] is not None), len(content))
+            possible_starts = chain([end], (prefix.start() for prefix in _LATER_BATCH_PREFIX.finditer(content, at + 1)))
+            end = next((start for start in possible_starts if _batch_at(content, start)[0] is not None), len(content))
         yield batch
         at = end
 
@@ -420,7 +423,7 @@ def merged(found: Iterable[LostOffsets]) -> list[LostOffsets]:
     result: list[LostOffsets] = []
     for one in sorted(found):
         last = result[-1] if result else None
-        if last is not None and last[:2] == one[:2] and one.first_offset <= last.last_offset + 1:
+        if last is not None and last[:2] == one[:2] and one.first_offset <= last.last_offset + 1:  # same partition
             result[-1] = last._replace(last_offset=max(last.last_offset, one.last_offset))
         else:
             result.append(one)

@@ -7,7 +7,8 @@ up is in the queue's saved state, or in the dead-letter topic, or in both. If a 
 backup of its partition ends before the transaction's first record.
 
 If the repository is the nodes' `tier.location`, the backup also extends each tiered partition's "tier": its segments in
-tiered storage, which nodes read old records from (see `tier_job`).
+tiered storage, which nodes read old records from (see `tier_job`). Such a "location" has an "owner": the one cluster
+that may write there. The "former" backup is the latest readable one in the repository.
 """
 
 import asyncio
@@ -65,7 +66,7 @@ PARTITIONS_AT_ONCE = 4
 """How many partitions are saved concurrently. Each holds one segment in memory."""
 GROUPS_AT_ONCE = 16
 QUEUES_AT_ONCE = 4
-"""How many queues are saved concurrently. Each holds its open jobs in memory."""
+"""How many queues are saved concurrently. Each holds its unfinished jobs in memory."""
 ATTEMPTS = 10
 """The most attempts to read a log that changes meanwhile. An attempt that fails because the log start has overtaken the
 reader does not count: that can only repeat until the start reaches the end."""
@@ -106,7 +107,7 @@ class BackupJob:
     def __init__(
         self, cluster: BackupAdmin, place: BackupRepository, pace: ByteRateLimiter, now_ms: Callable[[], float]
     ) -> None:
-        """`now_ms` is a monotonic clock."""
+        """`place` receives the backup, `pace` limits how fast logs are read, and `now_ms` is a monotonic clock."""
         self.progress = BackupProgress()
         self.cluster = cluster
         self.repository = place
@@ -131,10 +132,10 @@ class BackupJob:
         await self.cluster.check_administrator()
         await self.cluster.check_own_addresses()
         cluster_id = (await self.cluster.describe_cluster()).cluster_id
-        present = await self.cluster.list_topics()
+        all_topics = await self.cluster.list_topics()
         former = self._former_manifest = await self._former(cluster_id, takes_over=takes_over)
-        await self._find_tiers([topic for topic in present if not topic.config.restoring], takes_over=takes_over)
-        topics = self._topics(present, patterns)
+        await self._find_tiers([topic for topic in all_topics if not topic.config.restoring], takes_over=takes_over)
+        topics = self._topics(all_topics, patterns)
         self.present = await self._readable(former)
         try:
             manifest = await self._make(cluster_id, topics, every=not patterns)
@@ -146,7 +147,8 @@ class BackupJob:
         return manifest
 
     async def _make(self, cluster_id: str, topics: Sequence[TopicDescription], *, every: bool) -> BackupManifest:
-        committed = await self._committed({topic.name for topic in topics})
+        """Save everything, and the manifest last. `every` means that the operator has not chosen topics."""
+        group_offsets = await self._committed({topic.name for topic in topics})
         queues = await self._save_queues(topics, every=every)
         extents = await self._extents(topics)
         entries = await self.cluster.read_metadata()
@@ -154,7 +156,7 @@ class BackupJob:
         await self.write(METADATA + name_of(metadata), metadata)
         saved = await self._save(topics, extents, self._former_manifest)
         ends = {(topic.name, at): one.end for topic in saved for at, one in enumerate(topic.partitions)}
-        offsets = tuple(_clamped(one, ends[one.topic, one.partition]) for one in committed)
+        offsets = tuple(_clamped(one, ends[one.topic, one.partition]) for one in group_offsets)
         created_ms = self.cluster.now_ms()
         manifest = BackupManifest(
             name_at(created_ms), created_ms, cluster_id, name_of(metadata), saved, offsets, queues
@@ -195,7 +197,8 @@ class BackupJob:
         if patterns and not names:
             raise BackupError(f"no topic matches {' or '.join(patterns)}")
         if unselected_tiered := {topic.name for topic in present if topic.topic_id in self._tiered} - names:
-            names |= unselected_tiered  # after a disaster, only the last backup is kept from pruning or restored
+            # After a disaster only the last backup is restored or kept from pruning, so it must list every tier.
+            names |= unselected_tiered
             self.progress.notes.append(
                 f"a backup to this location has all tiered topics, so also {min(unselected_tiered)}"
             )
@@ -236,13 +239,14 @@ class BackupJob:
             except UnknownQueueError:  # it was deleted meanwhile
                 return
             if state.partitions or every:
-                content, names = state.SerializeToString(), sorted({one.topic for one in state.partitions})
-                await self.write(METADATA + name_of(content), content)
+                state_bytes, names = state.SerializeToString(), sorted({one.topic for one in state.partitions})
+                await self.write(METADATA + name_of(state_bytes), state_bytes)
                 saved.append(
-                    QueueBackup(queue.name, asdict(queue.settings), tuple(names), other_topics, name_of(content))
+                    QueueBackup(queue.name, asdict(queue.settings), tuple(names), other_topics, name_of(state_bytes))
                 )
 
         names = {topic.name for topic in topics}
+        # A queue that was listed with an error may read these topics too.
         wanted = [one for one in listed if every or one.error is not None or not names.isdisjoint(one.topics)]
         await for_each(wanted, save, QUEUES_AT_ONCE)
         return tuple(sorted(saved, key=lambda queue: queue.name))
@@ -398,6 +402,7 @@ class BackupJob:
         previous, attempts, start = self._previous(partition, topic_id), 0, 0
         while attempts < ATTEMPTS:
             log = await self.cluster.describe_tier(partition, topic_id)
+            # With a fixed `end`, an attempt is not counted if the log start has advanced (see ATTEMPTS).
             if end is None or log.start_offset <= start:
                 attempts += 1
             start = log.start_offset
@@ -413,6 +418,7 @@ class BackupJob:
         raise BackupError(f"{text}: does another backup write to this location?")
 
     def _previous(self, partition: TopicPartition, topic_id: bytes) -> PartitionBackup | None:
+        """Return the partition's entry in the former backup, if that has one that can be continued."""
         saved_partitions = former_partitions(self._former_manifest, topic_id.hex(), compacts=False)
         return saved_partitions[partition.partition] if partition.partition < len(saved_partitions) else None
 
@@ -437,6 +443,7 @@ class BackupJob:
             request = backup_service_pb2.AttachTierRequest(
                 topic_id=tier.topic_id,
                 partition=tier.partition,
+                # This attaches the current index again, which only updates `is_backup_failing`.
                 former_sequence=tier.sequence - 1,
                 index=tier.index,
                 index_size_bytes=tier.index_size_bytes,

@@ -72,6 +72,7 @@ class BackupLogReader:
                 async with aclosing(self._read_from_leader(position)) as batches:
                     while position.offset < end:
                         batch = await anext(batches)
+                        # A batch that begins before the position overlaps the previous one: the log has changed.
                         if batch.base_offset != position.offset and position.leader_epoch is not None:
                             raise LogChangedError
                         yield batch
@@ -206,6 +207,7 @@ class RestoreLogWriter:
 
 
 def _is_invalid(error: PenstockError) -> bool:
+    """The `is_late` of a restore: a leader with old metadata refuses the request as invalid (see LATE_MS)."""
     return error.reason is Reason.INVALID_ARGUMENT
 
 
@@ -300,7 +302,7 @@ class BackupAdmin(Admin):
         return answer.was_locked
 
     async def read_queue_state(self, queue: str) -> list[queue_pb.QueueStatePage]:
-        """Return the cursors and open jobs of a queue. Raises UnknownQueueError."""
+        """Return how far a queue has read each partition, and its unfinished jobs. Raises UnknownQueueError."""
         pages: list[queue_pb.QueueStatePage] = []
         request = queue_pb.ReadQueueStateRequest(queue=queue)
         while True:
@@ -374,6 +376,7 @@ class BackupAdmin(Admin):
 
 
 def _portions(entries: Iterable[bytes]) -> Iterable[list[bytes]]:
+    """Split the entries into requests of at most ENTRIES entries, and about ENTRIES_BYTES."""
     portion: list[bytes] = []
     for entry in entries:
         if len(portion) >= ENTRIES or sum(map(len, portion)) + len(entry) > ENTRIES_BYTES:

@@ -4,6 +4,9 @@ A queue hands out the records of its topics to workers as jobs, and its state sa
 exists in the cluster keeps its settings, and its state in all other topics. If its dead-letter topic is restored, so is
 the offset up to which dead letters were retried. If a queue's state cannot be restored, the restore fails, if possible
 before any change: the workers would otherwise do all jobs of the topics again.
+
+In this file, `saved` is a queue as the backup has it, `found` are the topics being restored, and `present` the topics
+that the cluster had before. Of a topic being restored, `target.topic.name` is the old name and `target.name` the new.
 """
 
 import contextlib
@@ -87,11 +90,11 @@ class QueueRestore:
         self._found, self._present = found, present
         names = {target.topic.name for target in found}
         wanted = [one for one in manifest.queues if not names.isdisjoint(one.topics) or (every and not one.topics)]
-        with_dead_letters = [
+        only_dead_letters_restored = [
             one for one in manifest.queues if one.settings["dead_letter_topic"] in names and one not in wanted
         ]
-        existing = await self._existing(wanted) if wanted or with_dead_letters else set()
-        for saved in [*wanted, *(one for one in with_dead_letters if one.name in existing)]:
+        existing = await self._existing(wanted) if wanted or only_dead_letters_restored else set()
+        for saved in [*wanted, *(one for one in only_dead_letters_restored if one.name in existing)]:
             with _restoring(saved.name):
                 if saved.name in existing:
                     self._plan_existing(saved, (await self._cluster.describe_queue(saved.name)).summary)
@@ -112,11 +115,11 @@ class QueueRestore:
 
     def _settings_of(self, saved: QueueBackup) -> dict[str, Any]:
         """Return the settings, with the new name of the dead-letter topic (`dlq`)."""
-        names, dlq = (
+        new_names, dlq = (
             {target.topic.name: target.name for target in self._found},
             saved.settings["dead_letter_topic"],
         )
-        return {**saved.settings, "dead_letter_topic": names.get(dlq, dlq)}
+        return {**saved.settings, "dead_letter_topic": new_names.get(dlq, dlq)}
 
     def _plan_existing(self, saved: QueueBackup, queue: QueueSummary) -> None:
         """Plan for an existing queue.
@@ -130,6 +133,7 @@ class QueueRestore:
             if topic.name in other_topics:
                 self._notes.append(f"queue {saved.name!r} goes on with topic {topic.name}, and does not get {name}")
         dead_letter_topics = saved.settings["dead_letter_topic"], queue.settings.dead_letter_topic
+        # The queue is changed if one of its topics is restored, or its dead-letter topic is.
         gets_state = bool(topics) or any(
             (target.topic.name, target.name) == dead_letter_topics for target in self._found
         )
@@ -144,8 +148,9 @@ class QueueRestore:
         settings, topics = self._settings_of(saved), self._topics_of(saved)
         dlq = settings["dead_letter_topic"]
         is_restored = any(target.name == dlq for target in self._found)
-        checked = settings if dlq in self._present else settings | {"dead_letter_topic": None}
-        await self._cluster.create_queue(saved.name, validate_only=True, **checked)
+        # Validation would refuse a dead-letter topic that does not exist yet.
+        settings_to_check = settings if dlq in self._present else settings | {"dead_letter_topic": None}
+        await self._cluster.create_queue(saved.name, validate_only=True, **settings_to_check)
         if dlq is not None and not is_restored and dlq not in self._present:
             if any(topic.name == dlq for topic in manifest.topics):
                 advice = f"add `--topics {shell_word(dlq)}`, or run `{command_line('penstock topic create', dlq)}`"

@@ -56,7 +56,10 @@ class BackupRepository:
         self.renew_nonce()
 
     def renew_nonce(self) -> None:
-        """Choose the nonce for new objects of tiers. The backup service keeps it, so retries reuse their objects."""
+        """Choose the random bytes that go into new objects of tiers, so that two writers never share a name (rule 97).
+
+        The backup service keeps the nonce from run to run, so that a retry finds the objects that it has written.
+        """
         self.nonce = bytes.fromhex(name_of(self._unique().encode()))[: len(NO_NONCE)]
 
     async def write_checked(self, path: str, content: bytes) -> None:
@@ -77,7 +80,7 @@ class BackupRepository:
         return {path.removeprefix(FOLDER).removesuffix(HELD).partition("_")[0]: path for path in holds}
 
     async def hold(self, name: str, reason: str, holder: str = "") -> str:
-        """Keep a backup from being pruned. Return a message for the operator."""
+        """Keep a backup from being pruned. Return a message for the operator. Each `holder` has a hold of its own."""
         path = _hold_path(name, holder)
         text = f"backup {name} is never pruned, because {reason}. When nobody needs it, delete {path}"
         await self.store.write(path, f"{text}\n".encode())
@@ -91,13 +94,16 @@ class BackupRepository:
         """Return the UUID of the cluster whose tiers are here, or None if there are none."""
         try:
             return (await self.store.read(NOTICE)).decode(errors="replace").rstrip().rpartition("\n")[2]
-        except ArchivedObjectError:
+        except ArchivedObjectError:  # NOTICE exists, so there is an owner
             raise
-        except DamagedObjectError:
+        except DamagedObjectError:  # NOTICE is missing
             return None
 
     async def claim(self, cluster_uuid: str, *, takes_over: bool = False) -> list[str]:
-        """Make this the location of a cluster's tiers. Return messages for the operator."""
+        """Make this the location of a cluster's tiers. Return messages for the operator.
+
+        With `takes_over`, the cluster replaces another owner, whose last backup is then held.
+        """
         if not cluster_uuid:
             raise BackupError("the cluster tells no UUID yet: upgrade all its nodes, and try again")
         owner, notes = await self.owner(), []

@@ -1,8 +1,8 @@
 """Restores a backup. It never changes what the cluster has already, and may be repeated after an interruption.
 
 Schemas and users come first, then the records, then the committed offsets of groups and the queues. Until all of that
-is done, a topic refuses producers and delivers no jobs to queues. So the topic's setting `restoring` marks an
-unfinished restore.
+is done, a topic has the setting `restoring`, with which it refuses producers and delivers no jobs to queues. The
+setting's value is the "mark": the backup's name, and after a space the options with which the restore began.
 
 A "tier" is a partition's segments in tiered storage. A restore can "attach" it instead of copying its records: the
 cluster then reads them from the backup's location. Rules are numbered as in docs/replication-rules/tiers.md.
@@ -87,7 +87,7 @@ class BackupReader:
         damaged = incomplete(wanted, present)
         damaged += map(ArchivedObjectError, await self._repository.archived(wanted, present))
         if damaged and not self._skips_damaged:
-            damaged = damaged[: NAMED + 1]
+            damaged = damaged[: NAMED + 1]  # enough for the message, including its "and more"
         names = {error.name for error in damaged}
         for log in logs if names else ():
             for segment in log.saved.segments:
@@ -108,7 +108,7 @@ class BackupReader:
         return backup_service_pb2.RestoreMetadataRequest.FromString(content).entries
 
     async def queue_state(self, queue: QueueBackup) -> QueueStatePage:
-        """Return a queue's cursors and open jobs. If they are lost and damage may be skipped, all records are jobs."""
+        """Return which jobs of a queue are done. If that is lost and damage may be skipped, none counts as done."""
         try:
             return QueueStatePage.FromString(await self._repository.read(METADATA + queue.state))
         except DamagedObjectError as error:
@@ -206,7 +206,7 @@ class RestoreJob:
     def __init__(
         self, cluster: BackupAdmin, place: BackupRepository, pace: ByteRateLimiter, now_ms: Callable[[], float]
     ) -> None:
-        """`now_ms` returns monotonic time."""
+        """`place` has the backups, `pace` limits how fast logs are written, and `now_ms` returns monotonic time."""
         self.result = RestoreProgress()
         self._cluster = cluster
         self._repository = place
@@ -230,6 +230,7 @@ class RestoreJob:
                     return manifest
         latest = await self._repository.find(None)
         try:
+            # `targets` raises if a backup lacks the topics. Then the error names the newest backup that has them.
             targets(latest, options.topics, options.renames)
         except BackupError as error:
             for name in reversed(names[:-1]):
@@ -278,7 +279,8 @@ class RestoreJob:
                     await self._cluster.alter_topic(name, {**wishes.config, "restoring": mark})
             if wishes.attaches:
                 self.result.notes += await self._repository.claim(cluster_uuid, takes_over=wishes.takes_over)
-                await self._repository.find(manifest.name)  # rule 100: raises if it was pruned; pruning now waits
+                # Rule 100: no tier is pruned while a topic has the mark. This raises if the backup was pruned before.
+                await self._repository.find(manifest.name)
             await self._fill(to_restore, mark, reader, wishes)
             for group, offsets in groups.items():
                 await self._commit(group, offsets)
@@ -338,6 +340,7 @@ class RestoreJob:
     async def _fill(
         self, to_restore: Sequence[TopicToRestore], mark: str, reader: BackupReader, options: RestoreOptions
     ) -> None:
+        """Write or attach the records of all partitions. Then trim each log to the start that it has in the backup."""
         ids = {topic.name: topic.topic_id for topic in await self._cluster.list_topics()}
 
         async def fill(log: PartitionToRestore) -> None:
@@ -346,13 +349,14 @@ class RestoreJob:
             if not (options.attaches and saved.index):
                 await self._fill_partition(writer, log, reader, reads_all=options.skips_damaged)
                 return
+            # The tier has the records, so the log gets only empty batches. `write([])` returns the log's end.
             for filler in empty_batches(OffsetGap(await writer.write([]), saved.end)):
                 await writer.write([filler])
-            lost = [one.last_offset + 1 for one in reader.lost if (one.topic, one.partition) == partition]
+            lost_ends = [one.last_offset + 1 for one in reader.lost if (one.topic, one.partition) == partition]
             await attach_restored(
-                self._cluster, self._repository, (partition, ids[log.topic]), saved, max(lost, default=0)
+                self._cluster, self._repository, (partition, ids[log.topic]), saved, max(lost_ends, default=0)
             )
-            if lost:
+            if lost_ends:
                 text = f"topic {log.topic}: readers of partition {log.partition} wait where its tier has lost records"
                 self.result.notes.append(f"{text}, until you run `penstock backup create` with --skip-missing")
             self.result.records += saved.end - saved.log_start
@@ -377,7 +381,7 @@ class RestoreJob:
         """
         partition = log.saved
         end = await writer.write([])
-        for filler in fillers(partition, end):
+        for filler in fillers(partition, end):  # empty batches up to the first segment, so records keep their offsets
             end = await writer.write([filler])
         self.result.records += max(0, end - partition.log_start)
         for segment in partition.segments if reads_all else missing(partition, end):
@@ -446,15 +450,15 @@ def _targets(
 ) -> list[TopicToRestore]:
     """Return the topics to be restored. Those of an interrupted restore of this backup are among them."""
     selected = targets(manifest, options.topics, options.renames)
-    begun = {name: topic.config.restoring for name, topic in present.items()}
-    existing = [name for _, name in selected if name in begun and begun[name].partition(" ")[0] != manifest.name]
+    marks = {name: topic.config.restoring for name, topic in present.items()}
+    existing = [name for _, name in selected if name in marks and marks[name].partition(" ")[0] != manifest.name]
     if existing and not options.skips_existing:
         text = f"nothing is overwritten, but these topics exist: {_some(existing)}"
         raise BackupError(f"{text}. Choose others (--topics), other names (--rename), or --skip-existing")
     to_restore = [target for target in selected if target.name not in existing]
     for topic, name in to_restore:
         for option, is_given in ((SKIPPING, options.skips_damaged), (ATTACHING, options.attaches)):
-            if option in begun.get(name, "") and not is_given:
+            if option in marks.get(name, "") and not is_given:
                 raise BackupError(f"the restore of topic {name} was begun with{option}: use that again")
         if name in present and len(present[name].partitions) != len(topic.partitions):
             raise BackupError(f"topic {name} has another number of partitions than in the backup: delete it")

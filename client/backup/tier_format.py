@@ -34,9 +34,9 @@ _TABLE_TAG = bytes([15 << 3 | 2])
 """The protobuf tag of the table of blocks. RestoreBatchesRequest has no such field, so a restore skips the table."""
 _NONCE_TAG = bytes([14 << 3 | 1])
 NO_NONCE = bytes(8)
-"""The default nonce. Each object contains its writer's nonce, so that two writers never share a name (rule 97)."""
-_BLOCK = struct.Struct(">qqIII")
-_ENTRY = struct.Struct(">qqqqiIII16s32s")
+"""The default nonce. A nonce is a writer's random bytes in each object, so no two writers share a name (rule 97)."""
+_BLOCK = struct.Struct(">qqIII")  # a Block
+_ENTRY = struct.Struct(">qqqqiIII16s32s")  # an IndexEntry
 _NAME = re.compile(rf"{TIER}([0-9a-f]{{32}})\.(\d{{1,9}})\.(\d{{1,9}})(\{INDEX_SUFFIX})?\.[0-9a-f]{{64}}")
 
 
@@ -72,8 +72,10 @@ class Block(NamedTuple):
     """A row of a segment's table: consecutive batches, which are a serialized RestoreBatchesRequest by themselves."""
 
     end: int
+    """The offset after its last record."""
     max_time_ms: int
     position: int
+    """The byte of the segment at which it begins."""
     size: int
     crc: int
 
@@ -121,7 +123,7 @@ def with_table(
     rows = b"".join(_BLOCK.pack(*block) for block in blocks)
     table = rows + google_crc32c.value(rows).to_bytes(4)
     content += _NONCE_TAG + nonce + _TABLE_TAG + varint(len(table)) + table
-    name = TierObjectName(topic_id, 0, sequence)
+    name = TierObjectName(topic_id, 0, sequence)  # an entry does not store the partition
     return _entry(segment, name, content, batches, [block.max_time_ms for block in blocks]), content
 
 
@@ -148,7 +150,7 @@ def _entry(
         first_append_ms=batches[0].append_time_ms,
         leader_epoch=segment.leader_epoch,
         size_bytes=len(content),
-        table_bytes=len(times) * _BLOCK.size + 4,
+        table_bytes=len(times) * _BLOCK.size + 4,  # the rows and their CRC
         sequence=name.sequence,
         topic_id=name.topic_id,
         sha256=bytes.fromhex(name_of(content)),
@@ -159,6 +161,7 @@ def _blocks(batches: Iterable[StoredBatch]) -> Iterator[tuple[int, int, int]]:
     """Yield the end offset, the latest time and the size of each block."""
     end, max_time_ms, size, count = 0, NO_TIMESTAMP, 0, 0
     for batch in batches:
+        # In a segment, a batch follows its length and a protobuf tag, which is as long as the table's.
         batch_size = len(_TABLE_TAG) + len(varint(batch.ByteSize())) + batch.ByteSize()
         if count and (size + batch_size > BLOCK_BYTES or count == BLOCK_BATCHES):
             yield end, max_time_ms, size
@@ -214,6 +217,7 @@ class TierIndex:
                 raise DamagedObjectError(path, f"its segments do not continue each other at offset {previous.end}")
         self._ends = array("q", (entry.end for entry in self.entries()))
         self._sizes = array("q", accumulate((entry.size_bytes for entry in self.entries()), initial=0))
+        """Element i is the total size of the first i segments."""
         self._epoch_ends = {entry.leader_epoch: entry.end for entry in self.entries()}
         self.start = next((entry.start for entry in self.entries()), 0)
         self.end = self._ends[-1] if self._ends else 0

@@ -1,7 +1,8 @@
 """Saves a partition to its tier: extends the tier's current index, and asks the leader to attach the new one.
 
 A "tier" is a partition's segments in tiered storage, which is the backup's object store (the "location"). An index
-object lists them. To "attach" an index is to make the tier's pointer in the cluster's metadata name it.
+object lists them. To "attach" an index is to make the tier's pointer in the cluster's metadata name it. Each index has
+a higher sequence number than the one before, and the names of its new objects contain that number.
 
 Invariants (docs/replication-rules/tiers.md): an index is attached only after its new segments were read back (rule 95).
 A former index is kept only as far as it agrees with the log (rule 102). No record leaves the tier in any other way
@@ -61,6 +62,7 @@ class TierRun(Protocol):
     present: dict[str, int]
     """The sizes of the objects that the location has."""
     skips_missing: bool
+    """The operator gives up the records that the location has lost (--skip-missing)."""
 
     def read_log(
         self, partition: TopicPartition, topic_id: bytes, position: ResumePosition, end: int
@@ -90,7 +92,7 @@ class LogEpochs:
         self._ends = dict(zip(self._epochs, [*self._starts[1:], described.log_end_offset], strict=False))
 
     def end_of(self, leader_epoch: int) -> int | None:
-        """See EpochEnd."""
+        """Return the log's end offset for an epoch, or None if it has no record of it. See `tier_format.EpochEnd`."""
         is_forgotten = bool(self._epochs) and leader_epoch < self._epochs[0]
         return self._starts[0] if is_forgotten else self._ends.get(leader_epoch)
 
@@ -124,7 +126,11 @@ class TierWriter:
         log: DescribeTierResponse,
         previous: PartitionBackup | None = None,
     ) -> None:
-        """`previous` is the partition's entry in the last manifest."""
+        """`previous` is the partition's entry in the last manifest. `log` is the leader's description of the log.
+
+        The log begins at `start_offset`, but the leader's disk has it only from `local_start_offset`, which lies in
+        the batch that begins at `local_base_offset`. Earlier records are read from the tier.
+        """
         self._previous = previous
         self._run = run
         self._partition = partition
@@ -136,6 +142,7 @@ class TierWriter:
         self._sequence = log.tier.sequence + 1
         """The sequence number of the objects that are being written."""
         self._entries: list[IndexEntry] = []
+        """The segments of the new index so far."""
         self._unattached_bytes = 0
         self._missing_end = 0
         """The end of the last segment that the location has lost."""
@@ -149,11 +156,13 @@ class TierWriter:
             advice = "`backup restore --backup NAME --attach --rename OLD=NEW` brings the held backup's records back"
             lost = LostOffsets(*self._partition, max(common_end, start), former.end - 1)
             self._run.note_lost(lost, f"the log has lost them, as by an unclean election. {advice}")
-        if former.path != self._index:  # rule 103: a cluster restored from disk snapshots has reused these epochs
+        # Rule 103: a substitute for the attached index is trusted only for records that have left the disks. After a
+        # return to disk snapshots, the same epochs may stand for other records.
+        if former.path != self._index:
             common_end = min(common_end, self._log.local_start_offset)
-        reopened = await self._take_over(former, common_end, end)
+        batches_to_rewrite = await self._take_over(former, common_end, end)
         offset = self._entries[-1].end if self._entries else start
-        async with aclosing(self._batches(reopened, offset, end)) as batches:
+        async with aclosing(self._batches(batches_to_rewrite, offset, end)) as batches:
             await self._write_segments(batches)
         if not self._entries:
             return await self._without_records(former, end)
@@ -176,12 +185,13 @@ class TierWriter:
         """Return the index to extend: the attached one, or a substitute if that is lost or too short (rule 103)."""
         log, index = self._log, TierIndex()
         if self._previous is not None and sequence_of(self._previous.index) > self._attached:
+            # The last backup has a later index than the cluster knows. New objects must be numbered after all of them.
             await self._run.hold_former(f"the cluster has gone back in time, and with it the tier of {self._name}")
             self._sequence = max([self._sequence - 1, *map(sequence_of, self._own_indexes())]) + 1
         with suppress(DamagedObjectError):
             index = await read_index(self._run.repository, self._index) if self._index else index
         if log.start_offset >= log.local_start_offset or index.end >= log.local_start_offset:
-            return index
+            return index  # it and the disk together have the whole log
         for path in self._own_indexes():
             with suppress(DamagedObjectError):
                 index = await read_index(self._run.repository, path)
@@ -223,18 +233,18 @@ class TierWriter:
         if candidates and candidates[0].start > log.start_offset:
             await self._write_gap(OffsetGap(log.start_offset, candidates[0].start), candidates[0].leader_epoch)
         for entry in candidates:
-            is_local = max(entry.start, log.start_offset) >= log.local_start_offset
-            if self._run.present.get(entry.path(self._partition.partition)) != entry.size_bytes:
-                if is_local:
+            is_on_disk = max(entry.start, log.start_offset) >= log.local_start_offset
+            if self._run.present.get(entry.path(self._partition.partition)) != entry.size_bytes:  # missing or cut
+                if is_on_disk:
                     break
                 await self._take_missing(entry._replace(end=min(entry.end, common_end)))
-            elif entry.end > common_end:
-                return () if is_local else [one for one in await self._read(entry) if one.last_offset < common_end]
+            elif entry.end > common_end:  # the log has diverged within this segment
+                return () if is_on_disk else [one for one in await self._read(entry) if one.last_offset < common_end]
             elif entry is candidates[-1] and self._may_grow(
                 entry, end
             ):  # avoids many small objects for a slow partition
                 with suppress(DamagedObjectError):
-                    return () if is_local else await self._read(entry)
+                    return () if is_on_disk else await self._read(entry)
                 self._entries.append(entry)
             else:
                 self._entries.append(entry)
@@ -292,11 +302,13 @@ class TierWriter:
         if first <= last:
             self._run.note_lost(LostOffsets(*self._partition, first, last), why)
 
-    async def _batches(self, reopened: Sequence[StoredBatch], offset: int, end: int) -> AsyncGenerator[StoredBatch]:
+    async def _batches(
+        self, batches_to_rewrite: Sequence[StoredBatch], offset: int, end: int
+    ) -> AsyncGenerator[StoredBatch]:
         """Yield the batches of a segment to rewrite, then empty batches for lost offsets, then the log's batches."""
-        offset = reopened[-1].last_offset + 1 if reopened else offset
+        offset = batches_to_rewrite[-1].last_offset + 1 if batches_to_rewrite else offset
         lost = OffsetGap(offset, self._log.local_base_offset)
-        for batch in (*reopened, *self._empty(lost, self._epochs.before(lost.end))):
+        for batch in (*batches_to_rewrite, *self._empty(lost, self._epochs.before(lost.end))):
             yield batch
         position = ResumePosition(max(offset, self._log.local_start_offset))
         async with aclosing(self._run.read_log(self._partition, self._topic_id, position, end)) as batches:
@@ -316,6 +328,7 @@ class TierWriter:
         await self._write(builder.finish())
 
     def _is_attach_due(self) -> bool:
+        """Return whether enough is written, and the new index reaches both the attached one's end and the disk."""
         if self._unattached_bytes < max(ATTACH_BYTES, ATTACH_INDEXES * self._log.tier.index_size_bytes):
             return False
         return self._entries[-1].end >= max(self._log.tier.end_offset, self._log.local_start_offset)

@@ -31,8 +31,8 @@ from penstock.protocol.reasons import Reason
 #
 # The load generator must be cheap, so it stores nothing for each record. With a rate, it identifies acknowledged
 # records by their order in the partition. Without a rate, it measures a sample: some records of each block share a
-# callback. With a rate, latency counts from the time when a record was due, so that it includes stalls of client and
-# server.
+# callback, the "probe". A "block" is the records that are sent before the event loop runs other tasks. With a rate,
+# latency counts from the time when a record was due, so that it includes stalls of client and server.
 
 BLOCK_RECORDS = 500
 """Maximum number of records that are sent before the event loop runs other tasks."""
@@ -82,7 +82,7 @@ class LoadGenerator:
         tally.first_ns = now_ns()
         error = await _error_of(self._paced(phase) if self._plan.rate else self._flat_out(phase))
         error = await self._flush() or error or self._refused
-        if error is not None:  # the producer has failed, the topic was deleted, or records were refused before a batch
+        if error is not None:  # the producer failed, the topic was deleted, or records never got into a batch
             tally.fail(error, tally.missing)
             if not (tally.failed or tally.unknown):
                 raise error
@@ -111,7 +111,9 @@ class LoadGenerator:
     def _begin(self) -> BenchmarkCounters:
         self.tally = BenchmarkCounters()
         self._settled = [0] * self._plan.partitions
+        """For each partition, how many records have an outcome. Used only with a rate."""
         self._refused: PenstockError | None = None
+        """The last error of a sampled record."""
         return self.tally
 
     # -- as fast as possible
@@ -196,17 +198,18 @@ class LoadGenerator:
             tally.sent = index
 
     def _on_due_batch(self, batch: BatchDelivery) -> None:
+        """Count a batch, and measure each record's latency from its due time, which follows from its place in order."""
         self._on_batch(batch)
         partition, count = batch.partition, batch.record_count
-        done = self._settled[partition]
-        self._settled[partition] = done + count
+        earlier_count = self._settled[partition]
+        self._settled[partition] = earlier_count + count
         if batch.error is None:
-            now, due_ns, record = self.tally.last_ns, self._schedule.due_ns, self.tally.latency.record
-            for index in self._spread.indexes(partition, done, count):
-                record((now - due_ns(index)) // 1000)
+            now, due_ns, add_latency = self.tally.last_ns, self._schedule.due_ns, self.tally.latency.record
+            for index in self._spread.indexes(partition, earlier_count, count):
+                add_latency((now - due_ns(index)) // 1000)
 
     async def _turn(self, *, whole: bool) -> None:
-        """Let the event loop run. If not all records were accepted, wait for free memory or the stop."""
+        """Let the event loop run. Unless the producer took the `whole` block, wait for free memory or the stop."""
         if whole:
             await asyncio.sleep(0)
             return
@@ -378,6 +381,7 @@ class SubprocessProducerPool:
         await self._end(at_once=kind is not None)
 
     async def _each(self, member: str) -> list[dict[str, Any]]:
+        """Wait until each worker has printed a JSON object with the key `member`, and return those objects."""
         tasks = [asyncio.create_task(worker.hear(member)) for worker in self._workers]
         try:
             return await asyncio.gather(*tasks)
@@ -411,7 +415,10 @@ class _ProducerProcess:
             self._process.stdin.write(line.encode() + b"\n")
 
     async def hear(self, member: str) -> dict[str, Any]:
-        """Wait for an answer, and take progress reports meanwhile. Raises PenstockError if it fails or has exited."""
+        """Wait for a JSON line with the key `member`, and take progress reports meanwhile.
+
+        Raises PenstockError if the process reports an error or has exited.
+        """
         process = self._process
         if process is None or process.stdout is None:
             raise PenstockError(Reason.INTERNAL, "the producer's process has not been started")

@@ -80,6 +80,7 @@ class BenchmarkRunner:
         self._topic: TopicDescription
         self._nodes: list[NodeResourceUsage] = []
         self._own = NOTHING_USED
+        """The resource use of this process in the measured phase, which took `_watched_s`."""
         self._watched_s = 0.0
 
     async def run(self) -> BenchmarkReport:
@@ -183,6 +184,7 @@ class BenchmarkRunner:
         return self._report(measured.tally, warmup, [self._acknowledged(measured.tally)], measured.workers)
 
     async def _follow(self, admin: Admin, pool: ProducerPool) -> BenchmarkReport:
+        """Run the end-to-end benchmark: produce, and measure how long each record takes to reach a consumer."""
         plan = self._plan
         async with EndToEndLatencyConsumer(self._job.servers, plan.topic, plan.run_id, self._job.timeout_s) as consumer:
             warmup = await self._warm_up(pool)
@@ -199,6 +201,7 @@ class BenchmarkRunner:
 
     @property
     def _start(self) -> str:
+        """The moment from which latency counts: at a fixed rate, when the record was scheduled to be sent."""
         return "due" if self._plan.rate else "sent"
 
     def _acknowledged(self, tally: BenchmarkCounters) -> LatencyMeasurement:

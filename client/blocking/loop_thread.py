@@ -21,6 +21,7 @@ from penstock.client import clock, green, log_relay, tasks, uwsgi
 from penstock.client.network import forks
 
 _shared_conditions: set[weakref.ref[Any]] = set()
+"""The conditions that application threads share with the background thread. See `unlocked`."""
 T = TypeVar("T")
 
 # ---- Locks and waits that are safe against signal handlers.
@@ -55,10 +56,13 @@ def shared_condition() -> SignalSafeCondition:
 def unlocked() -> ExitStack:
     """Return a context in which to wait for the background thread.
 
-    It releases the locks which that thread needs. On exit it takes them back, and catches up on the thread's log.
+    It releases the locks which that thread needs, and which the caller may hold if it is a signal handler. On exit it
+    takes them back, and waits until the thread's log lines have reached their handlers (see `log_relay`).
     """
     on_exit = ExitStack()
-    for condition in (*map(call, _shared_conditions.copy()), vars(logging)["_lock"]):  # dictConfig holds the last one
+    # Calling a weak reference gives its condition. `logging.config.dictConfig` holds logging's lock while it closes
+    # handlers, and a handler may close a producer.
+    for condition in (*map(call, _shared_conditions.copy()), vars(logging)["_lock"]):
         if condition is not None and condition._is_owned():  # noqa: SLF001 - as in Condition.wait
             on_exit.callback(condition._acquire_restore, condition._release_save())  # noqa: SLF001 - as above
     on_exit.callback(log_relay.catch_up)
@@ -81,12 +85,15 @@ class _ForkAwareEventLoop(asyncio.SelectorEventLoop):
 
     def _process_events(self, event_list: Any) -> None:
         if self.is_orphaned:
-            threading.Event().wait()
+            threading.Event().wait()  # for ever: the child must not use the parent's connections
         super()._process_events(event_list)  # type: ignore[misc]  # asyncio's stubs leave it out
 
 
 def _new_loop() -> _ForkAwareEventLoop:
-    """Make a loop, and start gRPC's thread now: Python 3.12 starts none if the program exits after one `send`."""
+    """Make a loop, and start gRPC's thread at once.
+
+    If the program exited after one `send`, it would be too late: Python 3.12 starts no thread during the exit.
+    """
     forks.check()
     loop, running = _ForkAwareEventLoop(green.selector()), asyncio._get_running_loop()  # noqa: SLF001 - asyncio exports it
     clock.keep_running(loop)
@@ -142,7 +149,7 @@ class EventLoopThread:
         """Reset the state in a forked child, where the thread does not exist and the lock may have been held."""
         if cls._shared is not None:
             cls._shared.loop.is_orphaned, cls._shared._ident = True, None  # noqa: SLF001 - of this class
-            forks.keep(cls._shared)
+            forks.keep(cls._shared)  # freeing it would call gRPC, which crashes in the child
         cls._lock, cls._shared = threading.RLock(), None
 
     def release(self) -> None:

@@ -1,4 +1,8 @@
-"""The blocking producer and its transactions. Each wraps its asyncio counterpart on the background thread."""
+"""The blocking producer and its transactions. Each wraps its asyncio counterpart on the background thread.
+
+That counterpart is `_inner`. Records reach it through the queue of `BlockingRecordSender`, and `_drained` waits until
+it has all that were queued. An "occasion" says why the producer closes, for the warning about undelivered records.
+"""
 
 import asyncio
 import contextlib
@@ -88,6 +92,7 @@ class Transaction(BlockingRecordSender[V, K]):
     # -- inside
 
     def _not_open(self) -> PenstockError:
+        """Return the error for a call outside the `with`. In a forked child, it is the error about the fork."""
         return super()._not_open() if self._parent_pid is not None else self._refusal or super()._not_open()
 
     def _refuse(self) -> None:
@@ -98,7 +103,7 @@ class Transaction(BlockingRecordSender[V, K]):
     def _hand_over_late(self, record: QueuedRecord) -> None:
         """Accept a record that a callback sends during the commit, which takes records until all results are in."""
         if not self._is_committing or self._thread is None or not self._thread.is_current():
-            super()._hand_over_late(record)
+            super()._hand_over_late(record)  # raises
         with self._changed:
             if self._drain_due:  # the record comes after those in the queue
                 if not self._has_room():
@@ -112,6 +117,7 @@ class Transaction(BlockingRecordSender[V, K]):
         )
 
     async def _finish(self, kind: type[BaseException] | None) -> None:
+        """Commit after the queue is drained. After an exception (`kind`), abort first, so that queued records fail."""
         if kind is None:
             try:
                 while self._drain_due:  # callbacks may send more meanwhile
@@ -254,14 +260,14 @@ class Producer(BlockingRecordSender[V, K]):
 
     def _begin(self) -> None:
         super()._begin()
-        if self._thread is not None:  # else it may be in a forked process where no thread can run
-            uwsgi.watch()
+        if self._thread is not None:  # else this may be a forked process, in which no thread can run
+            uwsgi.watch()  # under uWSGI, this delays the worker's stop signals so that producers can flush
 
     async def _open(self) -> None:
         self._has_passed = asyncio.Event()  # the old event is tied to an earlier `open`'s loop
         self._inner._start()
         if self._inner.config.is_transactional:
-            await self._inner._take_over()
+            await self._inner._take_over()  # fences earlier producers with this transactional id
         if self._writing is not None:
             self._inner.connect(self._writing)
 
@@ -270,7 +276,7 @@ class Producer(BlockingRecordSender[V, K]):
             thread.loop,
             self._flush_at_exit,
             self._close_at_exit,
-            lambda: True,
+            lambda: True,  # `is_busy`: records may be waiting in the queue
             self._give_up,
             self._disown,
             has_own_loop=True,
@@ -278,7 +284,10 @@ class Producer(BlockingRecordSender[V, K]):
         exits.opened(self._held)
 
     def _close(self, timeout_s: float | None, occasion: str, *, raises: bool = False) -> None:
-        """See the asyncio producer's `_close`. Ctrl-C ends the wait for deliveries, and sys.exit does not."""
+        """Flush for up to `timeout_s` (None: not at all), and close. With `raises`, raise a failure that nobody saw.
+
+        Ctrl-C ends the wait for deliveries, and sys.exit does not.
+        """
         self._check_may_wait()
         was_open, thread, exit_hooks = self._refuse_more(), self._thread, self._held
         if not was_open or thread is None or exit_hooks is None:
@@ -348,6 +357,7 @@ class Producer(BlockingRecordSender[V, K]):
             await self._finish(timeout_s, occasion)
 
     def _give_up(self, why: str) -> None:
+        """Warn of all records without a result, including those still in the queue. It needs no event loop."""
         self._is_open, self._refusal = False, ClientClosedError(Reason.NOT_SERVING, CLOSED)
         if hasattr(self._inner, "_dispatcher"):
             self._inner._give_up(why, len(self._handed) + self._taken - self._passed)
@@ -355,5 +365,6 @@ class Producer(BlockingRecordSender[V, K]):
             warn(f"a producer gave up {counted(len(self._handed))} that nobody waited for: {why}")
 
     def _disown(self) -> None:
+        """In a forked child, make sure that the parent's records are not sent again."""
         if self._inner._is_open:
             self._inner._disown()

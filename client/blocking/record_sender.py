@@ -1,7 +1,7 @@
 """The methods that accept records, for the blocking Producer and its transactions.
 
 The application's thread "hands over" each record to a bounded queue. A task on the background thread drains that queue
-into the asyncio producer, in "turns" of up to RECORDS_A_TURN records.
+into the asyncio producer, in "turns" of up to RECORDS_A_TURN records. A record's `waiter` is its delivery callback.
 """
 
 import asyncio
@@ -65,6 +65,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
 
     def _clear(self) -> None:
         self._changed = shared_condition()
+        """Guards the queue, `_handed`. It is notified when there is room again, or records are refused from now on."""
         self._futures = FutureCompleter()
         self._handed: deque[QueuedRecord] = deque()
         self._handed_bytes = 0
@@ -80,12 +81,14 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         self._passed = 0
         """How many of those the asyncio producer has received. It is updated after each turn."""
         self._has_passed = asyncio.Event()
+        """Set whenever `_passed` is updated."""
         self._drain_due = False
+        """Whether the task that drains the queue is running or scheduled."""
         self._registering: set[str] = set()
         """The topics whose schemas are being registered."""
 
     def encode_with(self, writing: RecordSerializer | None) -> None:
-        """Serialize keys and values that have schemas. Unless this is called, no record is checked for a schema."""
+        """Serialize keys and values that have schemas. It replaces `_hand_over`, so other senders pay nothing."""
         if writing is not None:
             self._writing = writing
             self._hand_over = self._hand_over_encoded  # type: ignore[method-assign]  # see above
@@ -113,6 +116,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         """
         self._slow_down()
         protect(future := _DeliveryFuture())
+        # If this record is one of the client's own log lines, sent by a log handler, a failure goes to stderr.
         if log_relay.lines and (fallback := log_relay.fallback()):
             future.add_done_callback(lambda done: fallback(None, done.exception()))
         stamp = time.time_ns() // 1_000_000 if timestamp_ms is None else timestamp_ms
@@ -211,6 +215,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
             self._run(self._inner._wait_as_send_does())  # noqa: SLF001  it is there for this class alone
 
     def _hand_over(self, record: UncheckedRecord, *, wait: bool) -> None:
+        """Check a record and queue it. If the queue is full, wait if `wait` is set, or else raise BufferFullError."""
         topic, value, key, headers, _, partition, _ = record
         if (
             type(value) is not bytes
@@ -232,7 +237,8 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
                     raise self._full(in_callback=in_callback)
                 self._changed.wait()
             if self._refusal is None and (thread := self._thread) is not None:
-                self._handed_bytes += size  # no call between the check and `append`: a signal handler could close there
+                # Make no call between the check and `append`: a signal handler could run in it, and close the producer.
+                self._handed_bytes += size
                 try:
                     self._handed.append(record)
                     if not self._drain_due and self._handed:
@@ -333,14 +339,15 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
                 await self._take_over(record)
             self._passed = self._taken
             self._has_passed.set()
-            batch, self._turn = self._turn, []
+            passed_turn, self._turn = self._turn, []
             if self._awaited:
-                self._end_linger(batch)
-            if len(batch) == RECORDS_A_TURN:
+                self._end_linger(passed_turn)
+            if len(passed_turn) == RECORDS_A_TURN:
                 await let_grpc_catch_up()
-            elif batch:
+            elif passed_turn:
                 await asyncio.sleep(0)
             with self._changed:
+                # Pop the next turn's records in one call into C, which a signal handler cannot interrupt.
                 self._turn = list(starmap(self._handed.popleft, repeat((), min(RECORDS_A_TURN, len(self._handed)))))
                 self._rest = iter(self._turn)
                 self._taken += len(self._turn)
@@ -362,6 +369,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
                     self._awaited -= 1
 
     async def _take_over(self, record: QueuedRecord) -> None:
+        """Give one record to the asyncio producer, waiting for room. If it is refused, its callback gets the error."""
         topic, value, key, headers, stamp, partition, waiter = record
         while True:
             try:
