@@ -1,4 +1,8 @@
-"""What the asyncio and the blocking Consumer have in common: their settings, opening and closing."""
+"""What the asyncio and the blocking Consumer have in common: their settings, opening and closing.
+
+The "runtime" holds the connections and tasks of an open consumer, and each `open` makes a new one. The "processor"
+implements `Consumer.process`, which polls and calls the application's handler for the records.
+"""
 
 import warnings
 from collections.abc import Mapping, Sequence
@@ -106,7 +110,7 @@ class ConsumerBase(Generic[V, K]):
             self.group_config,
             topic_names,
             has_explicit_timeout,
-            schemas or None,
+            schemas or None,  # false if there is no schema
             self.queue_config,
         )
         self._dependencies = ClientDependencies()
@@ -139,11 +143,11 @@ class ConsumerBase(Generic[V, K]):
         return self._opened
 
     async def _poll_for_process(self, max_records: int, timeout_s: float) -> list[Record]:
-        """Poll on the event loop of the background thread, or of the application."""
+        """Poll for the processor. This runs on the consumer's event loop: the application's, or the background one."""
         return await self._runtime.polling.poll(max_records, timeout_s)
 
     async def _commit_for_process(self, points: Mapping[TopicPartition, CommitPoint]) -> None:
-        """Commit on the same event loop."""
+        """Commit for the processor, on the consumer's event loop."""
         await self._runtime.in_group().commit(points)
 
     async def _open(self) -> None:
@@ -158,11 +162,14 @@ class ConsumerBase(Generic[V, K]):
         self._opened = runtime
 
     async def _close(self, *, leave: bool, told: bool) -> None:
-        """Close the runtime. `told` means that the listener already knows that all partitions are revoked."""
+        """Close the runtime. With `leave`, the member leaves its group.
+
+        `told` means that the listener already knows that all partitions are revoked.
+        """
         runtime = self._opened
         if runtime is None or not runtime.is_open:
             return
-        self.processor.check_ending()
+        self.processor.check_ending()  # raises inside a handler, which would wait for its own end
         try:
             await self.processor.end()
             await runtime.finish(told=told)

@@ -3,7 +3,9 @@
 The client assigns partitions to the stream, each with a *cursor* (its position), and the broker pushes their batches as
 long as it has *credit*: the number of bytes that the client allows it to send.
 
-Owns the stream's task. Requests (assign, unassign, credit) that arrive while a write is in progress are sent together
+A *fault* is an error that a new call would probably meet again, unlike a lost connection.
+
+The stream has one task. Requests (assign, unassign, credit) that arrive while a write is in progress are sent together
 after it. When the stream breaks, all cursors are assigned again, from their fetch offsets. The broker gets
 `window_bytes` of credit when the stream opens. Bytes that the application has taken go back as credit in steps of a
 quarter of that. This is the client's only caller of Consume: consumers, backups and mirrors read through it.
@@ -35,7 +37,8 @@ METHOD = "/penstock.v1.ConsumerService/Consume"
 RECORDS_CREDIT = 1 << 62
 """Only bytes are limited, not records."""
 LISTEN_MS = 200
-"""After gRPC has lost a status during a write, the next call waits this long for a refusal before it writes."""
+"""If the broker refuses a call during a write, grpcio may report an internal error in place of the broker's status.
+The next call then waits this long before it writes, so that the real status can arrive."""
 _RESPONSE: Nesting = {1: {6: {5: {}}}}
 """A response nests partitions, their stored batches, and each one's RecordBatch as its producer encoded it.
 The keys are the numbers of those protobuf fields."""
@@ -48,7 +51,9 @@ class ConsumeCursor(Protocol):
     partition: TopicPartition
     fetch_offset: int
     last_epoch: int
+    """The leader epoch of the record before `fetch_offset`, as Kafka's `last_fetched_epoch`."""
     leader_epoch: int
+    """The current leader's epoch, as far as the client knows."""
 
 
 C = TypeVar("C", bound=ConsumeCursor)
@@ -81,7 +86,9 @@ class _ConsumeCall:
     def __init__(self, call: Any) -> None:
         self.call = call
         self.credit_bytes = 0
+        """Credit that is yet to be sent to the broker."""
         self.received = False
+        """Whether any response has arrived."""
         self.fault: PenstockError | None = None
 
 
@@ -108,6 +115,7 @@ class LeaderConsumeStream(Generic[C]):
         self._clock = clock
         self._last_id = 0
         self._ids: dict[C, int] = {}
+        """The assignment id under which each cursor was sent to the broker. `_cursors` is the reverse."""
         self._cursors: dict[int, C] = {}
         self._to_assign: dict[C, None] = {}
         self._to_unassign: list[int] = []
@@ -191,7 +199,7 @@ class LeaderConsumeStream(Generic[C]):
                 task.cancel()
             session.call.cancel()
             results = await asyncio.gather(*tasks, return_exceptions=True)
-            self._session = session.call = None  # batches keep the session, and would keep gRPC running
+            self._session = session.call = None  # batches refer to the session, which must not keep gRPC's call alive
             assigned = list(self._ids)
             for cursor in assigned:
                 self.assign(cursor)
@@ -258,7 +266,7 @@ class LeaderConsumeStream(Generic[C]):
     def _take(self, session: _ConsumeCall, consumed: pb.ConsumedPartition) -> None:
         cursor = self._cursors.get(consumed.assignment_id)
         if cursor is None:
-            self.give_back(session, credit_of(consumed.batches))
+            self.give_back(session, credit_of(consumed.batches))  # the assignment has ended: drop its batches
         elif consumed.HasField("error"):
             self._forget(cursor)
             self._reader.failed(cursor, error_of(consumed.error), consumed)

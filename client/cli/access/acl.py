@@ -52,6 +52,7 @@ _KAFKA_RESOURCES: Mapping[str, ResourceType] = {
     "group": "group",
     "transactional_id": "transactional_id",
 }
+# The operations that --producer and --consumer stand for, by type of resource.
 _PRODUCER: Mapping[ResourceType, tuple[Operation, ...]] = {
     "topic": ("write", "describe", "create"),
     "transactional_id": ("write", "describe"),
@@ -63,6 +64,7 @@ def _texts(flag: str, help_: str, metavar: str = "NAME") -> Any:
     return Annotated[Texts, typer.Option(flag, metavar=metavar, help=help_)]
 
 
+# For each parameter of `acl add` and `acl remove`: its annotation for typer, and its default.
 _OPTIONS: Mapping[str, tuple[Any, Any]] = {
     **{
         name: (_texts(_FLAGS.get(name, f"--{name.replace('_', '-')}"), "Repeatable.", "RESOURCE"), None)
@@ -126,6 +128,7 @@ class AclOptions:
         """Return filters for the ACLs that the same options have added. An option left out matches anything."""
         if not (self.allowed or self.denied or self.uses):
             raise typer.BadParameter("say which, as in `alice` or `--read topic:orders`")
+        # Pairs of a principal and `denies`. A principal that is named without any operation matches its denials too.
         principal_filters: list[tuple[str | None, bool | None]] = [
             (who, False if self.uses else None) for who in self.allowed
         ]
@@ -183,10 +186,12 @@ def _as_in_kafka(given: Mapping[str, Any]) -> Iterable[tuple[Operation | None, A
     resources += [AclResourcePattern("cluster", CLUSTER_NAME)] if given["cluster"] else []
     for resource in resources:
         roles = [role for role, wanted in ((_PRODUCER, given["producer"]), (_CONSUMER, given["consumer"])) if wanted]
-        named = [operation_of(text) for text in given["operation"] or ()]
-        for operation in dict.fromkeys([*named, *(one for role in roles for one in role.get(resource.type, ()))]):
+        named_operations = [operation_of(text) for text in given["operation"] or ()]
+        for operation in dict.fromkeys(
+            [*named_operations, *(one for role in roles for one in role.get(resource.type, ()))]
+        ):
             yield operation, resource
-        if not named and not roles:
+        if not named_operations and not roles:
             yield None, resource
 
 
@@ -243,6 +248,7 @@ def list_(settings: Settings, principals: Principals = None, resource: Resources
             principal=who,
             resource_type=one and one.type,
             resource_name=one and one.name,
+            # For a single resource, also list the ACLs that cover it by a prefix or a wildcard.
             affecting=one is not None and not one.prefixed,
         )
         for who in principal_filters or [None]

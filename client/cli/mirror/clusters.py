@@ -89,6 +89,7 @@ async def open_source(
         schemas: PenstockSchemaCopier | RegistrySchemaCopier | None = None
         if options.is_kafka:
             source = await open_kafka_source(options.from_kafka, file, unverified=options.unverified)
+            # If Kafka's leader epochs suggest a diverged log, the judge compares its records with the target's.
             source.judge.target = target
             stack.push_async_callback(source.close)
             is_target = await _shares_topics(source, target)
@@ -146,6 +147,7 @@ def in_words_of_source(message: str) -> str:
 
 
 async def _is_same(source: MirrorSource, target: MirrorTarget) -> bool:
+    """Return whether both are one Penstock cluster. The predicate of `describe` selects topics, here none."""
     target_cluster = await target.describe_cluster()
     return (
         await source.describe(lambda _: False)

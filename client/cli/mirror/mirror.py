@@ -35,6 +35,7 @@ Memory = Annotated[
     str | None, typer.Option("--memory", metavar="BYTES", help="For records on their way, as 1G. Default: 256Mi.")
 ]
 
+# Each copy stores which topics the mirror was told to copy. This warning says that the patterns do not fit.
 LONG_CHOICE = (
     "the choice of topics is too long to be remembered, so `move-group` and `promote` will not wait for outputs in "
     "topics that have no copy. Use fewer patterns, or make sure that `penstock mirror status --wait` succeeds first"
@@ -113,7 +114,7 @@ def run(  # noqa: PLR0913  the options of the command
             chosen = replace(options, topics=_within_one_cluster(selection)) if source.is_target else options
             if schemas and await lacks_registry(source, target):
                 say(NO_REGISTRY)
-            if not selection.entry:
+            if not selection.entry:  # the selection is too long to be stored in the copies' settings
                 say(LONG_CHOICE)
             if settings.dry_run:
                 preview = await preview_mirror(source.records, target, chosen, source.schemas, with_acls=acls)
@@ -156,7 +157,7 @@ def _within_one_cluster(selection: TopicSelection) -> TopicSelection:
             "the source is the cluster that is copied to. Name the other one with --bootstrap-server, or copy a topic "
             "within this one with --rename OLD=NEW"
         )
-    return replace(selection, excluded=("*",))
+    return replace(selection, excluded=("*",))  # a renamed topic is copied even if it is excluded
 
 
 async def _copy_acls(source: OpenSource, target: MirrorTarget, selection: TopicSelection) -> None:
@@ -165,7 +166,7 @@ async def _copy_acls(source: OpenSource, target: MirrorTarget, selection: TopicS
     cluster = await source.records.describe(selection.wants)
     plans = plan_topics(cluster, present, selection)
     check_names(selection, plans, cluster)
-    left_out = {TopicAction.SKIP, TopicAction.TAKEN}
+    left_out = {TopicAction.SKIP, TopicAction.TAKEN}  # TAKEN: an unrelated topic has the name here
     names = {one.source.name: one.name for one in plans if one.source and one.action not in left_out}
     copied = await copy_acls(source.records, target, names, validate_only=False)
     say(f"ACLs: {copied.added:,} added, {copied.present:,} here already, {copied.left_out:,} left out")

@@ -1,6 +1,8 @@
 """`penstock mirror promote`: ends the mirroring of topics, and makes the copies in this cluster writable.
 
 Normally it first copies the remaining records from the source cluster. With --force it fails over without the source.
+"Here" is the target cluster. `late` holds a warning for each topic that has, or may have, records only at the source.
+A mirror locks the schema registry here against new schemas, and --schemas "releases" that lock.
 """
 
 import contextlib
@@ -51,7 +53,7 @@ class _Choice:
     topics: Sequence[str]
     every: bool
     schemas: bool | None
-    """True promotes the schema registry too. With False, schemas are not even copied."""
+    """True promotes the schema registry too. None only copies the schemas, and with False they are not even copied."""
 
     async def names(self, target: MirrorTarget) -> Sequence[str]:
         return [one.name for one in await target.list_mirrors()] if self.every else self.topics
@@ -121,7 +123,7 @@ async def _promote(
     settings: Settings, given: SourceOptions, target: MirrorTarget, choice: _Choice, options: PromotionOptions
 ) -> int:
     names, present = await choice.names(target), await target.topics()
-    addresses = await ClientAddresses.of(target)  # ask first: if it failed later, the end offsets would never be shown
+    addresses = await ClientAddresses.of(target)  # ask first: a later failure would hide the end offsets
     async with open_source(settings, given, target, with_schemas=choice.schemas is not False) as source:
         job = PromotionJob(source.records, target, options, say, source.schemas)
         try:
@@ -163,12 +165,14 @@ async def _note_uncopied(source: MirrorSource, present: Mapping[str, TargetTopic
     If an unrelated topic here has the same name, programs would not notice that records are missing.
     """
     cluster = await source.outline(lambda _: True)
-    names = uncopied_topics(cluster, present)
-    name_clashes = [name for name in names if name in present and not cluster.topics[name].is_of_service]
+    uncopied = uncopied_topics(cluster, present)
+    # `is_of_service` marks the state of a service at the source, which is copied only on request.
+    name_clashes = [name for name in uncopied if name in present and not cluster.topics[name].is_of_service]
+    # These are the uncopied topics that a mirror was told to copy.
     selected = missing_topics(cluster, present, selections_of(copies_of(cluster, present.values())))
     if selected := [name for name in selected if name not in present]:
         result.late.append(f"the source also has {_some(selected, 'topic')}, of which there is no copy here yet")
-    if unselected := [name for name in names if name not in present and name not in selected]:
+    if unselected := [name for name in uncopied if name not in present and name not in selected]:
         result.notes.append(f"the source also has {_some(unselected, 'topic')}, of which there is no copy here")
     if name_clashes:
         result.late.append(
@@ -203,7 +207,7 @@ def _show_refusal(settings: Settings, error: PromotionRefusedError) -> None:
         failure = {"reason": "PROMOTION_REFUSED", "message": str(error), "metadata": {}}
         show_json({"error": failure, "reasons": list(error.reasons)})
     else:
-        say("\n".join(listed("penstock: no topic was promoted", error.reasons)[1:]))
+        say("\n".join(listed("penstock: no topic was promoted", error.reasons)[1:]))  # without its leading empty line
 
 
 def _show_promotion(
@@ -275,7 +279,7 @@ def _force(settings: Settings, choice: _Choice) -> int:
 
     async def act(target: MirrorTarget) -> int:
         job = ForcedPromotionJob(target, int(settings.timeout_s * 1000), say)
-        addresses = await ClientAddresses.of(target)  # first, as above
+        addresses = await ClientAddresses.of(target)  # ask first: a later failure would hide the result
         try:
             await job.run(names)
             was_locked = await _release(settings, target, choice)
@@ -292,7 +296,7 @@ def _force(settings: Settings, choice: _Choice) -> int:
         confirm(settings, f"Promote {_some(_topics_of(seen), 'topic')} without the source?")
     elif choice.schemas:
         confirm(settings, "Promote the schema registry without the source? Its newest schemas may be missing.")
-    return with_target(replace(settings, changes=False), act)
+    return with_target(replace(settings, changes=False), act)  # `look` has already printed which cluster this is
 
 
 def _topics_of(result: ForcedPromotion) -> list[str]:

@@ -1,4 +1,8 @@
-"""`penstock mirror status`: shows how far mirrored topics are behind their source. It asks only the target cluster."""
+"""`penstock mirror status`: shows how far mirrored topics are behind their source. It asks only the target cluster.
+
+The mirror sends a report for each partition (`progress`). Its `behind_ms` is the lag when the report was made, and
+`age_ms` the time since it arrived. Their sum bounds the lag now.
+"""
 
 import asyncio
 import re
@@ -34,6 +38,7 @@ _UUID = re.compile(r"/[0-9a-f-]{36}$")
 """Matches the UUID that follows the name of a Penstock cluster."""
 _HEALTHY = frozenset({pb.MIRROR_STATUS_FOLLOWING, pb.MIRROR_STATUS_FIRST_COPY})
 _RUNNING = _HEALTHY | {pb.MIRROR_STATUS_INCOMPLETE}
+"""INCOMPLETE means that a mirror runs, but leaves something out or is more than a minute behind."""
 
 
 def status(
@@ -120,6 +125,7 @@ def _show(settings: Settings, mirrors: Sequence[pb.MirroredTopic], *, with_parti
     parts: list[OutputTable | str] = [_table(COLUMNS, [_row(one) for one in mirrors], exact=exact)]
     if with_partitions:
         rows = [_partition_row(one, index) for one in mirrors for index in range(len(one.partitions))]
+        # TSV has only one table, so there the partitions replace the topics.
         parts = [*([] if exact else [*parts, ""]), _table(PARTITION_COLUMNS, rows, exact=exact)]
     problems = [printable(line) for line in problem_lines(mirrors)]
     show(settings, document, *parts, *([""] if problems else []), *problems)

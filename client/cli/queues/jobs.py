@@ -1,6 +1,7 @@
 """`penstock queue retry`, `job`, `purge` and `reset`: the commands for a queue's jobs and its position.
 
-A job is a record that a queue hands out to a worker. A purge and a reset look up their offsets before they ask for
+A job is a record that a queue hands out to a worker. A job that fails too often is "given up", and a record about it,
+its "dead letter", goes to the dead-letter topic. A purge and a reset look up their offsets before they ask for
 confirmation, and then use exactly those offsets.
 """
 
@@ -96,7 +97,7 @@ def job(
     async def once(admin: Admin) -> int:
         outcomes = await admin.change_jobs(name, action, offsets, worker=worker, validate_only=settings.dry_run)
         rows = [offset_document(one.job) | {"state": one.state, "changed": one.changed} for one in outcomes]
-        cells = [(*one.job[:3], one.state, str(one.changed).lower()) for one in outcomes]
+        cells = [(*one.job[:3], one.state, str(one.changed).lower()) for one in outcomes]  # topic, partition, offset
         table = OutputTable(("topic", "partition", "offset", "state", "changed"), cells)
         show(settings, {"queue": name, "action": action, "jobs": rows, "dry_run": settings.dry_run}, table)
         if settings.dry_run:
@@ -171,6 +172,7 @@ def reset(
       penstock queue reset mailing --topic newsletters --forget
     """
     scope = parse_topics(topic)
+    # Exactly one of the two must be given.
     if forget is (to is not None):
         raise typer.BadParameter("give either --to, as in `--to earliest`, or --forget")
     if forget and (scope.partitions or not scope.topics):

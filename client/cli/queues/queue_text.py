@@ -1,6 +1,9 @@
 """Formats queues as table rows, lines and JSON documents, and says what to do about their problems. Pure.
 
-This is the output of `penstock queue`. A queue leases single records of topics, its jobs, to workers.
+This is the output of `penstock queue`. A queue leases single records of topics, its jobs, to workers. A leased job is
+"taken". One that waits for another delivery is "put back", and one that is not due yet is "delayed". A job that has
+failed too often is "given up", and is "dying" until its record in the dead-letter topic is written. All these jobs are
+"open". A queue with too many open jobs is "full", and begins no new ones.
 """
 
 from collections.abc import Sequence
@@ -95,7 +98,7 @@ def workers_table(workers: Sequence[QueueWorker]) -> OutputTable:
 
 
 def leases_table(leases: Sequence[JobLease], *, exact: bool, every: bool = False) -> OutputTable:
-    """Return a table with a row for each job. `every` means that the jobs are not all leased."""
+    """Return a table with a row for each job. With `every`, the list has all open jobs, and two more columns."""
     rows = []
     for one in leases:
         remaining = _duration(one.remaining_ms, exact=exact) if one.worker else None
@@ -170,13 +173,13 @@ def _why_full(queue: QueueSummary, counts: QueueCounts) -> list[str]:
         (counts.dying, "given up"),
         (other_count, other_label),
     )
-    shares = ", ".join(f"{count:,} {kind}" for count, kind in kinds if count > 0)
-    if counts.open < queue.settings.max_open:
+    breakdown = ", ".join(f"{count:,} {kind}" for count, kind in kinds if count > 0)
+    if counts.open < queue.settings.max_open:  # so the node's limit is reached, not the queue's own
         reason = "full: the queues of its coordinator's node have as many open jobs as `queue_open_jobs` allows"
         return [reason, "  no further jobs are begun: `penstock queue list` shows the other queues"]
     alter = command_line("penstock queue alter", queue.name, options="--max-open N")
     return [
-        f"full: {counted(counts.open, 'job')} open ({shares}), and the limit is {queue.settings.max_open:,}",
+        f"full: {counted(counts.open, 'job')} open ({breakdown}), and the limit is {queue.settings.max_open:,}",
         f"  no further jobs are begun until some are settled; to raise the limit: {alter}",
     ]
 

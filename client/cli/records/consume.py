@@ -80,7 +80,8 @@ async def read_in_group(job: GroupConsumeJob, write: Callable[[Sequence[Record]]
         "group": job.group,
         "topics": job.topics,
         "client_id": CLIENT_ID,
-        "start": None if job.start == "earliest" else job.start,  # with "earliest", a deletion is no error
+        # None also starts at the earliest offset. But "earliest" would silently skip records deleted before the read.
+        "start": None if job.start == "earliest" else job.start,
         "auto_commit": job.commits,
     }
     async with Consumer(job.servers, **options) as consumer:
@@ -182,9 +183,10 @@ async def read_topics(job: StandaloneConsumeJob, write: Callable[[Sequence[Recor
         starts = await _find(admin, job, job.start)
         if isinstance(job.start, int):
             _check_in_log(starts, await _find(admin, job, "earliest"), await _find(admin, job, "latest"))
-        stops = [await _find(admin, job, job.until)] if job.until is not None else []
-        stops += [await _find(admin, job, "latest")] if job.exit_at_end else []
-    ends = {partition: min(stop[partition] for stop in stops) for partition in starts} if stops else None
+        stop_offsets = [await _find(admin, job, job.until)] if job.until is not None else []
+        stop_offsets += [await _find(admin, job, "latest")] if job.exit_at_end else []
+    # With both --until and --exit-at-end, each partition ends at the earlier one.
+    ends = {partition: min(stop[partition] for stop in stop_offsets) for partition in starts} if stop_offsets else None
     async with Consumer(job.servers, **job.options) as consumer:
         await consumer.assign(starts)
         await _follow_topics(job, consumer, ends, write)
@@ -217,7 +219,7 @@ def _is_at_end(consumer: Consumer, ends: Mapping[TopicPartition, int]) -> bool:
 
 
 async def _find(admin: Admin, job: StandaloneConsumeJob, position: Place) -> dict[TopicPartition, int]:
-    """Return the offset of a position in each partition that is read."""
+    """Return the offset of a position, such as "earliest" or a time, in each partition that is read."""
     isolation = job.options["isolation"]
     return {
         TopicPartition(topic, partition): offset
@@ -364,13 +366,17 @@ def consume(  # noqa: PLR0913  the options of the command
     if file is not None:
         from penstock.client.cli.records.consume_parquet import to_parquet  # noqa: PLC0415  only this option needs it
 
-        unusable = {"several topics": len(topics) > 1, "--group": group, "--queue": queue, "--property": prop}
-        unusable |= {"--output-encoding": output_encoding is not BytesEncoding.RAW}
-        _refuse(unusable | {"read_uncommitted": isolation != "read_committed"}, "cannot be used with --output")
+        conflicting = {"several topics": len(topics) > 1, "--group": group, "--queue": queue, "--property": prop}
+        conflicting |= {"--output-encoding": output_encoding is not BytesEncoding.RAW}
+        _refuse(conflicting | {"read_uncommitted": isolation != "read_committed"}, "cannot be used with --output")
         start, stop = _range(offset, until, partition, from_beginning=from_beginning or offset is None)
-        table: Any = {"since": start, "until": "latest" if stop is None else stop, "partitions": partition or None}
-        table |= {"latest": latest, "key_format": key_format.value, "value_format": value_format.value}
-        return to_parquet(settings, topics[0], file, table | {"rack": rack}, max_records)
+        table_options: Any = {
+            "since": start,
+            "until": "latest" if stop is None else stop,
+            "partitions": partition or None,
+        }
+        table_options |= {"latest": latest, "key_format": key_format.value, "value_format": value_format.value}
+        return to_parquet(settings, topics[0], file, table_options | {"rack": rack}, max_records)
     formats = {"--key-format": key_format != "auto", "--value-format": value_format != "auto"}
     _refuse({"--latest": latest, **formats}, "can be used with --output only")
     timeout_ms, addresses = int(settings.timeout_s * 1000), settings.addresses

@@ -118,9 +118,9 @@ def from_files(files: Mapping[str, Path], errors: dict[str, str]) -> Parts:
     for name, path in files.items():
         try:
             with path.open("rb") as file:
-                codec = encoding_of(file.read(8)) or "utf-8"  # a wrong encoding would hide secrets
+                codec = encoding_of(file.read(8)) or "utf-8"  # in a wrong encoding, secrets would not be found
                 start = max(0, path.stat().st_size - MAX_FILE_BYTES)
-                file.seek(start if codec == "utf-8" else start - start % 4)
+                file.seek(start if codec == "utf-8" else start - start % 4)  # at a code unit of UTF-16 or UTF-32
                 parts[name] = without_secrets(file.read().decode(codec, "replace").removeprefix("\ufeff"))
         except OSError as error:
             errors[name] = f"{path}: {error.strerror}"

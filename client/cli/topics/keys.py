@@ -1,6 +1,7 @@
 """`penstock topic keys`: shows how the records of a topic spread over its partitions and keys.
 
-`penstock topic add-partitions` uses the same counts to warn of keys that would change their partition.
+`penstock topic add-partitions` uses the same counts to warn of keys that would change their partition. A "spread"
+is the result, a `KeyDistribution`. A "share" is a fraction of the topic's records, bytes or distinct keys.
 """
 
 import contextlib
@@ -39,7 +40,8 @@ from penstock.protocol.reasons import Reason
 
 ALL_BYTES = 16 * 1024 * 1024
 SAMPLE_BYTES = 1024 * 1024
-"""The memory for prefetching. A sample needs few records at each position, and the rest is thrown away."""
+"""The consumer's memory for prefetching, when it reads all records and when it reads a sample. A sample needs only a
+few records at each position, and throws the rest away."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,9 +58,10 @@ async def count(settings: Settings, admin: Admin, topic: TopicDescription, wante
     """Read about `wanted` records, or all if it is None, from the whole length of all partitions."""
     extents, sizes = await _extents(admin, topic)
     selections = select(extents, wanted)
+    # A plan's weight is how many records each record that is read stands for.
     is_complete = all(one.weight == 1 for one in selections.values())
     memory = ALL_BYTES if is_complete else SAMPLE_BYTES
-    passed = 0
+    passed = 0  # the offsets read so far
 
     def on_read(offsets: int) -> None:
         nonlocal passed
@@ -289,14 +292,15 @@ async def moved_keys(
     except PenstockError as error:
         text = f"it is not known whether the records of {topic.name} have keys, whose order would be lost: {error}."
         return KeyRemappingWarning(text, {"moved_keys_share": None})
-    different, heavy = counted.tally.different, counted.tally.heavy
-    if not different.count:
+    distinct_keys, frequent_keys = counted.tally.different, counted.tally.heavy
+    if not distinct_keys.count:
         return None
     partition_count = len(topic.partitions)
-    share = different.share_moved(partition_count, partitions)
-    selected = [(one.key, different.selected.get(one.key)) for one in heavy.heaviest(_EXAMPLES)]
+    share = distinct_keys.share_moved(partition_count, partitions)
+    # Only the keys in the sample of distinct keys have the hash from which their partition follows.
+    examples = [(one.key, distinct_keys.selected.get(one.key)) for one in frequent_keys.heaviest(_EXAMPLES)]
     moved = [
-        name for name, key in selected if key and key.partition_of(partition_count) != key.partition_of(partitions)
+        name for name, key in examples if key and key.partition_of(partition_count) != key.partition_of(partitions)
     ]
     example = f", such as `{key_text(moved[0])}`," if moved else ""
     text = (

@@ -1,7 +1,8 @@
 """Reads CSV for `penstock produce`: each row becomes a record (an "entry"), with its cells as a JSON object. Pure.
 
 The header row (`head`) has the names of the columns, and rows above it are "titles". All cells become JSON strings, and
-may contain line breaks in quotes.
+may contain line breaks in quotes. A None among the entries means that the next read may block. Doubts about the input
+become "notes", which the command prints as warnings at its end.
 """
 
 import csv
@@ -36,6 +37,7 @@ class CsvHeader(NamedTuple):
     is_spaced: bool
     """Whether a space after a separator belongs to the separator."""
     line: int
+    """The number of the line where the header row begins, from 1. It is 0 if --columns gave the names."""
     lines: int
     """The number of lines before the first row of data."""
 
@@ -44,21 +46,22 @@ def find_head(
     lines: Iterator[str], wanted: Sequence[str], separator: str | None, progress: InputProgress, skip_lines: int = 0
 ) -> CsvHeader | None:
     """Read up to the first row that has the wanted columns. Returns None if there is no row. Raises InputError."""
-    lines, read, separator = _after_sep_line(lines, separator)
+    lines, lines_read, separator = _after_sep_line(lines, separator)
     titles = 0
     problem: InputError | None = None
     while titles < MAX_TITLES and (line := next(lines, "")):
-        if (is_blank := not line.strip().strip(SEPARATORS)) or read < skip_lines:
-            read += 1
+        if (is_blank := not line.strip().strip(SEPARATORS)) or lines_read < skip_lines:
+            lines_read += 1
             progress.skipped += is_blank
             progress.titles += not is_blank
             continue
         try:
-            head = _head(line, lines, separator, read)
+            head = _head(line, lines, separator, lines_read)
         except InputError as error:  # a title need not be CSV
+            # An open quote may have used up further lines, and a line with all wanted names is no title.
             if line.count('"') % 2 or all(name in line for name in wanted):
                 raise
-            problem, read, titles = problem or error, read + 1, titles + 1
+            problem, lines_read, titles = problem or error, lines_read + 1, titles + 1
             continue
         missing = next((name for name in wanted if name not in head.names), None)
         if missing is None:
@@ -68,7 +71,7 @@ def find_head(
         problem = problem or InputError(head.line, f"has no column {missing!r}; its columns are {columns}")
         if len(head.names) > 1 and {name.casefold() for name in wanted} <= {name.casefold() for name in head.names}:
             raise problem  # this is the header row in other letter case, not a title
-        read, titles = head.lines, titles + 1
+        lines_read, titles = head.lines, titles + 1
     if problem or progress.titles:
         raise problem or InputError(None, f"no row with the names of columns follows --skip-lines {skip_lines}")
     return None
@@ -90,25 +93,25 @@ def width_of(text: str, separator: str) -> int:
         return 1
 
 
-def _head(text: str, lines: Iterator[str], separator: str | None, read: int) -> CsvHeader:
-    """Read on until the row is complete."""
+def _head(text: str, lines: Iterator[str], separator: str | None, lines_read: int) -> CsvHeader:
+    """Parse `text` as the header row. While a quoted cell is open, add further `lines`."""
     for count in range(1, MAX_LINES):
-        used = separator or _separator(text, read + 1)
+        row_separator = separator or _separator(text, lines_read + 1)
         try:
-            cells = _cells(text, used, strict=True)
+            cells = _cells(text, row_separator, strict=True)
         except csv.Error as error:
             if "end of data" not in str(error):
                 raise InputError(
-                    read + 1, f"is not CSV: {error}; quotes within a cell are written twice{_OR_TITLE}"
+                    lines_read + 1, f"is not CSV: {error}; quotes within a cell are written twice{_OR_TITLE}"
                 ) from error
         else:
             is_spaced = len(cells) > 1 and all(cell.startswith(" ") for cell in cells[1:])
-            return CsvHeader(_names(cells), used, is_spaced, read + 1, read + count)
+            return CsvHeader(_names(cells), row_separator, is_spaced, lines_read + 1, lines_read + count)
         line = next(lines, "")
         if not line:
             break
         text += line
-    raise InputError(read + 1, NO_END)
+    raise InputError(lines_read + 1, NO_END)
 
 
 def _names(cells: Iterable[str]) -> list[str]:
@@ -132,6 +135,7 @@ def _separator(text: str, line: int, columns: int = 0) -> str:
         return "\x1f"  # the reader needs a separator, and texts do not hold this one
     cell_counts = [(len(_cells(text, one)), one) for one in SEPARATORS]
     fitting = [(columns, one) for cells, one in cell_counts if columns and width_of(text, one) <= columns <= cells]
+    # Take the two best candidates. The (0, "") stands in if there is only one.
     (most, separator), (next_most, other), *_ = *sorted(fitting or cell_counts, reverse=True), (0, "")
     if most == next_most > 1:
         raise InputError(
@@ -154,8 +158,8 @@ ROWS_AHEAD = 2 * MAX_TITLES
 _USUAL = SEPARATORS + "|\x01\x1f"
 _RARE = ":^~¦§\N{FULLWIDTH COMMA}\N{FULLWIDTH SEMICOLON}"
 """These also occur in ordinary text, so they count only if the column's name, or a header-like first row, has them."""
-_NOT_IN_NAMES = re.compile(r"\d\d|/")
-_OPENS = re.compile(f'(?:^|[{SEPARATORS}])"')
+_NOT_IN_NAMES = re.compile(r"\d\d|/")  # a row with two adjacent digits or a slash counts as data, not as a header
+_OPENS = re.compile(f'(?:^|[{SEPARATORS}])"')  # a quote that begins a cell
 _SHOWN = 40
 
 
@@ -182,12 +186,18 @@ def check_single_column(head: CsvHeader, lines: Sequence[str], separators: str) 
     """Raise InputError if, from some line on, at least three in four of these lines have several cells."""
     rows = {number: row for number, row in _numbered_rows(lines, head.lines + 1) if row.strip().strip(SEPARATORS)}
     for separator in sorted(separators, key=lambda one: -sum(one in line for line in lines)):
-        wide = {number: width for number, line in rows.items() if (width := width_of(line, separator)) > 1}
-        below = [number for number in rows if wide and number >= min(wide)]
-        is_near = len(rows) - len(below) < MAX_TITLES
-        if wide and is_near and len(wide) >= min(2, len(rows)) and 4 * len(wide) >= 3 * len(below):
-            ((width, _),) = Counter(reversed(wide.values())).most_common(1)
-            line = next(number for number in wide if wide[number] == width)
+        # The rows with several cells. The first of them must be near enough to the top to be the real header.
+        cells_by_line = {number: width for number, line in rows.items() if (width := width_of(line, separator)) > 1}
+        from_first_wide = [number for number in rows if cells_by_line and number >= min(cells_by_line)]
+        is_near = len(rows) - len(from_first_wide) < MAX_TITLES
+        if (
+            cells_by_line
+            and is_near
+            and len(cells_by_line) >= min(2, len(rows))
+            and 4 * len(cells_by_line) >= 3 * len(from_first_wide)
+        ):
+            ((width, _),) = Counter(reversed(cells_by_line.values())).most_common(1)
+            line = next(number for number in cells_by_line if cells_by_line[number] == width)
             raise InputError(line, f"has {width} cells instead of 1; {_advice(head, line, width, separator)}")
 
 
@@ -265,7 +275,7 @@ def entries(
     *,
     skip_lines: int | None = None,
 ) -> Iterator[InputRecord | None]:
-    """Read the rows that begin at `from_line` or later. `groups` are lines with their ends.
+    """Read the rows that begin at `from_line` or later. A group is the lines that arrived together, with line ends.
 
     `skip_lines` is the number of lines above the header row, or None if it was not given.
     """
@@ -298,11 +308,11 @@ def _given_head(
 ) -> CsvHeader | None:
     """Build the header for a file without one. The first row shows the separator, and is then read again as data."""
     rest, sep_lines, separator = _after_sep_line(iter(lines), separator)
-    for read, line in enumerate(rest, sep_lines):
-        if read >= skip_lines and line.strip():
+    for lines_read, line in enumerate(rest, sep_lines):
+        if lines_read >= skip_lines and line.strip():
             lines.ahead, text = [line], line if columns.has_quoting else line.replace('"', "'")
-            separator = separator or _separator(text, read + 1, len(columns.given))
-            return CsvHeader(list(columns.given), separator, is_spaced=False, line=0, lines=read)
+            separator = separator or _separator(text, lines_read + 1, len(columns.given))
+            return CsvHeader(list(columns.given), separator, is_spaced=False, line=0, lines=lines_read)
         progress.skipped += not line.strip()
     return None
 
@@ -322,35 +332,34 @@ def _like_data(names: Sequence[str]) -> str:
 
 
 def _rows(
-    lines: "_CsvLineIterator", head: CsvHeader, table: "_CsvRowConverter", progress: InputProgress, from_line: int
+    lines: "_CsvLineIterator", head: CsvHeader, converter: "_CsvRowConverter", progress: InputProgress, from_line: int
 ) -> Iterator[InputRecord | None]:
     header_lines = head.lines
-    quote = '"' if table.columns.has_quoting else None
+    quote = '"' if converter.columns.has_quoting else None
     rows = csv.reader(lines, delimiter=head.separator, skipinitialspace=head.is_spaced, strict=True, quotechar=quote)
-    row_line, repeated, first_note, joined_surplus = header_lines + 1, 0, "", 0
+    row_line, repeated_headers, first_note, joined_surplus = header_lines + 1, 0, "", 0
     first_name = head.names[0] if len(head.names) > 1 else None  # a single column may well hold its own name
     try:
         for row in rows:
             if row_line < from_line:
                 pass
             elif row and row[0].strip() == first_name and _names(row) == head.names:
-                repeated += 1
-                progress.notes["repeated"] = _repeated_names_note(repeated)
+                repeated_headers += 1
+                progress.notes["repeated"] = _repeated_names_note(repeated_headers)
             elif any(map(str.strip, row)):
-                if (
-                    header_lines + rows.line_num > row_line
-                ):  # a multi-line row: warn only if at least half of them look joined
+                # A stray quote joins rows into one. Warn if at least half of the multi-line rows look like that.
+                if header_lines + rows.line_num > row_line:
                     note = _joined_rows_note(row, head.separator, row_line)
                     first_note, joined_surplus = first_note or note, joined_surplus + (1 if note else -1)
                     progress.notes["joined"] = first_note if joined_surplus >= 0 else ""
-                yield table.entry(row_line, row)
+                yield converter.entry(row_line, row)
             else:
                 progress.skipped += 1
             row_line = header_lines + rows.line_num + 1
             if lines.is_last_yet:
                 yield None
     except csv.Error as error:
-        raise InputError(row_line, _problem(error) + _OR_TEXT * table.columns.has_quoting) from error
+        raise InputError(row_line, _problem(error) + _OR_TEXT * converter.columns.has_quoting) from error
 
 
 def _joined_rows_note(row: Sequence[str], separator: str, line: int) -> str:
@@ -400,8 +409,8 @@ class _CsvRowConverter:
         fields = (encode_basestring(name).replace("%", "%%") + ":%s" for name in names)
         self._form = "{" + ",".join(fields) + "}"
         """The JSON of a row, without its cells."""
-        is_only = len(columns.names) == len(columns.key) == 1 and columns.null_marker is None
-        self._only_key = self._column_indexes[columns.key[0]] if is_only else None
+        wants_only_key = len(columns.names) == len(columns.key) == 1 and columns.null_marker is None
+        self._only_key = self._column_indexes[columns.key[0]] if wants_only_key else None
         """The index of the key's column, if no other column is wanted. This is a fast path for most files."""
 
     def entry(self, line: int, row: list[str]) -> InputRecord:

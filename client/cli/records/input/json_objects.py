@@ -2,7 +2,7 @@
 
 The objects are the elements of one array, or follow one another. An object keeps its original text, so numbers keep all
 their digits. The only change is that several lines are joined into one. Memory is needed for the longest object, not
-for the whole array.
+for the whole array. A None among the entries means that the next read may block, so the records so far should be sent.
 """
 
 import codecs
@@ -71,6 +71,7 @@ def _entry(line: int, value: Any, raw: str, columns: ColumnMapping) -> InputReco
 
 
 def _field(value: Any, name: str, columns: ColumnMapping) -> str | None:
+    """Return the text of a field. `a.b` means the field `b` in `a`, unless the object has a field with that name."""
     current = value
     for part in [name] if isinstance(value, dict) and name in value else name.split("."):
         if not isinstance(current, dict) or part not in current:
@@ -100,6 +101,7 @@ class _JsonTextBuffer:
         self._text = ""
         self._at = 0
         self._is_all = False
+        """Whether the input has ended, so that no more text will come."""
 
     @property
     def next(self) -> str:
@@ -170,13 +172,14 @@ class _JsonTextBuffer:
         self._at = position
 
     def _more(self) -> None:
+        """Drop the text that was read, and append at least one chunk. See LONG and ENDS for how many."""
         rest = self._text[self._at :]
         if len(rest) > MAX_ENTRY_BYTES:
             raise InputError(self.line, f"begins a value of more than {MAX_ENTRY_BYTES:,} bytes, which no topic takes")
-        parts, missing = [rest], len(rest) if len(rest) > LONG else 1
-        while missing > 0 and not self._is_all and not (len(parts) > 1 and parts[-1].endswith(ENDS)):
+        parts, characters_wanted = [rest], len(rest) if len(rest) > LONG else 1
+        while characters_wanted > 0 and not self._is_all and not (len(parts) > 1 and parts[-1].endswith(ENDS)):
             chunk = next(self._chunks, None)
             self._is_all = chunk is None
             parts.append(self._decoder.decode(chunk or b"", self._is_all))
-            missing -= len(parts[-1])
+            characters_wanted -= len(parts[-1])
         self._text, self._at = "".join(parts), 0

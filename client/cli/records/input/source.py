@@ -1,6 +1,7 @@
 """Reads files and standard input as the options of `penstock produce` say, and picks the parser for their format.
 
-It does the I/O for the other modules of this package. An "entry" is a record to publish, with its line number.
+It does the I/O for the other modules of this package. An "entry" is a record to publish, with its line number. A None
+among the entries means that the next read may block, so the records so far should be sent.
 """
 
 import asyncio
@@ -153,16 +154,19 @@ class InputSource:
             progress.files = [str(path or "standard input") for path in self.files]
             return whole(self.files, self.parser.key, progress)
         chunks = chunks_of(self.files[0], progress)
-        if self.encoding != BINARY:  # with a delimiter, each record may be compressed by itself
+        if self.encoding != BINARY:
+            # Lines with a --delimiter are not decompressed: each record may be a compressed value by itself.
             chunks = unpacked(chunks, decompresses=self.form is not InputFormat.LINES or self.delimiter is None)
         if self.form is InputFormat.LINES:
             text = as_utf8(chunks, self.encoding, must_be_text=False)
-            end = self.delimiter
-            if end is None and self.encoding is None:
+            record_delimiter = self.delimiter
+            if record_delimiter is None and self.encoding is None:
                 text = without_unmarked_text(text)
-            if end is None and self.encoding == BINARY:
-                end = "\n"  # a carriage return may be data
-            groups = by_line.lines(text) if end is None else by_line.separated(text, end.encode())
+            if record_delimiter is None and self.encoding == BINARY:
+                record_delimiter = "\n"  # a carriage return may be data
+            groups = (
+                by_line.lines(text) if record_delimiter is None else by_line.separated(text, record_delimiter.encode())
+            )
             return by_line.entries(groups, self.parser, progress, self.from_line)
         return self._structured(chunks, progress)
 
@@ -186,7 +190,7 @@ class InputSource:
         """Return an option that has no effect or a wrong value, and what is wrong."""
         is_lines = self.form is InputFormat.LINES and not self.whole_files
         columns = self.columns
-        by_column = len(columns.names) > len(columns.key)
+        has_non_key_columns = len(columns.names) > len(columns.key)
         if self.whole_files and self.form is not InputFormat.LINES:
             return "--input", "does not apply to --whole-file"
         if self.form is InputFormat.PENSTOCK and columns.names:
@@ -195,7 +199,7 @@ class InputSource:
             return "--property", "applies to lines only; --key names the column of the key"
         if self.parser.null_marker is not None and not is_lines and (self.whole_files or not columns.names):
             return "--property", "null.marker applies to lines, and to columns such as that of --value-column"
-        if by_column and self.form is InputFormat.LINES:
+        if has_non_key_columns and self.form is InputFormat.LINES:
             return "--value-column and the like", "need --input csv, json or auto"
         if self.whole_files and (
             self.delimiter is not None or self.from_line > 1 or self.encoding not in {None, BINARY}
@@ -206,6 +210,7 @@ class InputSource:
         return self._problem_of_csv() or self._problem_of_delimiter()
 
     def _option_of_csv(self) -> str | None:
+        """Return the name of a given option that only CSV has, or None."""
         used = {"--columns": self.columns.given, "--no-quoting": not self.columns.has_quoting}
         return "--skip-lines" if self.skip_lines is not None else next(filter(used.get, used), None)
 
