@@ -58,7 +58,9 @@ class GroupSubsystemDependencies:
     locator: PartitionLocator
     controller: ControllerClient
     wall: RetentionClock
+    """The wall clock, and whether it is trusted to decide what has expired."""
     registrar: TransactionRegistrar
+    """Asks transaction coordinators about the transactions that offsets are committed in."""
 
 
 class ConsumerGroupSubsystem:
@@ -70,6 +72,8 @@ class ConsumerGroupSubsystem:
     def __init__(self, dependencies: GroupSubsystemDependencies, forwarder: Forwarder) -> None:
         self._dependencies = dependencies
         self._forwarder = forwarder
+        # All coordinators of the node share these: the topics that groups may subscribe to, the log of process pauses,
+        # the latest change of the groups' metadata, and the work that one turn of the event loop may do.
         self._catalogs, self._pauses = SubscribableTopicsCache(), ProcessPauseLogger()
         self._differences, self._pace = GroupMetadataDeltaCache(), LoopWorkBudget()
         node_id, limits = dependencies.config.node_id, dependencies.config.limits
@@ -127,7 +131,7 @@ class ConsumerGroupSubsystem:
         return response.changes
 
     def counts(self) -> list[Count]:
-        """Return how much of each count limit is used by the groups that this node coordinates."""
+        """Return how much the groups that this node coordinates use of each limit on a number of things."""
         node = self._dependencies
         metadata_counts = of_groups(node.view.image.groups_led_by(node.config.node_id))
         return [*metadata_counts, *(count for coordinator in self.coordinators.all() for count in coordinator.counts())]

@@ -60,26 +60,35 @@ class HealthSubsystemDependencies:
     platform: HostPlatform
     writer: StoreWriterInterface
     room_bytes: Callable[[], int]
+    """Returns how many more bytes the store accepts."""
     segment_refusal: Callable[[], str]
+    """Returns why the store cannot write segments, or "" if it can."""
     clock: ClockSkewDetector
     certificates: Sequence[CertificateFiles]
     view: MetadataCache
     controller: Callable[[], int | None]
+    """Returns the controller's node id, if one is known."""
     stuck_transactions: Finder
+    """Asks all transaction coordinators for transactions that cannot finish their commit or abort."""
     channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]]
+    """Returns a channel to the peer listener of a node."""
     has_served: Callable[[], bool]
+    """Returns whether the node has served since its start, so that its metadata was up to date once."""
     is_serving: Callable[[], bool]
     on_stalled: Callable[[], None]
     """Called when `is_stalled` has changed."""
     replicas: ReplicaManager
     scrubber: Scrubber
+    """Checks the store for damage in the background."""
     leaders: LeaderOffsetFetcher
     unacknowledged: Callable[[], Iterable[tuple[str, int]]]
+    """Returns the group of each subscriber that owes an acknowledgement, and since when (monotonic ms)."""
     transaction_coordinators: Callable[[], Iterable[BaseCoordinator]]
     queue_coordinators: Callable[[], Iterable[QueueCoordinator]]
     group_coordinators: LocalGroupCoordinators
     raft: RaftNode
     links: LinkTable
+    """Which nodes can connect to each other."""
     counted: Sequence[Callable[[], Iterable[Count]]]
     """Functions that return how much is used of limited things, such as groups or transactional ids."""
 
@@ -97,6 +106,7 @@ class HealthSubsystem:
         # With grpcio, the clients of named listeners are passed on to the main port, and count there.
         named_listeners = {} if parts.config.grpc_library == "grpcio" else parts.config.named_addresses("client")
         ports = [address.port for address in (parts.config.client_listen, *named_listeners.values())]
+        # Connections are counted only once the number of open files, `open_files()[0]`, reaches MAX_CONNECTIONS / 2.
         self._grpc = PortConnectionCounter(ports, lambda: 2 * parts.platform.open_files()[0] >= MAX_CONNECTIONS)
         self._queues = QueueHealthMonitor(node_id, self._serving_coordinators, limits.session_timeout_ms)
         self.mirrors = MirrorHealthMonitor(lambda: parts.view.image, self._mirror_describer)
@@ -158,11 +168,12 @@ class HealthSubsystem:
         return ProgressMonitor(sources)
 
     def _of_store(self) -> Iterator[HealthCondition]:
+        """Yield the store's damage, and whether the disk "wears": it is damaged often, or is overdue for a check."""
         node_id, scrubber = self._parts.config.node_id, self._parts.scrubber
         yield from of_damage(node_id, scrubber.damages(), scrubber.under_way())
-        ages_ms = [monotonic_ms() - at_ms for at_ms in scrubber.repairer.counts.found_ms]
-        unchecked_ms = wall_ms() - (scrubber.checked_ms or scrubber.started_ms)
-        yield from of_wear(node_id, ages_ms, unchecked_ms, scrubber.every_ms)
+        damage_ages_ms = [monotonic_ms() - at_ms for at_ms in scrubber.repairer.counts.found_ms]
+        since_last_check_ms = wall_ms() - (scrubber.checked_ms or scrubber.started_ms)
+        yield from of_wear(node_id, damage_ages_ms, since_last_check_ms, scrubber.every_ms)
 
     def watch(self, counts: Callable[[], Iterable[Count]]) -> None:
         """Watch the counts of a part that is created later."""
@@ -184,6 +195,7 @@ class HealthSubsystem:
         yield highest(CountLimit.OPEN_TRANSACTIONS, OPEN_TRANSACTIONS, "partition", open_counts)
         if (connections := self._grpc.last_count()) is not None:
             yield Count(CountLimit.GRPC_CONNECTIONS, connections, MAX_CONNECTIONS, f"broker {node_id}")
+        # A queue's job is open from when the queue reaches its record until it is finished.
         jobs = sum(one.core.context.open_jobs for one in self._serving_coordinators())
         yield Count(CountLimit.QUEUE_OPEN_JOBS, jobs, parts.config.limits.queue_open_jobs, f"broker {node_id}")
 

@@ -1,6 +1,7 @@
 """Connects the parts of transactions in one node: coordinators, participants, calls to other nodes, the gRPC services.
 
-Contains no other logic.
+A participant is a partition or a consumer group that a transaction writes to. The owner of a producer id is the
+transactional id that has it; an `Owner`, however, is the node to which a call is forwarded. Contains no other logic.
 """
 
 import asyncio
@@ -66,13 +67,13 @@ class MetadataTransactionNodeLookup:
         self._view = view
 
     def coordinating(self, transaction: TransactionKey) -> int:
-        """See TransactionNodeLookup."""
+        """Return the node that coordinates a transaction, or NO_LEADER."""
         image = self._view.image
         topic = image.topics.get(image.topic_ids.get(TRANSACTIONS_TOPIC, b""))
         return NO_LEADER if topic is None else topic.partitions[transaction.producer_id % len(topic.partitions)].leader
 
     def leading(self, participant: Participant) -> int:
-        """See TransactionNodeLookup."""
+        """Return the node that leads a partition or coordinates a group, or NO_LEADER."""
         image = self._view.image
         if isinstance(participant, TransactionGroupParticipant):
             info = image.offsets_partition(participant.group_id)
@@ -95,7 +96,7 @@ class TransactionSubsystemDependencies:
     producer_ids: ProducerIdManager
     wall: RetentionClock
     barrier: Callable[[float], Awaitable[int]]
-    """RaftNode.barrier."""
+    """RaftNode.barrier: returns once this node has applied all committed metadata."""
 
 
 class TransactionSubsystem:
@@ -115,6 +116,7 @@ class TransactionSubsystem:
         self._forwarder = forwarder
         nodes = MetadataTransactionNodeLookup(config.node_id, view)
         self.registrar = TransactionRequestRouter(nodes, TransactionPeerClient(forwarder), self._ask, self._end)
+        """Carries participants' questions to coordinators, and coordinators' decisions to participants."""
         self._peers = TransactionPeerService(self._ask, self._end, self._find_here, self._owner_here)
         self._nodes = nodes
         self.owners = ProducerIdOwnerCache(self._owner)
@@ -166,14 +168,14 @@ class TransactionSubsystem:
         return await stuck_transactions(self._list(self._forwarder))
 
     async def find_present(self, transactional_id: str, kept: TransactionKey) -> CurrentTransaction:
-        """Return the current transaction of a producer that keeps its epoch, from the coordinator.
+        """Ask the coordinator for the current transaction of a producer that uses one epoch for all (Kafka's clients).
 
-        `kept` is the producer id and epoch that the producer keeps using.
+        `kept` is that producer id and epoch.
 
         Raises the errors of TransactionCoordinator.present, and LEADER_NOT_AVAILABLE.
         """
         owner = coordinator_of(lambda: self.coordinators.find(transactional_id))
-        if not isinstance(owner, Owner):
+        if not isinstance(owner, Owner):  # the coordinator is on this node
             return await owner.find_present(transactional_id, kept)
         request = transactions_pb2.FindTransactionRequest(transactional_id=transactional_id)
         request.producer_id, request.producer_epoch = kept

@@ -4,6 +4,8 @@ It reports which records may be lost, and then makes the node the only voter of 
 
 Invariant: a node never starts with only a part of the change, because the marker file UNFINISHED exists meanwhile.
 After a crash at any step, the recovery can be run again.
+
+`lost` always has the ids of the nodes that are gone for good. A start id identifies one start of a node's process.
 """
 
 import contextlib
@@ -72,7 +74,7 @@ def recover(config: NodeConfig, lost: Collection[int], confirm: Callable[[Iterat
             if outcome.error is not None:
                 raise outcome.error
         committer.sync()
-        (config.data_dir / OUTDATED_FILE).unlink(missing_ok=True)
+        (config.data_dir / OUTDATED_FILE).unlink(missing_ok=True)  # it marks an outdated Raft journal
         unfinished.unlink()
         sync_directory(config.data_dir)
     return True
@@ -121,7 +123,7 @@ def _report(image: MetadataImage, store: Store, lost: Collection[int], damage: I
             yield f"{f'{topic.name}/{info.partition}':<30} {role:<10}  {offsets_text:<28} {fate} on node {leader}{hint}"
     yield f"This holds for metadata version {image.version}, the last that node {node_id} has. If the cluster went on"
     yield "without it, later records, topics, schemas and changes of users are missing too."
-    if image.version >= WIDE_GAP:
+    if image.version >= WIDE_GAP:  # each recovery adds this gap to the version
         yield "The cluster was recovered before. What was missing then is not shown again."
     yield "It shows damaged records only if `penstockd check-store`, or the running node, has found them before."
 
@@ -134,10 +136,12 @@ def _commit_logs(image: MetadataImage, store: Store, lost: Collection[int]) -> I
     """
     for log in store.logs():
         info = image.partition(*log.key)
+        # In the recovered metadata, the ELR names the nodes that may lead.
         if info is not None and info.elr == (store.identity.node_id,):
             topic, end = image.topics[log.key.topic_id], log.state.log_end_offset
             if topic.name == TRANSACTIONS_TOPIC:
-                step = len(topic.partitions)  # see `transactions_index`
+                step = len(topic.partitions)  # a producer id's coordinator is the id modulo this
+                # `forced` has skipped the last PRODUCER_GAP ids, so that they can be given out here.
                 first_unused_id = producer_id_base(image) + image.next_producer_id - PRODUCER_GAP
                 first_id = first_unused_id // step * step + info.partition
                 has_peer = bool(set(info.replicas) - {*lost, *info.elr})
@@ -168,5 +172,6 @@ def _with_new_producer_ids(
         offset = portion.damage.end if portion.damage else portion.end
     for number, (name, state) in enumerate(build_table(latest)):
         aborted = state._replace(state=TransactionPhase.ABORTING, cause="the cluster was recovered")
+        # A producer that keeps one epoch (`kept`) is refused until it has noticed this abort (`unnoticed`).
         decided = state if state.is_decided else aborted._replace(kept=None, unnoticed=state.kept or state.unnoticed)
         yield encode(TransactionStateRecord(name, decided._replace(next_producer_id=first_id + number * step)))

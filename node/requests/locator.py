@@ -58,12 +58,13 @@ class PartitionLocator:
         self._replicas = replicas
         self._serving = serving
         self.late_schemas = UnknownSchemaBarrier(barrier)
+        """Catches up with the metadata before a schema id, or a topic, is reported as unknown."""
         self.counters = NodeCounters()
         """The counters in which the locator's users count errors. The broker sets them to the node's."""
         self.rack = ""
         """This node's rack. The broker sets it."""
         self.owners = NO_OWNERS
-        """The owners of producer ids. The broker sets them to the node's."""
+        """The transactional id that has each producer id, for checks of ACLs. The broker sets it."""
 
     @property
     def image(self) -> MetadataImage:
@@ -167,7 +168,7 @@ class PartitionLocator:
         return image.topics[topic_id]
 
     def explain(self, error: PenstockError, topic_id: bytes, index: int) -> PenstockError:
-        """Add the leader's address to a NOT_LEADER error, if this node knows it. See also UnknownSchemaBarrier."""
+        """Add the leader's address to NOT_LEADER. Make an unknown schema id retriable while it may only be late."""
         if error.reason is not Reason.NOT_LEADER:
             return self.late_schemas.answer(error)
         try:

@@ -1,7 +1,8 @@
 """The state machine of one partition's leader during one leader epoch. It does no IO: `shell` performs its outputs.
 
 A session is one follower's fetching of this partition, from its opening fetch until either side ends it. The view is
-the partition's metadata. Rule numbers refer to docs/replication-rules.md.
+the partition's metadata. A relapse is a follower's leaving the ISR soon after it has joined. Rule numbers refer to
+docs/replication-rules.md.
 
 Owns: the offsets that exist in this epoch, the progress of each follower, the high watermark, and the ISR change in
 progress. Invariants: the high watermark never goes back. It never passes the durable end of this log, nor the
@@ -59,7 +60,7 @@ class FollowerProgress:
     """
 
     window_ms: int
-    """When the lag window began (rule 29)."""
+    """When the lag window began: the follower has `lag_max_ms` from then to reach `window_end` (rule 29)."""
     window_end: int
     """Log end at the start of the window."""
     session: ReplicaSessionKey = NO_SESSION
@@ -268,8 +269,8 @@ class LeaderCore:
 
     def keeps_elr_out(self, offset: int) -> bool:
         """Whether this node is alone in the ISR, and an ELR member lacks only uncommitted records below `offset`."""
-        waiting = (each.acked for node, each in self._progress.items() if node in self._view.elr and each.aligned)
-        return len(self._counted()) == 1 and any(self._log.high_watermark <= acked < offset for acked in waiting)
+        elr_ends = (each.acked for node, each in self._progress.items() if node in self._view.elr and each.aligned)
+        return len(self._counted()) == 1 and any(self._log.high_watermark <= acked < offset for acked in elr_ends)
 
     def may_answer_duplicate(self, last_offset: int) -> bool:
         """A duplicate is acknowledged only when the original is below the high watermark (rule 14)."""
@@ -484,7 +485,8 @@ class LeaderCore:
     def _begin(self, follower: int, progress: FollowerProgress, position: FollowerPosition) -> Outputs:
         """Open a session. If the logs diverge, order the follower to truncate or reset, and end it (rules 2, 43)."""
         outputs: Outputs = []
-        if position.tombstones_below == ANY_START and follower in self._members():  # whatever HW is: it may lag
+        # With this value a follower asks to be copied anew, because its log is damaged (rule 76).
+        if position.tombstones_below == ANY_START and follower in self._members():  # whatever HW is: HW may lag
             return self._release(follower, progress) + self._end_session(follower, progress)
         if follower in self._view.isr and position.fetch_offset < self._log.high_watermark:
             self._lost.add(follower)  # rule 27: an ISR member that fetches below HW has lost its store
@@ -695,6 +697,7 @@ class LeaderCore:
         return True
 
     def _shrink(self, lagging: set[int]) -> Outputs:
+        """Propose an ISR without the lagging and the lost members, unless a change is in progress."""
         leaving = (lagging | self._lost) & self._view.isr
         if not leaving or self._change.pending is not None:
             return []
@@ -702,6 +705,7 @@ class LeaderCore:
         return self._propose(self._view.isr - leaving, (), lost)
 
     def _expand(self) -> Outputs:
+        """Propose to add the first replica that may join the ISR, unless a change is in progress."""
         if self._is_isr_full or self._change.pending is not None:
             return []
         for node, progress in self._progress.items():
@@ -740,6 +744,7 @@ class LeaderCore:
 
 
 def _order(follower: int, session: ReplicaSessionKey, answer: LeaderEpochEnd) -> SendDivergingEpoch | SendLogStartState:
+    """Return the order to truncate the log, or with NO_EPOCH to drop it and begin at the leader's log start."""
     if answer.leader_epoch == NO_EPOCH:
         return SendLogStartState(follower, session)
     return SendDivergingEpoch(follower, session, answer.leader_epoch, answer.end_offset)

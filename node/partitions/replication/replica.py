@@ -11,7 +11,8 @@ leader epoch than the last one it acted in. A node leads only in an epoch that w
     ENTERING    FOLLOWING       that is durable, and another node leads the epoch
     any         IDLE            there is no leader, or it is this node in an epoch granted to another registration
 
-A node_epoch numbers a node's registration, like Kafka's broker epoch. Rule numbers refer to docs/replication-rules.md.
+A node_epoch numbers a node's registration, like Kafka's broker epoch. A replica has "acted" in a leader
+epoch once it has durably recorded that it leads or follows in it. Rule numbers refer to docs/replication-rules.md.
 """
 
 from enum import Enum
@@ -72,6 +73,7 @@ class ReplicaCore:
         """Whether an append has failed, and the appends queued behind it have not all finished yet."""
         self._checkpointed = log.high_watermark
         self._act_again = False
+        """Whether recording the leader epoch has failed, and the next tick must repeat the write."""
         self._early_opens: dict[int, tuple[ReplicaSessionKey, FollowerPosition]] = {}
 
     # ---- roles
@@ -256,7 +258,7 @@ class ReplicaCore:
         return self.follower.disconnect() if self.follower is not None else []
 
     def on_divergence(self, session: ReplicaSessionKey, leader_epoch: int, end_offset: int) -> Outputs:
-        """See FollowerCore."""
+        """The leader has reported where the logs diverge. See FollowerCore."""
         if self.follower is None:
             return []
         return self.follower.on_divergence(session, leader_epoch, end_offset)
@@ -268,13 +270,13 @@ class ReplicaCore:
         epochs: tuple[tuple[int, int], ...],
         tombstones_below: int = 0,
     ) -> Outputs:
-        """See FollowerCore."""
+        """The leader has sent a seed: the state at its log start, from which this replica starts its log anew."""
         if self.follower is None:
             return []
         return self.follower.on_seed(session, start_offset, epochs, tombstones_below)
 
     def on_refused(self, session: ReplicaSessionKey) -> Outputs:
-        """See FollowerCore."""
+        """The leader has refused or ended the session. See FollowerCore."""
         return self.follower.on_refused(session) if self.follower is not None else []
 
     def on_cut(self, *, succeeded: bool, end_offset: int | None = None) -> Outputs:

@@ -4,7 +4,8 @@ Owns the core, the log handle, the tail cache, the slots of the replica's follow
 its leader. Runs in the loop thread only.
 
 All partitions that one node follows at another share a stream, in which each has a slot. A follower grants credit: the
-bytes that its leader may send. A follower that cannot continue its log starts anew from a seed: the leader epochs and
+bytes that its leader may send. Cold credit is for batches read from the store, not from the tail cache, which has the
+newest batches in memory. A follower that cannot continue its log starts anew from a seed: the leader epochs and
 producer states at the leader's log start, sent in portions. Rule numbers refer to docs/replication-rules.md.
 """
 
@@ -266,6 +267,7 @@ class RetentionPause:
         if self._waits_since_ms is None:
             self._waits_since_ms = now_ms
         is_wanted = self._seeds > 0 or (self._until_ms is not None and now_ms < self._until_ms)
+        # Wait during the first MAX_RETENTION_PAUSE_MS, run during the second, and then begin a new cycle.
         if is_wanted and now_ms < self._waits_since_ms + 2 * MAX_RETENTION_PAUSE_MS:
             return now_ms < self._waits_since_ms + MAX_RETENTION_PAUSE_MS
         self._until_ms = self._waits_since_ms = None
@@ -296,7 +298,7 @@ class ReplicaShell:
         self._owner = owner
         self._slots: dict[int, tuple[FollowerSessionSender, int]] = {}
         """For each follower its newest slot, and the leader epoch for which that was opened."""
-        self._link: FetchSender | None = None
+        self._link: FetchSender | None = None  # the stream to the leader
         self._credits: deque[tuple[FetchSender, int, bool]] = deque()
         """For each fetched append that is being written: its stream, its size, and whether it used cold credit."""
         self._seed: tuple[ReplicaSeed, ReplicaSessionKey, int] | None = None
@@ -387,7 +389,7 @@ class ReplicaShell:
             self._staging.pop().return_seed_credit()
 
     def leading(self) -> ReplicaCore:
-        """Return the core. The caller has checked that this replica leads."""
+        """Return the core, for a caller that knows that the replica has its log. The role is not checked."""
         if self.core is None:
             raise InvariantViolationError("the replica has no log yet")
         return self.core
@@ -416,7 +418,7 @@ class ReplicaShell:
     def tick(self, now_ms: int, *, checkpoint: bool = True, unfit: frozenset[int] = frozenset()) -> None:
         """Called every few hundred ms. With `checkpoint`, write the high watermark if it has moved.
 
-        `unfit`: see `LeaderCore.unfit`.
+        `unfit` has the other nodes that report that they cannot work: see `LeaderCore.unfit`.
         """
         core = self.core
         if core is None or (self.is_quiescent and not (checkpoint and core.has_checkpoint)):
@@ -504,7 +506,7 @@ class ReplicaShell:
             self._on_start_moved(outcome)
         elif isinstance(write, Compact | Repair) and outcome.error is None and self.core is not None:
             self.core.on_compacted(write.tombstones_below)
-            if isinstance(write, Repair) or write.rows:
+            if isinstance(write, Repair) or write.rows:  # batches were replaced, so cached ones are stale
                 self.tail.drop_below(write.end)
             if write.log.state.first_offset > self.core.log.first_offset and isinstance(write, Repair):
                 self._on_start_moved(outcome)
@@ -522,6 +524,7 @@ class ReplicaShell:
             self._owner.advanced()
 
     def _on_acted(self, write: ActIn, outcome: Outcome) -> None:
+        """The write that records the leader epoch of a new role (ActIn) has finished."""
         bounds = None
         if outcome.error is None and self.log is not None:
             bounds = self._bounds(self.log)

@@ -42,7 +42,8 @@ Stored = tuple[int, int, int, int, object, bytes, int]
 Appended = tuple[int, bool, Sequence[Stored]]
 """The slot, whether the batches use cold credit, and the batches."""
 Reported = tuple[int, int, int, int, int, int | None]
-"""The slot, high watermark, log start, passed offset, announced start and last stable offset."""
+"""The slot, high watermark, log start, passed offset (every replica has the records below it), announced start (where
+the leader wants the log to begin) and last stable offset."""
 SeedProducers = tuple[tuple[int, ProducerState], ...]
 """Pairs of producer id and state."""
 
@@ -64,6 +65,8 @@ class ReplicateRequestFields(NamedTuple):
     cold_credit_bytes: int
 
 
+# A Form names the fields of a message in the order of its tuple. Version 0.1 sends no accepted_start: ANY_START stands
+# in for it, which accepts every log start that the leader announces.
 _STORED = Form("base_offset last_offset leader_epoch append_time_ms _ batch timestamp_type")
 _REPORTED = Form("slot high_watermark log_start_offset passed_offset announced_start last_stable_offset")
 _POSITION = Form(" ".join(FollowerPosition._fields), FollowerPosition, {"accepted_start": ANY_START})
@@ -78,7 +81,7 @@ REQUESTS = Codec(pb.ReplicateRequest, ReplicateRequestFields, fetches=_FETCH)
 
 
 def batches_of(received: Iterable[Stored]) -> tuple[tuple[LogBatch, ...], list[BatchOffsetRange], int]:
-    """Check the CRCs of batches. Return them with their headers, their spans, and their size.
+    """Check the CRCs of batches. Return them with their headers, their spans (base, end, epoch), and their size.
 
     Raises InvalidBatchError.
     """

@@ -48,9 +48,11 @@ class TierManagerDependencies:
     view: MetadataCache
     partitions: Callable[[], Iterable[Partition]]
     change: Callable[[controller_pb2.ChangeTiersRequest, float], Awaitable[controller_pb2.ChangeTiersResponse]]
+    """Sends a change of pointers to the controller, with a timeout in seconds."""
     wall: RetentionClock
     is_serving: Callable[[], bool]
     spawn: Callable[[Coroutine[None, None, None]], None]
+    """Runs a coroutine as a background task."""
 
 
 class TierManager:
@@ -91,7 +93,7 @@ class TierManager:
         await self._change(partition, decide, loop_s() + timeout_s)
 
     def _has_start(self, partition: Partition) -> bool:
-        """Return whether a pointer exists whose start offset is valid for this log.
+        """Return whether a pointer exists (its version is not 0) whose start offset is valid for this log.
 
         It is valid if the local log starts at or after it, or has the pointer's leader epoch at that offset.
         """
@@ -107,6 +109,7 @@ class TierManager:
         return min(pointer.start_offset, local_start) if pointer.version else local_start
 
     def _with_start(self, partition: Partition, start: int) -> pb.TierPointer:
+        """Return a copy of the partition's pointer with its start raised to `start`."""
         pointer = copy(_tier(partition).pointer)
         pointer.topic_id, pointer.partition = partition.key
         start = max(start, self._start_of(partition))
@@ -145,6 +148,7 @@ class TierManager:
         index = loaded_index or await self._read_index(request)
         await self._change(partition, lambda: self._with_index(partition, request, name.sequence, index), deadline_s)
         _tier(partition).keep_index(index)
+        # A restore has filled the log with empty batches, which stand for the tier's records: drop them.
         if request.HasField("restored_start_offset"):
             await partition.trim_log(index.end, deadline_s - loop_s())
 
@@ -162,7 +166,7 @@ class TierManager:
         """Return the new pointer that attaches an index, or None if the metadata has it already."""
         old_pointer = _tier(partition).pointer
         if old_pointer.index == request.index:
-            pointer = _with_findings(old_pointer, request)
+            pointer = _with_backup_status(old_pointer, request)
             return None if pointer == old_pointer else pointer
         partition.latest(None, ISOLATION_READ_COMMITTED)  # raises until a new leader knows its followers' log starts
         if request.HasField("restored_start_offset") and not self._topic(partition).config.restoring:
@@ -173,7 +177,7 @@ class TierManager:
         pointer.index, pointer.index_size_bytes, pointer.sequence = request.index, request.index_size_bytes, sequence
         pointer.end_offset, pointer.end_epoch = index.end, index.end_epoch
         pointer.size_bytes, pointer.max_timestamp_ms = index.size_between(0, index.end), index.max_time_ms
-        return _with_findings(pointer, request)
+        return _with_backup_status(pointer, request)
 
     # ---- changes of the metadata
 
@@ -269,6 +273,7 @@ class TierManager:
         retention, log = retention_of(self._topic(partition).config), partition.shell.log
         if retention.is_unlimited or log is None or (index := tier.loaded_index()) is None:
             return
+        # `end` is the offset up to which the tier and the log have the same records.
         start, end = partition.log_start_offset, index.common_end(tier.epoch_end)
         state, now_ms = log.state, self._node.wall.trusted_ms()
 
@@ -292,7 +297,7 @@ def _tier(partition: Partition) -> PartitionTier:
     return partition.tier
 
 
-def _with_findings(old_pointer: pb.TierPointer, request: pb.AttachTierRequest) -> pb.TierPointer:
+def _with_backup_status(old_pointer: pb.TierPointer, request: pb.AttachTierRequest) -> pb.TierPointer:
     """Return a copy of a pointer with what the backup reports: lost segments, and whether backups fail."""
     pointer = copy(old_pointer)
     pointer.missing_end_offset, pointer.is_backup_failing = request.missing_end_offset, request.is_backup_failing
@@ -308,6 +313,7 @@ def _misfit(partition: Partition, pointer: pb.TierPointer, former_sequence: int,
         return f"the index lacks a part of offsets {start} to {partition.announced_start - 1}"
     if index.common_end(tier.epoch_end) < index.end:
         return "its log has other records than the index"
+    # A shorter index is refused while the log agrees with the attached one up to its end.
     if max(index.end, start) < pointer.end_offset and tier.log_has(pointer.end_offset, pointer.end_epoch):
         return f"the index ends before its tier, which has offset {pointer.end_offset - 1}"
     return ""

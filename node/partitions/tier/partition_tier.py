@@ -50,7 +50,7 @@ class TierFailure(NamedTuple):
 
 
 class PartitionTier:
-    """The records of a replica's partition below the start of its log. `wake` calls the partition's watchers."""
+    """The records of a replica's partition below the start of its log. `wake` wakes the partition's readers."""
 
     def __init__(self, shell: ReplicaShell, wake: Wake, image: Callable[[], MetadataImage], cache: TierCache) -> None:
         self._shell = shell
@@ -88,7 +88,7 @@ class PartitionTier:
         )
 
     def epoch_end(self, leader_epoch: int) -> int | None:
-        """Return the log's end offset for a leader epoch, or None if it has no record of that epoch. See EpochEnd."""
+        """Return the log's end offset for a leader epoch, or None if it has no record of that epoch."""
         epoch_end = self._shell.leading().log.epochs.end_for_consumer(leader_epoch)
         return epoch_end.end_offset if epoch_end is not None and epoch_end.leader_epoch == leader_epoch else None
 
@@ -147,7 +147,7 @@ class PartitionTier:
     async def read(self, request: PartitionReadRequest, end: int) -> list[LogBatch]:
         """Return the batches from the one with the requested offset up to `end`. Raises LEADER_NOT_AVAILABLE.
 
-        A request with a reader never waits. It gets [] while the batches are loaded, and then the watchers are called.
+        A request that names its `reader` never waits. It gets [] while the batches are loaded, and is woken afterwards.
         """
         attempt = partial(self._read, request, end)
         try:
@@ -167,9 +167,10 @@ class PartitionTier:
                 break
             if batch.leader_epoch == found.leader_epoch and batch.last_offset < found.common_end:
                 result.append(batch)
-            else:  # rule 104; only an empty batch can reach beyond the common history
+            else:  # give it the index's epoch (rule 104), and end it at `common_end`, which only empty batches cross
                 last_offset = min(batch.last_offset, found.common_end - 1)
                 result.append(batch._replace(last_offset=last_offset, leader_epoch=found.leader_epoch))
+        # If the reader is done with this block, the cache may evict it, and load the next ones.
         if result[-1].last_offset + 1 >= min(end, found.end):
             self._cache.release(found.part)
             if request.reader is not None:
@@ -268,6 +269,7 @@ class PartitionTier:
         try:
             if start < end:
                 entry = next((await self._until(partial(self._index_with, start))).entries(start))
+                # Reading the last byte of an object proves that it exists and has its full size.
                 await self._cache.fetch(entry.path(self._shell.key.partition), entry.size_bytes - 1, 1)
                 await self._cache.fetch(self.pointer.index, self.pointer.index_size_bytes - 1, 1)
                 await self._until(partial(self._index_with, offset := end - 1))
@@ -310,7 +312,7 @@ class _FoundBlock(NamedTuple):
 
 
 def index_part(path: str, size: int) -> Part[TierIndex]:
-    """Return the part that is a whole index."""
+    """Return a whole index as a Part: a byte range of an object with its parser, which the cache loads."""
 
     async def parse(data: bytes) -> tuple[TierIndex, int]:
         return await asyncio.to_thread(TierIndex, path, data), size

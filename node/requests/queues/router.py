@@ -41,6 +41,7 @@ NEWS_S = 2.0
 """How long to wait for metadata that another node has."""
 WORK, SUMMARIZE = "QueueWork", "SummarizeQueues"
 _MOVING = COORDINATOR_MOVES | {Reason.METADATA_BEHIND}
+"""The errors after which a call is retried, for up to MOVING_S: the coordinator is moving to another node."""
 
 Request = TypeVar("Request", bound=Message)
 Response = TypeVar("Response", bound=Message)
@@ -59,6 +60,7 @@ class QueueMethod(Generic[Request, Response]):
         self.name = self.request_type.__name__.removesuffix("Request")
         self.handler = handler
         self.effect = effect
+        """Whether the call changes anything, and so whether it may be repeated after an unknown outcome."""
 
 
 DESCRIBE = QueueMethod((v1.DescribeQueueRequest, v1.DescribeQueueResponse), administration.describe)
@@ -74,6 +76,7 @@ RESTORE_STATE = QueueMethod(
 COPY_STATE = QueueMethod((v1.CopyQueueStateRequest, v1.CopyQueueStateResponse), administration.copy, Effect.IDEMPOTENT)
 CHECK_UNUSED = QueueMethod((v1.DeleteQueueRequest, v1.DeleteQueueResponse), administration.check_unused)
 ATTACH = QueueMethod((pb.AttachTopicsRequest, pb.AttachTopicsRequest), administration.attach, Effect.IDEMPOTENT)
+# A queue's hold in a partition is the lowest offset that retention must keep for it.
 FIND_HOLDS = QueueMethod((pb.QueueHolds, pb.QueueHolds), holds.find_holds)
 _METHODS: Sequence[QueueMethod[Any, Any]] = (
     *(DESCRIBE, LIST_LEASES, PURGE, RESET, RETRY, CHANGE),
@@ -147,7 +150,7 @@ class QueueRouter:
         return await self._forwarder.retry(once, until_s, _MOVING, Effect.IDEMPOTENT)
 
     def _put_back(self, request: WorkerRequest, answer: bytes) -> None:
-        """Put back jobs that arrived after their caller had left. If this fails, their leases expire."""
+        """Release the leases of jobs that arrived after their caller had left. If this fails, they expire."""
         response = decode_response(answer)
         if response.jobs:
             task = asyncio.get_running_loop().create_task(self._settle_quietly(putting_back(request, response)))
@@ -180,8 +183,9 @@ class QueueRouter:
     async def _handle(self, method: QueueMethod[Any, Response], request: Any, timeout_s: float) -> Response:
         """Handle a call on this node.
 
-        If the call can turn finished records into jobs again, read from each partition afterwards: a read stops a trim
-        that is about to delete those records (rule 82 of docs/replication-rules.md).
+        If the call can turn finished records into jobs again, read from each partition afterwards. A topic that
+        `deletes_finished` trims what its queues have finished, and a read stops a trim that is about to delete those
+        records (rule 82 of docs/replication-rules.md).
         """
         coordinator, until_s = self._coordinators.find(request.queue), loop_s() + 0.9 * timeout_s
         response, ask = await method.handler(coordinator, request, timeout_s), coordinator.dependencies.reader.ask
@@ -246,6 +250,7 @@ class QueueRouter:
     def _sender(
         self, method: str, request: bytes, on_late: LateAnswer | None = None
     ) -> Callable[..., Awaitable[bytes]]:
+        """Return the function that sends a call. `on_late` gets an answer that arrives after the caller has left."""
         call = pb.QueueCall(metadata_version=self._view.image.version, request=request)
         return partial(self._peers.call, method, call.SerializeToString(), on_late=on_late)
 
