@@ -6,6 +6,8 @@ An existing id never gets other content. A version gets other content only if it
 the source has used its number again. Modes and compatibility do not restrict an import: the source has checked its
 schemas, and records name them. For the same reason a text that this registry cannot parse is stored as it is. Every
 step may be repeated, also by two mirrors at once. Rule 67 is in docs/replication-rules.md.
+
+A "level" is a compatibility level, except in `check_level`, which checks that all nodes support mirrors.
 """
 
 import asyncio
@@ -127,6 +129,7 @@ class SchemaImporter:
             with after_write(may_have_written=True):
                 await self._set_levels(request.compatibility, timeout_s)
                 outcomes = await self._add_all(ClusterRegistry(self._registrar, timeout_s), request, timeout_s)
+                # In reverse, because a version comes after those that it refers to, and must be deleted before them.
                 for version, imported in reversed(list(zip(request.versions, outcomes, strict=True))):
                     if imported.outcome == _PRESENT and self._registrar.registry.locked:
                         await self._follow_deletion(version, timeout_s)
@@ -153,6 +156,7 @@ class SchemaImporter:
             await self._registrar.configure(metadata.ConfigureSchemas(mirror=change), timeout_s)
 
     async def _set_levels(self, levels: Mapping[str, int], timeout_s: float) -> None:
+        """Set levels by subject; "" is the whole registry. Unless it is locked, only new subjects get theirs."""
         for name, level in sorted(levels.items()):
             registry = self._registrar.registry
             level_owner = registry.subjects.get(name) if name else registry
@@ -188,6 +192,7 @@ class SchemaImporter:
         return outcomes
 
     async def _add(self, into: ImportDestination, version: pb.SchemaVersion, last_version: int) -> pb.ImportedVersion:
+        """Add one version. `last_version` is the source's highest version of the subject, or 0 if unknown."""
         for _ in range(ATTEMPTS):
             try:
                 registry = into.registry
@@ -219,7 +224,7 @@ class SchemaImporter:
             stored, flaw = registry.schemas[version.id].stored, ""
         else:
             stored, flaw = await self._stored(registry, draft_of(version.schema))
-            if stored.fingerprint in registry.schema_ids:
+            if stored.fingerprint in registry.schema_ids:  # the same schema has another id here
                 stored.fingerprint = fingerprint_for_id(stored.fingerprint, version.id)
         if existing is not None and not replaced:
             return None, ""
@@ -249,12 +254,12 @@ class SchemaImporter:
                 (r.name, r.schema_id) for r in existing.references
             ]
             if references and uses_same and (existing.type, existing.text) == (draft.type, draft.text):
-                return  # what it refers to was replaced, and has moved
+                return  # the same schema: only its references were replaced, and moved to another subject
             if existing.normalized == (await self._stored(registry, draft))[0].normalized:
                 return
         except SchemaRegistryError:
             pass  # a schema that cannot be stored must differ from the stored one
-        subject, number = existing.places[0]
+        subject, number = existing.places[0]  # the first version that has this schema
         raise ContentConflictError(f"this id has another schema here, version {number} of subject {subject!r}")
 
     async def _stored(self, registry: SchemaRegistryImage, draft: SubmittedSchema) -> tuple[metadata.StoredSchema, str]:
@@ -308,13 +313,15 @@ def _replaced_by(registry: SchemaRegistryImage, version: pb.SchemaVersion, last_
     elif not is_replaceable:
         why = "" if existing.version in subject.copied else ", which was not copied"
         raise ContentConflictError(f"this version has schema {existing.schema_id} here{why}")
-    later = [number for number in subject.copied if last_version and number > max(last_version, existing.version)]
-    return [existing.version, *sorted(later)]
+    gone_at_source = [
+        number for number in subject.copied if last_version and number > max(last_version, existing.version)
+    ]
+    return [existing.version, *sorted(gone_at_source)]
 
 
 def _subject_for_replaced(registry: SchemaRegistryImage, command: metadata.RegisterSchema) -> str:
-    """Return the subject to which a command moves schemas. Empty: it moves none."""
-    versions = registry.subjects[command.subject].versions if command.replaced else ()
+    """Return the subject that will keep the schemas of the versions which a command replaces, or "" if none moves."""
+    versions = registry.subjects[command.subject].versions if command.replaced else ()  # `[:2]`: number and id
     moves = any(one.version in command.replaced and one[:2] != (command.version, command.schema_id) for one in versions)
     return replaced_subject(command.subject) if moves else ""
 

@@ -5,6 +5,9 @@ has applied everything that was committed, because a record may arrive faster th
 
 A new schema is checked here, against this node's metadata. The Raft command that registers it carries the epochs of the
 subject and the settings, so the check is repeated if these have changed when the command is applied.
+
+A draft is a schema as a client has sent it. The checker is the process that parses and compares schemas. Its answer's
+`former` is what Penstock before 0.15 stored for the same text, if that differs: it counts as the same schema.
 """
 
 import asyncio
@@ -56,6 +59,7 @@ _MISSING = {
     RegistryErrorKind.UNKNOWN_SCHEMA,
     RegistryErrorKind.INVALID_SCHEMA,
 }
+"""The errors that outdated metadata can cause. An unknown reference is reported as INVALID_SCHEMA."""
 _REFUSALS = {
     metadata.REFUSAL_LIMIT: RegistryErrorKind.FULL,
     metadata.REFUSAL_SCHEMA_IN_USE: RegistryErrorKind.IN_USE,
@@ -88,6 +92,7 @@ class VersionIncompatibility(NamedTuple):
 
     version: int
     forward: bool
+    """Whether the existing version cannot read the new one's data. If False, it is the other way round."""
     path: str
     rule: str
     message: str
@@ -292,7 +297,7 @@ class SchemaRegistrar:
             schema_id=registration.schema_id,
             version=registration.version,
         )
-        if command.ByteSize() > MAX_COMMAND_BYTES - 1024:
+        if command.ByteSize() > MAX_COMMAND_BYTES - 1024:  # Raft adds up to this much around a command
             raise SchemaRegistryError(
                 RegistryErrorKind.TOO_LARGE, "the schema is too large, even when it is compressed"
             )

@@ -2,7 +2,8 @@
 
 The compatibility check (`rules`) uses these "facts" to describe the values that a writer may write. A value "fits" a
 schema if it is valid by it. `JsonValueConstraints` are sound but incomplete: what follows from them is true, and what
-does not follow may still be true.
+does not follow may still be true. A choice (in `groups`) is an `anyOf`, `oneOf` or `if`. A kind is a JSON type, with
+numbers split into integers and fractions. NOTHING is the schema `false`.
 """
 
 import re
@@ -35,7 +36,7 @@ def matches(pattern: str, name: str) -> bool | None:
     prefix_match = _BEGINNING.match(pattern)
     if prefix_match is None or "|" in pattern:
         return None
-    letters, repeated = prefix_match.groups()
+    letters, repeated = prefix_match.groups()  # a `?`, `*` or `{` may make the last letter optional
     if not name.startswith(letters[:-1] if repeated else letters):
         return False
     return True if prefix_match.end() == len(pattern) and not repeated else None
@@ -81,7 +82,7 @@ class JsonValueConstraints:
         return any(part.exact for part in self.parts)
 
     def bound(self, side: str) -> Bound | None:
-        """Return the narrowest `least` or `most`."""
+        """Return the narrowest lower (`least`) or upper (`most`) bound. Upper ones are negated, so `max` finds both."""
         return max((bound for part in self.parts if (bound := getattr(part, side)) is not None), default=None)
 
     def at_least(self, limit: str) -> int:
@@ -120,7 +121,7 @@ class JsonValueConstraints:
         return list(dict.fromkeys(name for part in self.parts for name in part.properties))
 
     def items(self, index: int | None) -> Sequence[JsonSchemaNode]:
-        """Return the schemas that the item at an index fits. The index None stands for all items after the prefixes."""
+        """Return the schemas that the item at an index fits. None stands for all items after `prefixItems`."""
         schemas = (
             part.prefix[index] if index is not None and index < len(part.prefix) else part.rest for part in self.parts
         )
@@ -195,7 +196,7 @@ class JsonConstraintCache:
         return self.made(("kind", kind), lambda: JsonSchemaNode(kinds=frozenset((kind,))))
 
     def one_of(self, texts: Iterable[str]) -> JsonSchemaNode:
-        """Return a node that only some strings fit."""
+        """Return a node that only these strings fit, like an `enum`. It has nothing to do with `oneOf`."""
         text_set = frozenset(texts)
         return self.made(("texts", text_set), lambda: JsonSchemaNode(values={text: text for text in text_set}))
 
@@ -227,14 +228,14 @@ class JsonConstraintCache:
             if name in part.properties:
                 schemas.append(part.properties[name])
             elif part.additional is not None and True not in matching.values():
-                maybe = [part.patterns[text] for text, matched in matching.items() if matched is None]
-                schemas.append(self.any_of([*maybe, part.additional]))
+                may_apply = [part.patterns[text] for text, matched in matching.items() if matched is None]
+                schemas.append(self.any_of([*may_apply, part.additional]))
         return self.of(schemas)
 
     def other_properties(
         self, facts: JsonValueConstraints, names: Iterable[str], pattern: str | None = None
     ) -> JsonValueConstraints:
-        """Return what is known of all properties that no schema names, and whose name matches none of `names`.
+        """Return what is known of all properties that no schema names, and that match no pattern in `names`.
 
         With `pattern`, the properties are those whose names match it.
         """
@@ -244,12 +245,12 @@ class JsonConstraintCache:
             if pattern in part.patterns:
                 schemas.append(part.patterns[pattern or ""])
             elif part.additional is not None:
-                maybe = [
+                may_apply = [
                     inner
                     for text, inner in part.patterns.items()
                     if pattern is not None or text not in excluded_patterns
                 ]
-                schemas.append(self.any_of([*maybe, part.additional]))
+                schemas.append(self.any_of([*may_apply, part.additional]))
         return self.of(schemas)
 
     def _implied(self, parts: Iterable[JsonSchemaNode]) -> Iterator[JsonSchemaNode]:

@@ -1,6 +1,7 @@
 """Parses a JSON Schema and its references into a graph of nodes. Pure: a `$ref` is looked up in these, never fetched.
 
-Nodes are read from a queue, so a long chain of definitions needs no recursion.
+A node (see `nodes`) has the constraints of one subschema. A value "fits" it if it is valid by them. A draft is a
+version of JSON Schema. Nodes are read from a queue, so a long chain of definitions needs no recursion.
 """
 
 import json
@@ -52,7 +53,7 @@ _TEXTS = ("pattern", "format", "contentEncoding", "contentMediaType")
 def fill(node: JsonSchemaNode, schema: Mapping[str, Any], child: Child) -> None:
     """Set a node's constraints from a schema object. `schema` has only keywords of its draft."""
     node.only_combines = schema.keys() <= _COMBINATIONS
-    _any_kind(node, schema)
+    _fill_type_and_values(node, schema)
     if "multipleOf" in schema:
         node.multiple_of = fraction(schema["multipleOf"])
     node.least = _bound(schema, "minimum", "exclusiveMinimum", 1)
@@ -64,7 +65,7 @@ def fill(node: JsonSchemaNode, schema: Mapping[str, Any], child: Child) -> None:
     _fill_combinations(node, schema, child)
 
 
-def _any_kind(node: JsonSchemaNode, schema: Mapping[str, Any]) -> None:
+def _fill_type_and_values(node: JsonSchemaNode, schema: Mapping[str, Any]) -> None:
     if "type" in schema:
         names = [schema["type"]] if isinstance(schema["type"], str) else schema["type"]
         kinds = frozenset(names) | ({"integer", "fraction"} if "number" in names else frozenset())
@@ -77,7 +78,10 @@ def _any_kind(node: JsonSchemaNode, schema: Mapping[str, Any]) -> None:
 
 
 def _bound(schema: Mapping[str, Any], plain: str, exclusive: str, sign: int) -> Bound | None:
-    """Return the narrower of two keywords. In draft 4 the second one is a boolean that belongs to the first."""
+    """Return the narrower of two keywords as (value * sign, is exclusive), so that a greater tuple is always narrower.
+
+    In draft 4 the second keyword is a boolean that belongs to the first.
+    """
     strict = schema.get(exclusive)
     if isinstance(strict, bool):
         return (sign * fraction(schema[plain]), strict) if plain in schema else None
@@ -307,13 +311,18 @@ class JsonSchemaParser:
             ) from None
         steps = ref.partition("#")[2].split("/")
         is_definition = len(steps) == 3 and steps[1] in ("definitions", "$defs") and steps[1] in draft.keywords
+        # A JSON pointer may lead anywhere, also to an object that the meta-schema has not checked as a schema.
         if len(steps) > 1 and not is_definition and id(resolved.contents) not in self._checked:
             self._checked.add(id(resolved.contents))
             check(resolved.contents, self._drafts.get(id(resolved.contents), self._draft), f"{path} ({ref[:200]})")
         return self._node(resolved.contents, resolved.resolver, ref[:200])
 
     def _fill_dynamic(self, node: JsonSchemaNode, schema: Mapping[str, Any], resolver: _Resolver, path: str) -> None:
-        """Add what a dynamic reference leads to. If several schemas have its anchor, it depends on who refers to it."""
+        """Add the target of a dynamic reference.
+
+        If several schemas have its anchor, the target depends on the context. Then the keyword is `unjudged`: it can
+        only be compared for equality.
+        """
         for keyword in ("$dynamicRef", "$recursiveRef"):
             draft = self._drafts.get(id(schema), self._draft)
             if keyword not in schema or keyword not in draft.keywords:

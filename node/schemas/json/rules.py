@@ -5,7 +5,11 @@ values. The writer's alternatives are checked one by one. Of the reader's altern
 them. The rules are sound but incomplete: what they cannot prove is refused.
 
 A value "fits" a node (a subschema) if it is valid by it. `facts` are what is known of the writer's values. A "need" is
-a ProofObligation; one without any way cannot be met, and so is an incompatibility.
+a ProofObligation; one without any way cannot be met, and so is an incompatibility. An empty way always holds.
+
+`facts.parts` are the writer's nodes that the values fit. A group is a choice: `anyOf`, `oneOf` or `if`. A kind is a
+JSON type, with numbers split into integers and fractions. A bound is (value, is excluded); upper ones are negated.
+`table` makes and caches facts.
 """
 
 from collections.abc import Iterator, Sequence
@@ -230,6 +234,7 @@ def array_needs(
 
 def _contains_need(node: JsonSchemaNode, facts: JsonValueConstraints, table: JsonConstraintCache) -> ProofObligation:
     target, least, most = node.contains or (ANYTHING, 0, None)
+    # A writer's `contains` proves the minimum if its items fit the reader's, and the maximum if the reverse holds.
     ways = []
     for part in facts.parts:
         if part.contains is None:
@@ -398,6 +403,7 @@ def needs(goal: Goal, table: JsonConstraintCache) -> Iterator[ProofObligation]:
 
 
 def _node(target: JsonSchemaNode, facts: JsonValueConstraints, table: JsonConstraintCache) -> Iterator[ProofObligation]:
+    """Yield the needs for fitting a node and all that it includes through `all_of`."""
     writer_ids = {id(part) for part in facts.parts}
     seen = {id(target)}
     members = [target]
@@ -426,6 +432,7 @@ def _node(target: JsonSchemaNode, facts: JsonValueConstraints, table: JsonConstr
 def _alone(
     target: JsonSchemaNode, facts: JsonValueConstraints, table: JsonConstraintCache
 ) -> Iterator[ProofObligation]:
+    """Yield the needs for fitting a node's own keywords. If there are any, try the writer's cases one by one."""
     direct = [*scalar_needs(target, facts)]
     if "array" in facts.kinds:
         direct += array_needs(target, facts, table)
@@ -445,6 +452,7 @@ def _alone(
 
 
 def _worth_listing(direct: Sequence[ProofObligation], facts: JsonValueConstraints) -> bool:
+    """Whether to check the writer's listed values one by one. That cannot help against a narrowed enum or type."""
     has_other_problems = any(need.rule not in ("enum_narrowed", "type_narrowed") for need in direct)
     return has_other_problems and len(facts.values or ()) <= MAX_VALUES
 
@@ -452,8 +460,9 @@ def _worth_listing(direct: Sequence[ProofObligation], facts: JsonValueConstraint
 def _group(
     target: JsonSchemaChoice, facts: JsonValueConstraints, table: JsonConstraintCache
 ) -> Iterator[ProofObligation]:
+    """Yield the needs for fitting a choice of the reader."""
     if target.keyword == "if":
-        for case in target.cases:
+        for case in target.cases:  # `fits[-1]` is the `then` or the `else`; the rest is its condition
             given = table.extend(facts, case.fits[:-1], case.fails)
             goal = FitsSchemaGoal(case.fits[-1], given)
             yield ProofObligation([[goal], [NoSuchValueGoal(given)]], because=[goal])
@@ -515,6 +524,7 @@ def _kinds(node: JsonSchemaNode) -> frozenset[str]:
 
 
 def _impossible(facts: JsonValueConstraints, table: JsonConstraintCache) -> Iterator[ProofObligation]:
+    """Yield the need for a proof that no value has these facts."""
     if not facts.kinds or facts.values == {}:
         return
     ways: list[Sequence[Goal]] = [[FitsSchemaGoal(node, facts)] for node in facts.excluded]

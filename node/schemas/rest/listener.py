@@ -147,12 +147,14 @@ class RegistryHttpConnection(HttpBodyConnection):
         self._throttle = HttpQuotaThrottle(shared.quotas)
 
     async def _exchange(self) -> bool:
+        """Read one request and answer it. Return whether the connection can take another one."""
         head: h11.Request | None = None
         refusal: _Refusal | None = None
         try:
             head = await self._head()
             if head is None:
                 return False
+            # `_subject` is that of the client's TLS certificate. `_admit` takes one of the port's connection slots.
             identity = await self._shared.entrance.identify(head, self.host, self._subject)
             await self._admit()
             await self._throttle.begin(identity.user, head)
@@ -224,6 +226,8 @@ class RegistryHttpConnection(HttpBodyConnection):
         await self._finish()
 
     async def _encoded(self, answer: Any, *, may_refuse: bool) -> bytes:
+        """Return the body. With `may_refuse`, wait for memory for it, and raise NoRoomError if there is none."""
+
         async def encode() -> bytes:
             return (answer.text if isinstance(answer, SchemaTextResponse) else json.dumps(answer)).encode()
 

@@ -259,6 +259,7 @@ class ClusterService(services.ClusterServiceServicer):
         self.faults: Callable[[], KnownFaults | None] = KnownFaults
         """Returns the known faults, or None if this node does not serve and they may be stale. The creator sets it."""
         self.restarts: RestartReservations
+        """Knows which nodes have reserved a downtime. The creator sets it, and the next two."""
         self.scrubber: Scrubber
         self.locator: PartitionLocator
         self._closing = asyncio.Event()
@@ -326,12 +327,12 @@ class ClusterService(services.ClusterServiceServicer):
 
     def usage(self) -> pb.GetBrokerUsageResponse:
         """Measure the process and the store."""
-        now, store = ProcessUsage.now(), self._store_usage()
+        process, store = ProcessUsage.now(), self._store_usage()
         return pb.GetBrokerUsageResponse(
             node_id=self._node_id,
-            cpu_time_ms=now.cpu_time_ms,
-            resident_bytes=now.resident_bytes,
-            uptime_ms=now.uptime_ms,
+            cpu_time_ms=process.cpu_time_ms,
+            resident_bytes=process.resident_bytes,
+            uptime_ms=process.uptime_ms,
             store_used_bytes=store.used_bytes,
             store_capacity_bytes=store.capacity_bytes,
             store_disk_bytes=store.disk_bytes,
@@ -352,11 +353,15 @@ class ClusterService(services.ClusterServiceServicer):
 
     async def CheckStore(self, request: pb.CheckStoreRequest, _: Context) -> pb.CheckStoreResponse:  # noqa: N802
         """Check the next part of this node's store for damage."""
+        # Both calls are made only for their errors.
         self.locator.topic_of(request.topic_id) if request.topic_id else self.locator.check_serving()
         return await self.scrubber.step(request.topic_id, request.page_token)
 
     async def GiveUpRecords(self, request: pb.GiveUpRecordsRequest, _: Context) -> pb.GiveUpRecordsResponse:  # noqa: N802
-        """Give up the records that no replica has. If the caller disconnects, the audit log shows only the damage."""
+        """Accept the loss of damaged records of which no replica has a good copy.
+
+        `note` writes to the audit log. If the caller disconnects, that shows the damage, but not what was given up.
+        """
         partition = self.locator.leader_of(request.topic_id, request.partition)
         note = partial(note_settings, {}, partition=partition.name)
         ranges = [one for one in self.scrubber.damages() if (one.topic_id, one.partition) == partition.key]
@@ -372,11 +377,13 @@ class ClusterService(services.ClusterServiceServicer):
         """Say whether a node, or a machine, may go offline for a while. On request, reserve that for it."""
         image = await self._reader.at_least(request.min_metadata_version, context)
         node_ids = nodes_named(image, request.node_id, request.machine)
+        # If the scrubber runs (it has a file), add the damaged replicas of all nodes to the faults.
         if (faults := self.faults()) is not None and self.scrubber.file is not None:
             with contextlib.suppress(TimeoutError):  # a node is silent
                 problems = (await asyncio.wait_for(self.health(), HEALTH_TIMEOUT_S)).problems
                 damage_details = [one.metadata for one in problems if one.reason in {"REPLICA_DAMAGED", "RECORDS_LOST"}]
                 faults = faults._replace(damaged=frozenset((one["replica"], one["node_id"]) for one in damage_details))
+        # A node that does not serve has stale knowledge, so it answers as if it knew no controller.
         controller_and_faults = (None, KnownFaults()) if faults is None else (self._controller(), faults)
         if request.machine:
             answer = check_machine_downtime(image, request.machine, *controller_and_faults)

@@ -325,6 +325,7 @@ LAG_SHARE = 0.3
 LAG_TIMEOUT_S = 3.0
 SETTLED_SHARE = 0.9
 """Share of a call's time for waiting until a transaction has ended. The rest is for the answer."""
+# The effect says whether a forwarded call may be repeated. With `creates`, the call creates __offsets if need be.
 _COMMIT = CoordinatorRpcSpec("CommitOffsets", Effect.UNREPEATABLE, creates=True)
 _STAGE = CoordinatorRpcSpec("StageOffsets", Effect.UNREPEATABLE, creates=True)
 _FETCH = CoordinatorRpcSpec("FetchOffsets", Effect.NONE)
@@ -388,7 +389,7 @@ class GroupService:
         return grpc.method_handlers_generic_handler(SERVICE, handlers)
 
     async def _list_client_assigned(self, request: pb.ListGroupsRequest, context: Context) -> pb.ListGroupsResponse:
-        """Return this node's groups with client-side assignment to another node: the metadata lacks their members."""
+        """Tell another node of the groups here that use Kafka's classic protocol: the metadata lacks their members."""
         del request, context
         return pb.ListGroupsResponse(groups=(await self._calls.client_assigned_groups(self._image)).values())
 
@@ -441,10 +442,11 @@ class GroupService:
         )
 
     async def StageOffsets(self, request: pb.StageOffsetsRequest, context: Context) -> pb.StageOffsetsResponse:  # noqa: N802
-        """Make offsets a part of a transaction. The answer comes when they are durable and the group is registered."""
+        """Stage offsets in a transaction, like TxnOffsetCommit. Answers once they are durable."""
         check_transactions(self._image)
         PERMISSIONS.get().check_some(OPERATION_WRITE, RESOURCE_TYPE_TRANSACTIONAL_ID)
         await self._owners.check_transaction(PERMISSIONS.get(), request.producer_id)
+        # A sequence number makes a repetition safe: the coordinator refuses a request that arrives late.
         rpc = _STAGE._replace(effect=Effect.IDEMPOTENT) if request.sequence > 0 else _STAGE
         return await self._calls.answer(rpc, request, context, lambda coordinator, _: coordinator.stage(request))
 
@@ -652,5 +654,5 @@ def _readable(
     if permissions.is_open or not wanted.pattern:
         return wanted
     check_subscription(wanted.topics, wanted.pattern)
-    names, left = pattern.resolve(wanted.topics, wanted.pattern, permissions, catalog)
-    return pb.Subscription(topics=names, pattern=left)
+    names, readable_pattern = pattern.resolve(wanted.topics, wanted.pattern, permissions, catalog)
+    return pb.Subscription(topics=names, pattern=readable_pattern)

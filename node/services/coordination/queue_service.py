@@ -1,7 +1,8 @@
 """QueueService on any node: checks the calls, and passes them to the queue's coordinator or to the controller.
 
 A queue is Kafka's share group. Workers lease its records as jobs with Take, and acknowledge each with a settlement.
-Rule numbers refer to docs/replication-rules.md.
+A settlement has the job's receipt, which names the lease and the id of the queue. The result GONE means that the job
+is no longer there to be settled. Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -65,6 +66,7 @@ async def _within_quota(meter: QuotaMeter, context: Context, max_jobs: int, *, s
     """
     max_bytes = meter.at_once(CONSUMED, ANSWER_BYTES)
     if settles:
+        # `debt_of(...)[0]` is the time for which the client would have to pause.
         return 0 if debt_of(meter, CONSUMED)[0] else max_jobs, max_bytes
     if pause_s := pause_of(meter, (CONSUMED,), min(PATIENCE_S, _timeout_s(context) / 2)):
         context.set_trailing_metadata(((THROTTLE_KEY, str(round(1000 * pause_s))),))
@@ -173,8 +175,9 @@ class QueueService:
         return [self._locator.topic_named(name) for name in sorted(set(names))]
 
     async def _queue_of(self, name: str, queue_ids: Sequence[int], expected_id: int = 0) -> QueueInfo | None:
-        """Return a queue, by metadata that is no older than the queues of these receipts: an id is a Raft index.
+        """Return a queue, or None. `queue_ids` are those of the receipts.
 
+        A queue's id is the metadata version that created it, so this node first waits until it has that version.
         Raises UNKNOWN_QUEUE if it is not the expected one (rule 58).
         """
         self._locator.check_serving()
@@ -281,6 +284,7 @@ class QueueService:
         return await self._router.call(methods.RESET, request, _timeout_s(context))
 
     async def _pass_on(self, method: QueueMethod[Any, Any], request: Any, context: Context, listed: str = "") -> Any:
+        """Let the coordinator answer. `listed` names a field of the response that is filtered by the caller's ACLs."""
         response = await self._router.call(method, request, _timeout_s(context))
         _keep_visible(getattr(response, listed) if listed else [])
         return response

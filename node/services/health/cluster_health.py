@@ -48,10 +48,11 @@ class NodeConditionsService(conditions_pb2_grpc.ConditionsServiceServicer):
         self._view = view
         self._present = present
         self.progress = progress
+        """Returns the stalls that this node has found (see the module `progress`)."""
         self._counters = counters or NodeCounters()
         self._channel_to = channel_to
         self.restores = RestoreActivityTracker(monotonic_ms())
-        """Tracks the requests of restores."""
+        """Tracks when each restore last sent records to this node. `sights` reports that."""
 
     async def ListConditions(  # noqa: N802
         self, request: conditions_pb2.ListConditionsRequest, context: Context
@@ -126,6 +127,7 @@ def failed_coordinators(node_id: int, counters: NodeCounters, now_ms: int) -> It
 
 
 Finder = Callable[[], Awaitable[list[pb.HealthProblem]]]
+"""A function that collects problems, such as stuck transactions, from the whole cluster."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,6 +140,7 @@ class ClusterHealthSources:
     conditions: NodeConditionsService
     other_problems: Finder
     links: LinkTable
+    """Which nodes can connect to each other."""
 
 
 class ClusterHealthReporter:
@@ -146,7 +149,7 @@ class ClusterHealthReporter:
     def __init__(self, dependencies: ClusterHealthSources) -> None:
         self._parts = dependencies
         self._problem_ages = HealthProblemAgeTracker()
-        self._flapping = FlappingDetector()
+        self._flapping = FlappingDetector()  # finds what fails and recovers again and again
         self._lasting = LastingProblemLog()
         self._due_ms = 0
 
@@ -167,22 +170,21 @@ class ClusterHealthReporter:
         """Ask the other nodes, and return everything."""
         parts = self._parts
         cut_off = {link.callee for link in parts.links.broken(monotonic_ms()) if link.caller == parts.node_id}
-        of_nodes, more = await asyncio.gather(parts.conditions.of_all(cut_off), parts.other_problems())
+        of_nodes, stuck_transactions = await asyncio.gather(parts.conditions.of_all(cut_off), parts.other_problems())
         report = self._of_metadata()
         for warning in report.warnings:
             if warning.reason == "RESTORE_UNFINISHED":
                 warning.message += f"; {activity(warning, of_nodes.restores, len(parts.conditions.asked()))}"
-        node_problems = (
-            one for one in of_nodes.problems if one.reason != "TRANSACTION_STUCK"
-        )  # `more` has their details
-        report.problems.extend([*node_problems, *more])
+        # The nodes report stuck transactions too, but with fewer details.
+        node_problems = (one for one in of_nodes.problems if one.reason != "TRANSACTION_STUCK")
+        report.problems.extend([*node_problems, *stuck_transactions])
         report.warnings.extend(of_nodes.warnings)
         report.healthy = not report.problems
         report.lines.extend([*_lines(report.problems, is_warning=False), *_lines(report.warnings, is_warning=True)])
         return report
 
     def counted_here(self, *, is_serving: bool) -> list[pb.HealthProblem]:
-        """Return this node's conditions and the problems of links; on the controller also those of the metadata."""
+        """For metrics: return this node's conditions and broken links; on the controller also the metadata's."""
         own = self._parts.conditions.own()
         conditions = [*own.problems, *own.warnings]
         if is_serving and self._parts.controller() == self._parts.node_id:

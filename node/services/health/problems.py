@@ -206,6 +206,7 @@ def _restores(image: MetadataImage) -> Iterator[pb.HealthProblem]:
             backups.setdefault(topic.config.restoring, []).append(topic.name)
     for backup, names in sorted(backups.items()):
         more = f" and {len(names) - NAMED} more" if len(names) > NAMED else ""
+        # A restore that skips damage has its option after the backup's name.
         name, skips, _ = backup.partition(" --skip-damaged")
         source = f"{name!r}{skips and f' with{skips}'}"
         message = f"being restored from the backup {source}, and not complete: {', '.join(names[:NAMED])}{more}"
@@ -259,6 +260,7 @@ class HealthProblemAgeTracker:
         self._of_cluster: dict[Key, int] = {}
         self._of_topics: dict[str, dict[Key, int]] = {}
         self._of_spread: dict[Key, int] = {}
+        """The partitions whose replicas share a machine or a rack."""
         self.summary: list[pb.HealthProblem] = []
         """The problems in the metadata that was observed last. Partitions with the same reason share one entry."""
 
@@ -303,6 +305,7 @@ class HealthProblemAgeTracker:
             if since_ms is None:
                 since_ms = self._of_spread.get((problem.reason, f"{topic}/{problem.metadata.get('partition')}"))
             if since_ms is not None:
+                # `is_older`: the problem was there at the first look, so it may be older than its age says.
                 problem.age_ms, problem.is_older = now_ms - since_ms, since_ms == self._began_ms
 
 

@@ -2,6 +2,7 @@
 
 A stall that the cluster causes is a problem. One that an application causes is a warning, which names the application.
 There is no cost per batch: each round compares its observations with those of the previous one. No IO and no clock.
+A round is a generator. It yields the cost of each piece of work, so that RoundRunner can spread it over several ticks.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Iterator
@@ -50,8 +51,8 @@ class ProgressMonitor:
         self._rounds = RoundRunner(self._look, ROUND_MS)
         self._former: dict[Hashable, tuple[int, int]] = {}
         """The previous round's waits: when each began, and for a partition the offset that its HW must reach."""
-        self._present = self._former
-        self._next = self._found = ListConditionsResponse()
+        self._present = self._former  # the same for the round in progress
+        self._next = self._found = ListConditionsResponse()  # the findings of this round, and of the last one
         self._served_ms: int | None = None
         self.has_members = False
         """Whether any group of this node has members."""
@@ -119,7 +120,7 @@ class ProgressMonitor:
         """Return how long the oldest append has waited, or 0 if that is below STALL_MS or the ISR is too small."""
         mark, end = (0, 0) if replica is None else (replica.high_watermark, replica.log_end_offset)
         lacks_replicas = replica is not None and replica.lacks_replicas
-        if key in self._former and mark >= self._former[key][1]:
+        if key in self._former and mark >= self._former[key][1]:  # the awaited offset is committed
             del self._former[key]
         if lacks_replicas and mark >= end:
             return 0
@@ -149,15 +150,15 @@ class ProgressMonitor:
         if has_members and (uncommitted := self._node.uncommitted(name)):
             text = f"group {name!r} has members, but commits nothing in {uncommitted[0]}, where its lag grows"
             self._report("GROUP_STALLED", text, uncommitted[1], group=name)
-        unsettled = [one for one in group.members.values() if one.owned.keys() != one.target]
-        if holder := next((one for one in unsettled if one.owned.keys() - one.target), None):
+        rebalancing = [one for one in group.members.values() if one.owned.keys() != one.target]
+        if holder := next((one for one in rebalancing if one.owned.keys() - one.target), None):
             why = f"member {holder.member_id!r} of client {holder.client_id!r} does not give up its partitions"
         elif classic is not None and classic.phase in {ClassicGroupPhase.JOINING, ClassicGroupPhase.SYNCING}:
             why = "not all members have joined again and taken their assignment"
-        elif unsettled and coordinator.membership.is_committing(name):
+        elif rebalancing and coordinator.membership.is_committing(name):
             why = "a commit or a transaction with its offsets has not ended"
         else:
-            if unsettled and (age_ms := self._waited_ms((name, group.group_epoch))) >= 2 * STALL_MS:
+            if rebalancing and (age_ms := self._waited_ms((name, group.group_epoch))) >= 2 * STALL_MS:
                 text = f"broker {self._node.node_id} does not give out the free partitions of group {name!r}"
                 self._report("COORDINATOR_STALLED", text, age_ms, is_problem=True, group=name)
             return

@@ -2,6 +2,9 @@
 
 A change of leaders makes reads and writes fail for some seconds. So a condition is reported when it has lasted, under
 one coordinator, for longer than such a change takes. The queues are checked in rounds, some at each tick.
+
+A job is open from when the queue reaches its record until it is finished. A dead letter ("letter") is the record
+in the dead-letter topic for a job that was given up.
 """
 
 import heapq
@@ -28,6 +31,7 @@ NAMED_QUEUES = 10
 """The number of conditions per reason that a node reports individually. One more summarizes the rest."""
 QUEUE_ITEMS = 3
 """The work that a queue costs besides its partitions, in the units of LoopWorkBudget."""
+# For each reason, the words for the queues beyond NAMED_QUEUES in the summary.
 _OF_THE_REST = {
     "QUEUE_FULL": "full queues",
     "QUEUE_CANNOT_WRITE": "coordinators of queues that cannot write their state",
@@ -44,6 +48,7 @@ class WatchedCoordinator(NamedTuple):
 
     core: QueueCoordinatorCore
     write_error: PenstockError | None
+    """Why the coordinator cannot write its log at the moment, if it cannot."""
 
 
 class _Vanished(NamedTuple):
@@ -52,7 +57,7 @@ class _Vanished(NamedTuple):
     total: int
     recent: int = 0
     """How much the total has risen since it was last unchanged for VANISHED_MS."""
-    risen_ms: int = 0
+    risen_ms: int = 0  # when the total last rose
 
 
 class _RoundObservations:
@@ -91,6 +96,7 @@ class QueueHealthMonitor:
                 conditions += self._of_vanished(queue, is_loaded=core not in self._former.cores)
                 if write_error is None:  # otherwise the coordinator is stuck, and the queue's state is stale
                     conditions += (*self._of_room(queue), *self._of_letters(queue), *self._of_reads(queue))
+                    # Each warning is a reason and a text.
                     conditions += (_about(queue, *one) for one in queue.warnings() if self._has_lasted((queue, one[0])))
                 yield QUEUE_ITEMS + sum(map(len, queue.partitions.values()))
         self._former, self.conditions = self._present, list(self._limited(conditions))
@@ -154,6 +160,7 @@ class QueueHealthMonitor:
             yield _about(queue, "JOBS_VANISHED", text)
 
     def _limited(self, conditions: Sequence[HealthCondition]) -> Iterator[HealthCondition]:
+        """Yield NAMED_QUEUES conditions per reason, and a summary. `unreported_ms`: how long they had lasted."""
         for reason, things in _OF_THE_REST.items():
             with_reason = [condition for condition in conditions if condition.reason == reason]
             unreported_ms = 0 if reason == "JOBS_VANISHED" else self._patience_ms

@@ -153,8 +153,9 @@ class ConsumeStreamHandler:
         meter: QuotaMeter,
     ) -> None:
         self._context, self._call = context, budgeted(context)
-        self._converted = converted
-        self._meter = meter
+        """`_call` reserves the memory for responses in the node's budget. It is None with grpcio."""
+        self._converted = converted  # for clients that cannot read Kafka's batches
+        self._meter = meter  # the client's quotas; `is_noted` says whether usage must be recorded
         self._takes_kafka_batches = False
         self._locality = UNKNOWN_RACK
         self._permissions, self._listener = PERMISSIONS.get(), LISTENER.get()
@@ -297,7 +298,7 @@ class ConsumeStreamHandler:
         self._refused += partition_parts(head)
 
     async def _send(self) -> None:
-        await paid(self._meter, CONSUMED)  # for earlier streams
+        await paid(self._meter, CONSUMED)  # waits until the client's earlier streams no longer exceed its quota
         while True:
             await self._changed.wait()
             self._changed.clear()
@@ -322,7 +323,7 @@ class ConsumeStreamHandler:
             self._call.release_response()
 
     async def _next(self) -> bytes | None:
-        """Gather a response, as soon as the node has the memory for it. After a small one, the stream does not wait."""
+        """Gather a response. If the last one was large, first wait until the node has reserved memory for it."""
         may_be_large = self._last_bytes > SMALL_RESPONSE_BYTES and self._ready and self._records > 0 and self._bytes > 0
         call = self._call if may_be_large else None
         if call is not None and (granted := call.reserve_response(min(self._response_bytes, self._bytes))):
@@ -341,7 +342,7 @@ class ConsumeStreamHandler:
     async def _gather(self, *, is_reserved: bool) -> bytes | None:
         """Return the next serialized response; None if there is nothing to send or no credit.
 
-        Only the first batch may exceed the size limit. Without reserved memory, it ends once above
+        Only the first batch may exceed the size limit. Without reserved memory, the response ends once above
         SMALL_RESPONSE_BYTES.
         """
         parts, self._refused = self._refused, []
@@ -445,6 +446,7 @@ def check_isolation(isolation: int) -> None:
 
 SERVICE = "penstock.v1.ConsumerService"
 KNOWN_END_WAIT_S = 5.0
+"""How long ListOffsets waits for a new leader to learn its log end."""
 
 
 class ConsumerService:

@@ -72,6 +72,7 @@ class ProduceStreamRequest(NamedTuple):
     """Seconds and nanoseconds."""
     batches: list[ProduceRequestBatch]
     names_partitions: bool
+    """Whether the producer will list its partitions when it ends the transaction (`AppendRequest.is_named`)."""
 
 
 class _ProduceStreamResponse(NamedTuple):
@@ -196,11 +197,13 @@ class ProduceStreamHandler:
         meter: QuotaMeter,
     ) -> None:
         self._context, self._call = context, budgeted(context)
+        """`_call` holds the request's memory in the node's budget. It is None with grpcio."""
         self._locator = locator
         self._schemas = locator.schemas
         self._permissions, self._listener = PERMISSIONS.get(), LISTENER.get()
         self._is_guarded = not self._permissions.is_open
         self._lease = LEASE.get()
+        """Ends the stream when its credentials expire. Its `told` goes into that error, with the last batch taken."""
         if self._lease is not None:
             self._lease.told["last_batch"] = "none"
         self._of_node = unanswered
@@ -212,10 +215,10 @@ class ProduceStreamHandler:
         self._reserved = 0
         """The bytes reserved at the node for the current request's batches that have not begun."""
         self._is_small = False
-        """Whether the current request counts as small in the node's limit."""
+        """Whether the current request counts as small in the node's limit, where it need not wait behind large ones."""
         self._queue_ms = 0  # not yet reported to the client
         self._limits = limits
-        self._meter = meter
+        self._meter = meter  # the client's quotas; `is_noted` says whether usage must be recorded
         self._pause_ms = 0  # not yet reported to the client
         self._quota = ""  # the quota that caused the pause
         self._results: list[Result] = []

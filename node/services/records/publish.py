@@ -146,6 +146,7 @@ STUBS_KEPT = 64
 FORWARD_METHOD = "ForwardPublish"
 """The name of the method in MultiplexService."""
 MULTIPLEXED_BYTES = 64 * 1024
+"""Batches up to this size are forwarded on one stream per leader that many calls share (MultiplexService)."""
 _GONE = {Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION}
 _ELSEWHERE = LEADER_MOVES | {Reason.STALE_LEADER_EPOCH}
 
@@ -171,9 +172,9 @@ class PublishHandler:
         self.passed_on = InFlightLimit(limits.produce_node_bytes)
         """Limits what other nodes have forwarded. With one shared limit, two full nodes would wait for each other."""
         self._forwarded = PublishBatchAccumulator(self._to_leader)
-        """Calls on their way to other nodes."""
+        """Merges the calls that wait to be forwarded to the same partition into one batch."""
         self._led = PublishBatchAccumulator(self._append)
-        """Calls for partitions that this node leads, also those that other nodes have passed on."""
+        """The same for partitions that this node leads, also for calls that other nodes have passed on."""
         self._turn = 0
         """Chooses the partition of records without keys."""
         self._turn_bytes = 0
@@ -202,7 +203,7 @@ class PublishHandler:
                     for partition, indexes in groups.items()
                 ]
                 return merged(groups.values(), await asyncio.gather(*parts, return_exceptions=True))
-            (request.partition,) = groups
+            (request.partition,) = groups  # the only partition
             batch = PublishBatch(request, records, size, topic, deadline)
             return response_of(request, await self._share(batch))
         finally:
@@ -279,7 +280,8 @@ class PublishHandler:
         topic, info = self._locator.known(batch.topic.topic_id, batch.partition)
         if info.leader != self._node_id:
             return self._pass_on(batch, effect, info)
-        if batch.is_shared:  # it was built for another leader; if queued again, its calls could not leave it
+        # A batch of several calls is not queued again: there, a call that times out could not leave it any more.
+        if batch.is_shared:
             return self._append(batch)
         return self._led.publish(PublishBatch(batch.request, batch.take(), batch.size, topic, batch.deadline))
 
@@ -337,6 +339,7 @@ class PublishHandler:
     async def _append(self, batch: PublishBatch) -> Published:
         """Check the records by the leader's settings and clock, and append them."""
         topic_id, request, records = batch.topic.topic_id, batch.request, batch.take()
+        # The producer fields ("stamp") are derived from the request_id, so a repeated call is a duplicate batch.
         stamp = request_stamp(request.request_id) if request.request_id else NOT_STAMPED
         if stamp is not NOT_STAMPED:
             await self._locator.leader_of(topic_id, request.partition).recall_producer(stamp.producer_id)

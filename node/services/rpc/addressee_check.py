@@ -2,6 +2,10 @@
 
 A caller names the intended node and cluster (the "addressee") in the call's metadata. An address alone may lead to the
 wrong node. The client listener and the peer listener each have an interceptor for the check.
+
+A cluster has an id (its name) and a random UUID. In place of the UUID there may be UNKNOWN (not known yet), ASKING (the
+caller wants to be told) or UPGRADED (the cluster is older than UUIDs, and has none yet). Nodes call each other at paths
+with PATH_PREFIX, which versions without this check do not serve.
 """
 
 import logging
@@ -64,7 +68,7 @@ class PeerTargetCheckInterceptor(grpc.aio.ServerInterceptor):
         refused = refusal(self._own(), method, context.invocation_metadata() or ())
         if refused is None:
             return
-        if refused.is_stranger:
+        if refused.is_stranger:  # else one of the two only has yet to learn the UUID
             self._complaints.say(f"refused a call from {host_of(context.peer())}: {refused.text}")
         raise wrong_addressee(refused.text)
 
@@ -108,6 +112,7 @@ def client_refusal(own: NodeAddressee, named: Mapping[str, Any]) -> PenstockErro
     # If the caller names a UUID that this node lacks, the node may lag or be in another cluster of that name: refuse.
     if cluster_id != own_id or (own.cluster_uuid != UNKNOWN and not _is_named(own.cluster_uuid, cluster_uuid)):
         text = other_cluster(cluster_id.decode(errors="replace"), cluster_uuid)
+        # If this cluster is a forced recovery of the caller's, tell the caller the new UUID.
         successor = {SUCCESSOR: own.cluster_uuid} if succeeds(own.cluster_uuid, cluster_uuid) else {}
         return PenstockError(Reason.NOT_SERVING, text, {WRONG_ADDRESSEE: OTHER_CLUSTER, **successor})
     node_id = named.get(NODE_ID_KEY)
@@ -120,6 +125,7 @@ def client_refusal(own: NodeAddressee, named: Mapping[str, Any]) -> PenstockErro
 
 
 def _is_named(own_uuid: str, named_uuid: str) -> bool:
+    """Whether the caller means this cluster. UNKNOWN and UPGRADED are prefixes of the UUIDs that they match."""
     return own_uuid.startswith(named_uuid) if named_uuid in {UNKNOWN, UPGRADED} else own_uuid == named_uuid
 
 
@@ -148,7 +154,7 @@ class ClientTargetCheckInterceptor(grpc.aio.ServerInterceptor):
     async def _check(self, method: str, context: Context, *, tells: bool) -> None:
         """Check a call's target. With `tells`, a successful call's trailers name the cluster if the caller asks."""
         own, call_metadata = self._own(), dict(iter(context.invocation_metadata() or ()))
-        if forwarded_to(method, call_metadata) is not None:
+        if forwarded_to(method, call_metadata) is not None:  # this node only passes the call on
             del call_metadata[NODE_ID_KEY]
         refused = client_refusal(own, call_metadata)
         if refused is not None:
