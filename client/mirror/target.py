@@ -1,5 +1,7 @@
 """The calls of a mirror to the cluster that it copies to. Each write carries the topic's fencing token (rule 63).
 
+The token is a part of the topic's `mirror` setting, and names the one process that may write. To "promote" a topic is
+to end its mirroring and make it writable. `_caller.version` is the newest metadata version that this client has seen.
 Rule numbers refer to docs/replication-rules.md.
 """
 
@@ -96,6 +98,7 @@ class MirrorTarget(BackupAdmin):
         if wanted:
             request.config.mirror = wanted
         else:
+            # In `explicit`, the topic drops the mirror's selection, and records its origin and its end offsets.
             request.reset.extend(["mirror", CHOSEN_TOPICS])
             request.config.explicit.append(promoted_from(topic.setting.origin))
             request.config.explicit.extend(one for one in topic.explicit if one.startswith(PROMOTED_AT))
@@ -200,7 +203,7 @@ class MirrorTarget(BackupAdmin):
         return answer.results
 
     async def committed_offsets(self, group_id: str) -> Sequence[group_pb.GroupOffset]:
-        """Return the offsets of a group with their origins. A group that does not exist has none."""
+        """Return the offsets of a group each with its OffsetOrigin. A group that does not exist has none."""
         request = group_pb.FetchOffsetsRequest(group_id=group_id)
         try:
             answer = await self._caller.read(lambda c: c.groups.FetchOffsets, request, group_pb.FetchOffsetsResponse)
@@ -211,7 +214,7 @@ class MirrorTarget(BackupAdmin):
     async def copy_offsets(
         self, group_id: str, offsets: Sequence[pb.CopiedOffset], *, final: bool
     ) -> list[pb.CopiedOffsetResult]:
-        """Set offsets of a group. See CopyOffsets."""
+        """Set offsets of a group. `final` is for the group's move to this cluster: see CopyOffsetsRequest."""
         results: list[pb.CopiedOffsetResult] = []
         for first in range(0, len(offsets), REQUEST_ITEMS):
             request = pb.CopyOffsetsRequest(

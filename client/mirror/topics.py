@@ -1,6 +1,8 @@
 """Plans which topics a mirror copies, under which names and settings, and what it must do for each. It does no IO.
 
 "Here" is the target cluster. A "promoted" topic is a former copy that was made writable, and is no longer mirrored.
+A copy's "origin" is the source topic that it copies. Besides the names of explicitly set settings, a topic's list
+`explicit` has "entries" of the form KEY=VALUE. A mirror uses these to store its selection and a topic's promotion.
 Rule numbers refer to docs/replication-rules.md.
 """
 
@@ -31,6 +33,7 @@ from penstock.v1 import common_pb2, mirror_service_pb2
 from penstock.v1 import topic_service_pb2 as pb
 
 _OWN_SETTINGS = ("mirror", "restoring")
+"""The settings that mirrors and restores manage themselves. An operator cannot choose them for a copy."""
 _OF_TIERS = tuple(setting.field for setting in TIER_SETTINGS)
 _COMPACTING = frozenset({common_pb2.CLEANUP_POLICY_COMPACT, common_pb2.CLEANUP_POLICY_COMPACT_AND_DELETE})
 _WILDCARDS = frozenset("*?[")
@@ -157,7 +160,7 @@ class TopicAction(Enum):
     CREATE = auto()
     CONTINUE = auto()
     PROMOTING = auto()
-    """A promotion holds the topic."""
+    """A promotion has begun and has taken over the writing of the topic."""
     SKIP = auto()
     """The topic was promoted, or belongs to a service of the source."""
     TAKEN = auto()
@@ -187,17 +190,17 @@ def plan_topics(
 ) -> list[TopicPlan]:
     """Return a plan for each wanted topic of the source, and for each copy of one that is gone. Sorted by name."""
     origins = {one.name: one.setting.origin for one in present.values() if one.mirror}
-    copied = {
+    already_copied = {
         origin.topic
         for name, origin in origins.items()
         if origin.cluster_id == cluster.cluster_id and selection.name_here(origin.topic) == name
     }
     renamed_to = {new: old for old, new in selection.renames.items()}
     plans = []
-    for source_name in sorted(filter(selection.wants, cluster.topics.keys() | copied)):
+    for source_name in sorted(filter(selection.wants, cluster.topics.keys() | already_copied)):
         name, source = selection.name_here(source_name), cluster.topics.get(source_name)
         here = present.get(name)
-        if here is not None and source_name in copied:
+        if here is not None and source_name in already_copied:
             stop = stop_of_topic(cluster, origins[name])
             action = TopicAction.PROMOTING if here.setting.is_closing else TopicAction.CONTINUE
             problem = source.problem if source is not None and stop is None else ""
@@ -219,13 +222,13 @@ def plan_topics(
 
 def uncopied_topics(cluster: SourceCluster, present: Mapping[str, TargetTopic]) -> list[str]:
     """Return the topics of the source of which there is neither a mirrored nor a promoted copy, under any name."""
-    marks = {mark for one in present.values() for mark in one.explicit}
+    entries = {entry for one in present.values() for entry in one.explicit}
     origins = {(one.setting.origin.cluster_id, one.setting.origin.topic) for one in present.values() if one.mirror}
     return sorted(
         name
         for name, source in cluster.topics.items()
         if (cluster.cluster_id, name) not in origins
-        and promoted_from(MirrorOrigin(cluster.cluster_id, name, source.topic_id)) not in marks
+        and promoted_from(MirrorOrigin(cluster.cluster_id, name, source.topic_id)) not in entries
     )
 
 
@@ -259,6 +262,7 @@ def missing_topics(
 
 
 def _is_unasked(source: SourceTopic, selection: TopicSelection) -> bool:
+    """Whether the topic holds the state of one of the source's services, and was not asked for specifically."""
     return source.is_of_service and not selection.asks_for(source.name)
 
 
@@ -283,7 +287,7 @@ def stop_of_topic(cluster: SourceCluster, origin: MirrorOrigin) -> PartitionStop
     if source is None:
         text = f"the source has no topic {origin.topic} any more, or the mirror's user may not see it"
         return stop_of(mirror_service_pb2.MIRROR_STOP_CAUSE_DELETED, text)
-    if origin.topic_id and source.topic_id not in {b"", origin.topic_id}:
+    if origin.topic_id and source.topic_id not in {b"", origin.topic_id}:  # empty: the source has no topic ids
         text = f"the source's topic {origin.topic} was deleted and created again"
         return stop_of(mirror_service_pb2.MIRROR_STOP_CAUSE_RECREATED, text)
     return None
@@ -311,6 +315,7 @@ def config_of(source: SourceTopic, selection: TopicSelection, replication_factor
     config.explicit.extend(filter(None, [selection.entry]))
     if config.HasField("min_insync_replicas"):
         config.min_insync_replicas = min(config.min_insync_replicas, replication_factor)
+    # Drop what the operator overrides or sets to "none", and the settings of the source's tier.
     for name in (*(changed.name for changed, _ in changes.ListFields()), *names_of_none(selection.config), *_OF_TIERS):
         config.ClearField(name)  # type: ignore[arg-type]  # the name of a field
     config.MergeFrom(changes)
@@ -319,9 +324,10 @@ def config_of(source: SourceTopic, selection: TopicSelection, replication_factor
 
 def resets_for(config: pb.TopicConfig, present: TargetTopic) -> Iterator[str]:
     """Yield what AlterTopic must reset, so that the topic has these settings and no others."""
-    named = {one.name for one, _ in config.ListFields()}.union(_OWN_SETTINGS, _OF_TIERS)
-    named |= {"finished_retention_time"} - {one.name for one, _ in present.config.ListFields()}  # older nodes lack it
-    yield from (setting.field for setting in TOPIC_SETTINGS if setting.field not in named)
+    not_reset = {one.name for one, _ in config.ListFields()}.union(_OWN_SETTINGS, _OF_TIERS)
+    # Older nodes do not know this setting, so it is reset only if the topic has it.
+    not_reset |= {"finished_retention_time"} - {one.name for one, _ in present.config.ListFields()}
+    yield from (setting.field for setting in TOPIC_SETTINGS if setting.field not in not_reset)
     # An entry "KEY=VALUE" of `explicit` is reset by the name "KEY=".
     yield from (one.partition("=")[0] + "=" for one in present.explicit if "=" in one)
 

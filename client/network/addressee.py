@@ -6,6 +6,9 @@ of them never switches.
 
 Every call carries the cluster's identity. It also carries a node id only if no other node could answer it. So the
 metadata can be read at any address, even if the client is wrong about which node has that address.
+
+Two values stand in for a cluster's UUID. The client sends ASKING while it knows none. UPGRADED is for a cluster founded
+before version 0.8 that has no UUID yet, and is also the prefix of the one that it will get.
 """
 
 import asyncio
@@ -101,10 +104,12 @@ class ClusterIdentityGuard:
         self.on_gone: list[Callable[[PenstockError], None]] = []
         """Callbacks that drop their state of the former cluster. Each gets the error for what was in progress."""
         self.may_start_afresh = True
+        """False for a producer with transactions or schemas: their ids are valid only in this cluster."""
         self._bootstrap = tuple(bootstrap)
         self.fresh_starts = 0
+        """How often the client has started afresh. A call notes this count when it begins, to detect a switch."""
         self._went_back = False  # whether a rollback caused the last fresh start
-        self._successors: set[str] = set()
+        self._successors: set[str] = set()  # the UUIDs that `follow` has seen
         self._strangers: dict[str, tuple[float, float]] = {}
         """For each address: how long and until when another cluster has answered there, since ours last answered."""
 
@@ -167,7 +172,7 @@ class ClusterIdentityGuard:
         self._start_afresh()
 
     def note_rollback(self, fresh_starts: int, *, is_proved: bool) -> None:
-        """Start afresh if the cluster has provably lost data, unless the client has done so since `fresh_starts`."""
+        """Start afresh if the cluster has provably lost data, and the count `fresh_starts` is still current."""
         if is_proved and fresh_starts == self.fresh_starts:
             self._went_back = True
             _LOG.error("%s", self._gone().message)
@@ -286,6 +291,7 @@ class ClusterBoundChannel:
         self, method: str, invoke: Any, request: Any, *, node_id: int | None = None, **options: Any
     ) -> Any:
         needs_identity = self._cluster.cluster_uuid in {"", UPGRADED}
+        # gRPC computes deadlines from time.time. If the program has changed that, the client times the call itself.
         timeout_s = options.pop("timeout", None) if clock.is_set() else None
         call = invoke(request, metadata=self._named(method, node_id, options.pop("metadata", None)), **options)
         self._calls.add(id(call))
@@ -305,11 +311,12 @@ class ClusterBoundChannel:
         return answer
 
     def _take_trailers(self, trailers: dict[str, Any]) -> None:
-        """Check a call's trailers. The client may have learned more during the call than the node knew at its start."""
+        """Learn the cluster's identity from a call's trailers."""
         cluster_id, cluster_uuid = (
             trailers.get(CLUSTER_ID_KEY, b"").decode(errors="replace"),
             trailers.get(CLUSTER_UUID_KEY),
         )
+        # A bare UPGRADED is no contradiction: the client may have learned the whole UUID during the call.
         if cluster_uuid and not (cluster_uuid == UPGRADED and self._cluster.cluster_uuid.startswith(UPGRADED)):
             self._learn(cluster_id, cluster_uuid)
 

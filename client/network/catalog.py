@@ -79,20 +79,20 @@ class MetadataCatalog:
         Such metadata has a lower leader epoch, or a broker registration at a version at which this client saw none.
         """
         node_epochs = {broker.node_id: broker.node_epoch for broker in self._last.brokers}
-        # A node epoch is the metadata version at which the broker registered.
+        # A node epoch is the metadata version at which the broker registered. So an epoch that differs from the known
+        # one, and is not above the version of the last metadata, should have been in that metadata.
         is_rewritten = any(
             node_epochs.get(broker.node_id, broker.node_epoch) != broker.node_epoch <= self._last.metadata_version
             for broker in metadata.brokers
         )
-        last_partitions = {
-            topic.topic_id: topic.partitions for topic in self._last.topics
-        }  # hints may be ahead of any version
+        # `self.topics` is not used here: its epochs may come from leader hints, which can be newer than any metadata.
+        last_partitions = {topic.topic_id: topic.partitions for topic in self._last.topics}
         pairs = (
             pair
             for t in metadata.topics
             for pair in zip(t.partitions, last_partitions.get(t.topic_id, ()), strict=False)
         )
-        has_lower_epoch = any(a.leader_epoch < b.leader_epoch for a, b in pairs)
+        has_lower_epoch = any(new.leader_epoch < old.leader_epoch for new, old in pairs)
         return metadata.metadata_version >= self.version and (is_rewritten or has_lower_epoch)
 
     def learn(self, metadata: cluster_service_pb2.ClusterMetadata, names: Iterable[str] | None) -> bool:
@@ -195,6 +195,7 @@ class MetadataCatalog:
         return AdvertisedBroker(node_id, is_fenced=node_id in self._fenced, has_controller=self.controller is not None)
 
     def _merged(self, topic: topic_service_pb2.Topic) -> CachedTopicMetadata:
+        """Convert a topic for the cache. A partition keeps its cached leader if that has the higher epoch."""
         fresh = tuple(
             LeaderAndEpoch(p.leader if p.HasField("leader") else NO_LEADER, p.leader_epoch) for p in topic.partitions
         )
@@ -216,7 +217,7 @@ class MetadataCatalog:
 
 
 def _is_usable(broker: cluster_service_pb2.Broker) -> bool:
-    """Whether a consumer may choose this broker. One that lacks the client's listener has a name under .invalid."""
+    """Whether a consumer may choose this broker. The host ends in .invalid if it lacks the client's listener."""
     return not (broker.fenced or broker.draining or broker.host.endswith(".invalid"))
 
 

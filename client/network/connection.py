@@ -106,12 +106,12 @@ class BrokerConnection:
         self.was_reached = False
         self.made_at_s = asyncio.get_running_loop().time()
         self.is_in_doubt = False
-        """This channel replaces one that could not connect, and has not been used yet."""
+        """Whether this channel replaces one that could not connect, and has not connected yet either."""
         self.wrong_nodes = 0
         """How many of this channel's predecessors have reached the wrong node, each soon after the one before."""
         self.way = way
         """The address, proxy and TLS settings with which the channel was made."""
-        self.addressed = channel
+        self.addressed = channel  # its calls name the cluster and node that they are for
         self.channel = cast("grpc.aio.Channel", channel)
         """The same channel, as the type that stubs take."""
         self.cluster = cluster_service_pb2_grpc.ClusterServiceStub(self.channel)
@@ -200,6 +200,7 @@ class BrokerConnection:
         return None if details is None else plain_reason(details)
 
     async def _failure(self) -> str | None:
+        """Make a call, to learn why the channel fails. Return gRPC's error text, or None if a broker has answered."""
         try:
             await self.cluster.GetMetadata(_BROKERS_ONLY, timeout=CONNECT_TIMEOUT_MS / 1000)
         except UnavailableError:
@@ -244,7 +245,8 @@ class BrokerConnectionPool:
         self.client_id = ""
         """The application's name, for the brokers. gRPC sends it with each call, if it is printable ASCII."""
         self.needs_each_node = True
-        """Whether the client has streams to leaders or coordinators. If so, forwarding its calls would hide a fault."""
+        """Whether the client has streams to leaders or coordinators, which need a working address for each node. Its
+        unary calls are then not forwarded around a bad address, since that would hide the fault."""
         self._waits_for_start = waits_for_start
         self._was_reached = False
         """Some broker has accepted a connection."""
@@ -359,14 +361,21 @@ class BrokerConnectionPool:
             return error
         others_answer = any(other.is_connected for other in self._open.values())
         if outage_error := outage(address, node, was_reached=connection.was_reached, others_answer=others_answer):
-            return self._logged(address, outage_error, SAY_AFTER_S, logging.INFO)  # the program may not notice
-        others_work = any(other.was_reached and self.advertised_by(other.address) for other in self._open.values())
-        only_reached = None if others_work else self.load_balancer()
-        address_error = unreachable(address, node.node_id, self._address_map.get(canonical(address)), why, only_reached)
-        level = logging.WARNING if self.needs_each_node or only_reached is None else logging.DEBUG
-        return self._logged(address, address_error, SAY_AFTER_S * (PATIENCE if others_work else 1), level)
+            return self._logged(address, outage_error, SAY_AFTER_S, logging.INFO)  # INFO: a failover may hide it
+        # Nothing shows that the node is down, so its advertised address may be wrong.
+        others_were_reached = any(
+            other.was_reached and self.advertised_by(other.address) for other in self._open.values()
+        )
+        load_balancer = None if others_were_reached else self.load_balancer()
+        address_error = unreachable(
+            address, node.node_id, self._address_map.get(canonical(address)), why, load_balancer
+        )
+        level = logging.WARNING if self.needs_each_node or load_balancer is None else logging.DEBUG
+        # If other nodes' addresses work, this node has more likely just died. So the address is blamed later.
+        return self._logged(address, address_error, SAY_AFTER_S * (PATIENCE if others_were_reached else 1), level)
 
     def _logged(self, address: str, error: UnavailableError, after_s: float, level: int) -> UnavailableError:
+        """Return the error. Log it once, when the address has been failing for `after_s`."""
         now_s = asyncio.get_running_loop().time()
         if now_s - self._failing_since_s.setdefault(address, now_s) >= after_s:
             self._failing_since_s[address] = math.inf

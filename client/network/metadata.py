@@ -71,10 +71,12 @@ class MetadataUpdater:
         self._caller = RetryingCaller(connections, self._informants, clock, rng)
         self._controller_caller = RetryingCaller(connections, self._controller_first, clock, rng)
         self._wanted: dict[str, None] = {}
+        """The names of the topics to keep up to date, as an ordered set."""
         self._stale = asyncio.Event()
         self._watch_call: Any = None
+        """The running WatchMetadata call. Cancelling it makes `_watch` start another, with the present `_wanted`."""
         self._tasks: list[asyncio.Task[None]] = []
-        self._turn = rng.randrange(1 << 16)
+        self._turn = rng.randrange(1 << 16)  # rotates the order of `addresses`
         connections.cluster.on_gone.append(self._start_afresh)
 
     def start(self, restarts: TaskRestarter) -> None:
@@ -94,7 +96,8 @@ class MetadataUpdater:
     def addresses(self) -> tuple[str, ...]:
         """Return the brokers to ask: the live ones, then the bootstrap addresses. Each call begins with another one.
 
-        If another cluster has answered, all other known nodes follow, since an admin client's catalog lists none.
+        If another cluster has answered in place of ours, the addresses that ClusterIdentityGuard knows are added. An
+        admin client needs these to find its cluster, since its catalog lists no brokers.
         Addresses that have never worked come last: the client may reach only a load balancer.
         """
         self._turn += 1
@@ -107,7 +110,11 @@ class MetadataUpdater:
         return tuple(sorted(every, key=self._connections.is_out_of_reach))
 
     def _informants(self) -> tuple[str, ...]:
-        """Return the brokers to ask for metadata. If most are fenced, the rest may be cut off and have stale data."""
+        """Return the brokers to ask for metadata.
+
+        If half or more are listed as fenced, the "live" ones may be a minority that is cut off and has stale data. So
+        a random one of all brokers is asked first.
+        """
         usual, every = self.addresses(), tuple(self.catalog.brokers.values())
         if 2 * len(self.catalog.live) > len(every) or not every:
             return usual

@@ -2,6 +2,8 @@
 
 Each unary call has a deadline. A call is retried when it had no effect, or when its policy says that a repetition is
 harmless. When an attempt may have had an effect and no later one succeeds, the call raises OutcomeUnknownError.
+
+An `rpc` is a function that picks the stub method from a connection, such as `lambda c: c.topics.ListTopics`.
 """
 
 import asyncio
@@ -116,9 +118,10 @@ class RetryingCaller:
         last_error: PenstockError | None = None
         errors: dict[str, PenstockError] = {}
         may_have_effect = False
+        # The call is bound to the present cluster: it fails if the client switches to another one meanwhile.
         rpc, fresh_starts = self._connections.cluster.only_here(rpc), self._connections.cluster.fresh_starts
         while True:
-            addresses, refusing = self._addresses(), 0
+            addresses, refused_count = self._addresses(), 0
             for address in addresses:
                 left_ms = deadline - self._clock.monotonic_ms()
                 if left_ms <= 0:
@@ -130,7 +133,7 @@ class RetryingCaller:
                     raise _final(ended, unknown=may_have_effect and policy.write) from None
                 except UnavailableError as error:
                     last_error = errors[address] = error
-                    refusing += isinstance(error, RefusedError) and self._connections.gives_up(error)
+                    refused_count += isinstance(error, RefusedError) and self._connections.gives_up(error)
                 except grpc.aio.AioRpcError as failure:
                     last_error = errors[address] = error_of_call(failure, write=policy.write)
                     may_have_effect = may_have_effect or is_unknown(last_error)
@@ -138,9 +141,9 @@ class RetryingCaller:
                     if not _is_worth_another(last_error, policy):
                         raise _final(last_error, unknown=may_have_effect and policy.write) from None
             else:
-                self._connections.cluster.was_sought_at(addresses)
+                self._connections.cluster.was_sought_at(addresses)  # all were tried in vain: the cluster may be gone
             now_ms = self._clock.monotonic_ms()
-            patience_ms = refusals.patience_ms(now_ms, all_refuse=refusing == len(addresses))
+            patience_ms = refusals.patience_ms(now_ms, all_refuse=refused_count == len(addresses))
             if fatal_error := _hopeless(errors, sorted(addresses), patience_ms):
                 raise _final(fatal_error, unknown=may_have_effect and policy.write)
             wait_ms = min(backoff.next_ms(), patience_ms)

@@ -1,7 +1,9 @@
 """The producer's sender: passes batches to the streams of their leaders, and passes the answers back.
 
 A "lane" is one partition's queue of batches, and a "route" is a topic's partitioner with its lanes. "Held" records
-wait for their topic's metadata. To "settle" a batch is to report its final result.
+wait for their topic's metadata. To "settle" a batch is to report its final result. There are two kinds of windows.
+A lane's `window` has its batches in flight. A broker's "send window" limits the bytes that are buffered for it while it
+throttles the producer; `waiting_sends` has the calls of `send` that wait for room in it.
 
 The dispatcher owns the routes, the streams, the producer id, the timer and all their tasks. Everything runs on one
 event loop. There is no `await` between a check and the action that depends on it.
@@ -131,7 +133,7 @@ class BufferAndFlushWaiters:
         return bool(self._room)
 
     async def room(self) -> None:
-        """Wait for `has_room`."""
+        """Wait until `has_room` is called."""
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._room.append(waiter)
         await waiter
@@ -144,7 +146,7 @@ class BufferAndFlushWaiters:
         self._room.clear()
 
     async def results(self, batches: Iterable[PendingBatch]) -> None:
-        """Wait until all these batches are `settled`."""
+        """Wait until `settled` was called for each of these batches."""
         entry = (dict.fromkeys(batches), asyncio.get_running_loop().create_future())
         if not entry[0]:
             return
@@ -182,7 +184,7 @@ class BatchDispatcher:
         self._windows: dict[str, SendWindow] = {}
         """By broker address: the limit on buffered bytes that applies while the broker throttles the producer."""
         self._full_at_bytes = sys.maxsize
-        """With more than this in the buffer, a send window is full. `_review_windows` estimates it."""
+        """With more than this in the buffer, a send window is full. It is sys.maxsize while no broker throttles."""
         self._config = config
         self._session = session
         self._clock = session.clock
@@ -195,7 +197,7 @@ class BatchDispatcher:
         self.held = MetadataWaitQueue(
             session.metadata, self, session.clock, config.buffer_bytes, config.delivery_timeout_ms
         )
-        self._retrying: dict[PartitionSendQueue, None] = {}
+        self._retrying: dict[PartitionSendQueue, None] = {}  # the lanes that wait for their time to retry
         self._waits = BufferAndFlushWaiters()
         self._waits_of_held = BufferAndFlushWaiters()
         """The waits of held records that found no room when their topic became known."""
@@ -392,7 +394,8 @@ class BatchDispatcher:
         """See ProduceStreamListener."""
         now_ms = self._clock.monotonic_ms()
         self._windows[address].on_wait(now_ms, wait_ms)
-        if self._full_at_bytes == sys.maxsize:  # else the timer comes soon enough
+        # If a limit is in force already, the timer reviews it soon enough.
+        if self._full_at_bytes == sys.maxsize:
             self._review_windows(now_ms)
 
     def unreachable(self) -> None:
@@ -541,7 +544,10 @@ class BatchDispatcher:
             self._arm(lane.window.retry_at_ms)
 
     def _review_windows(self, now_ms: float) -> None:
-        """Let the buffer grow only by the room left in the fullest send window, which counts its own node's batches."""
+        """Set `_full_at_bytes`, so that the buffer may grow only by the room that is left in the fullest send window.
+
+        The room in a window is its size minus the buffered batches for its broker.
+        """
         sizes = ((address, window.review(now_ms)) for address, window in self._windows.items())
         free_bytes = {address: size for address, size in sizes if size is not None}
         for batch in self._accumulator.live if free_bytes else ():
@@ -556,6 +562,7 @@ class BatchDispatcher:
             self.memory_freed()
 
     def _expire(self, now_ms: float) -> None:
+        """Fail the batches whose delivery timeout is over, and look after streams that are silent or unreachable."""
         for lane in dict.fromkeys(batch.lane for batch in self._accumulator.live):
             if not isinstance(lane, PartitionSendQueue):
                 continue
@@ -684,7 +691,7 @@ class BatchDispatcher:
         for route in self._known.values():
             for lane in route.lanes:
                 if lane.window.needs_producer:
-                    user = error.metadata.get("user", "")  # a gateway names none
+                    user = error.metadata.get("user", "")  # missing if a gateway, not a node, has refused
                     self._abort_lane(lane, access_denied(user, "WRITE", route.topic) if user else error)
 
     def _adopted(self) -> None:

@@ -2,7 +2,7 @@
 
 Owns the stream's task and its unanswered "attempts". An attempt is one transmission of a batch. It ends either with an
 answer or as `lost`, when the stream broke or the server was silent for too long. Attempts are sent only on a connected
-channel. A "lane" is one partition's queue of batches.
+channel. A "lane" is one partition's queue of batches; it is "marked" when it may have something to send.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ from penstock.v1 import producer_service_pb2 as pb
 
 PRODUCE = "/penstock.v1.ProducerService/Produce"
 _BATCHES = b"\x1a"  # tag of ProduceRequest.batches
-_BATCH = b"2"  # tag of PartitionBatch.batch
+_BATCH = b"2"  # 0x32, the tag of PartitionBatch.batch
 NOTHING_READ = -1
 """The result of `last_read` if the leader has read no batch."""
 MAX_REQUEST_BYTES = 2 * 1024 * 1024
@@ -90,11 +90,13 @@ def last_read(error: PenstockError, *, was_served: bool) -> int | None:
     `error` ended the stream. `was_served` says whether something had arrived on it before. Later batches have higher
     numbers.
     """
-    if "stream" in error.metadata:  # it was accepted, and ended later
+    if "stream" in error.metadata:  # the leader had accepted the stream, and ended it later
         number = error.metadata.get("last_batch", "")  # older nodes do not say it
         return int(number) if number.isdecimal() else NOTHING_READ if number == "none" else None
+    # A stream that was refused at its start had nothing read. OVERLOADED does not prove such a refusal, because gRPC
+    # also reports an oversized message that way.
     is_refusal = not (was_served or is_unknown(error) or error.reason is Reason.OVERLOADED)
-    return NOTHING_READ if is_refusal else None  # gRPC also reports an oversized message as OVERLOADED
+    return NOTHING_READ if is_refusal else None
 
 
 class PartitionSendQueue(PartitionBatchQueue):
@@ -105,7 +107,7 @@ class PartitionSendQueue(PartitionBatchQueue):
         self.window: InFlightBatchWindow[PendingBatch, pb.BatchAppended | None]
         self.stream: LeaderProduceStream | None = None
         self.leader_epoch = -1
-        self.append_time = False
+        self.append_time = False  # whether the topic's leader sets the timestamps
 
 
 class ProduceStreamListener(Protocol):
@@ -153,7 +155,7 @@ class LeaderProduceStream:
         """The marked lanes, which may have something to send."""
         self._attempts: dict[int, tuple[PartitionSendQueue, float, int]] = {}
         """The unanswered attempts, in order: the lane, when it was sent, and the number of its request."""
-        self._requests = 0
+        self._requests = 0  # the number of the last request
         self._sent_ms = 0.0
         """When the last request was sent."""
         self._unanswered = 0
@@ -167,9 +169,9 @@ class LeaderProduceStream:
         """When the server last reported that a request is queued."""
         self._served = False
         """The server has sent something on the present call."""
-        self._hold: asyncio.TimerHandle | None = None
+        self._hold: asyncio.TimerHandle | None = None  # wakes the writer when HOLD_MS are over
         self._wake = asyncio.Event()
-        self._serving: asyncio.Task[None] | None = None
+        self._serving: asyncio.Task[None] | None = None  # the task that reads the answers
         self._finishing = False
         self._is_disowned = False
         self._finished = asyncio.Event()
@@ -297,6 +299,7 @@ class LeaderProduceStream:
     async def _read(self, call: Any) -> None:
         async for response in call:
             self._served, self._heard_ms = True, self._clock.monotonic_ms()
+            # A response without results is a busy server's sign of life: the request is still in its queue.
             if response.queue_time_ms or not response.results:
                 self._in_line_ms = self._heard_ms
             if response.queue_time_ms or response.throttle_time_ms or not response.results:

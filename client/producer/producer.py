@@ -7,7 +7,7 @@ are sent only within transactions.
 
 Each record gets exactly one result. Its future, its callback or the batch callback gets it. The next `flush` or `close`
 raises the first failure that none of them got. Failures that are never reported are counted in a warning (see
-UnreportedFailures).
+UnreportedFailures). An `occasion` is the text in that warning that says why the producer closed.
 """
 
 import asyncio
@@ -128,18 +128,19 @@ class Producer(RecordSender[V, K]):
             client_id=client_id,
             tracing=tracing,
         )
-        self._writing = serializer_of(key_schema, value_schema)
+        self._writing = serializer_of(key_schema, value_schema)  # None without schemas
         self._waits_for_start = delivery_timeout_ms is not None
         self._bootstrap = parse_bootstrap(bootstrap)
         self._dependencies = ClientDependencies()
         self._wall_ms = self._dependencies.clock.wall_ms
         self._is_open = False
-        self._refusal = not_open("Producer", is_async=True)
+        self._refusal = not_open("Producer", is_async=True)  # what `send` raises; None while it takes records
         self._routes = {}
         self._transactional_id: TransactionManager | None = None
         self._held: exits.ProducerExitHooks | None = None
         """The hooks that run at the process's exit. None in a blocking producer, which has its own."""
         self._loop_end: LoopShutdownTask | None = None
+        """The task that closes the producer when its event loop shuts down. `has_come` says that this has begun."""
 
     async def __aenter__(self) -> Self:
         await self.open()
@@ -204,6 +205,7 @@ class Producer(RecordSender[V, K]):
         self._is_open = True
         self._transactional_id = None
         if not config.is_transactional:
+            # Without schemas, `send` uses the dispatcher's partitioners directly. See RecordSender._writing.
             self._routes, self._refusal = {} if self._writing else self._dispatcher.routes, None
 
     @property
@@ -383,7 +385,10 @@ class Producer(RecordSender[V, K]):
         return has_transaction or self._dispatcher.unsettled_records() > 0
 
     def _give_up(self, why: str, queued: int = 0) -> None:
-        """Warn without the event loop. `queued` counts the records that a blocking producer has not passed on."""
+        """Stop, and warn of the lost records, when the event loop is no longer there to close the producer.
+
+        `queued` counts the records that a blocking producer has not passed on.
+        """
         self._refuse_more()
         self._refusal = other_loop("producer", has_ended=True)
         self._dispatcher.disown()
@@ -393,7 +398,7 @@ class Producer(RecordSender[V, K]):
             self._warn_of_transaction(why)
 
     def _drop_orphan(self) -> None:
-        """Drop the state of an `open` in an event loop that has ended. Raises ClientClosedError if that still runs."""
+        """Reset a producer whose event loop ended while it was open. Raises ClientClosedError in a wrong loop."""
         if self._is_open and self._session.is_orphaned:
             self._give_up("its event loop ended while the producer was open")
             if self._held is not None:
@@ -402,6 +407,7 @@ class Producer(RecordSender[V, K]):
             self._dispatcher.check_loop()
 
     def _disown(self) -> None:
+        """Stop in a forked child: the records and connections belong to the parent process."""
         self._refuse_more()
         self._refusal = made_elsewhere("Producer", os.getppid())
         self._dispatcher.disown()

@@ -1,6 +1,7 @@
 """`send`, `flush` and the other methods for sending records, which Producer and Transaction share.
 
-They put records into the accumulator's batches, and the dispatcher sends those. A "route" is a topic's partitioner.
+They put records into the accumulator's batches, and the dispatcher sends those. A "route" is a topic's partitioner,
+and a "lane" is one partition's queue of batches. The send "window" limits what is buffered for a throttling broker.
 """
 
 import asyncio
@@ -44,7 +45,7 @@ class RecordSender(Generic[V, K]):
         """Make a span for each record. It wraps `send_nowait`, so that producers without tracing pay nothing."""
         if tracing is not None and self._tracing is None:
             self._tracing = tracing
-            self.send_nowait = partial(send_traced, tracing, self.send_nowait)  # type: ignore[method-assign]  # see above
+            self.send_nowait = partial(send_traced, tracing, self.send_nowait)  # type: ignore[method-assign]  # on purpose
 
     async def send(
         self,
@@ -77,6 +78,7 @@ class RecordSender(Generic[V, K]):
 
         while True:
             try:
+                # If earlier sends wait for the window, this one queues behind them, to keep the order.
                 if dispatcher.waiting_sends or dispatcher.is_window_full():
                     await dispatcher.wait_for_window(take)
                 else:
@@ -108,7 +110,7 @@ class RecordSender(Generic[V, K]):
         if not future.done():  # a record that was refused has no batch
             if self._writing is not None:
                 key, _ = self._writing.encode(topic, key, None)
-            self.end_linger(topic, key, partition)  # type: ignore[arg-type]  # as below
+            self.end_linger(topic, key, partition)  # type: ignore[arg-type]  # the key is bytes now
         return await future
 
     def send_nowait(  # noqa: PLR0913 - the fields of a record, by keyword
@@ -142,6 +144,7 @@ class RecordSender(Generic[V, K]):
                 self._dispatcher.hold(topic, (value, key, headers, timestamp_ms, partition, on_delivery))  # type: ignore[arg-type]  # they are bytes now
                 return
         try:  # key and value are bytes now, or of a wrong type
+            # The fast path is `batch.add`. If it declines, `append` makes all checks and begins a batch if need be.
             lane = route.sticky if key is None and partition is None else route.lane_of(key, partition, value)  # type: ignore[arg-type]  # bytes
             batch = lane.open
             if batch is None or headers or not batch.add(key, value, timestamp_ms, on_delivery):  # type: ignore[arg-type]  # bytes
@@ -220,6 +223,7 @@ class RecordSender(Generic[V, K]):
             raise
 
     def _open_loop(self) -> asyncio.AbstractEventLoop:
+        """Return the event loop, or raise the refusal if no records are accepted now."""
         if self._refusal is not None:
             raise self._refused()
         return self._loop

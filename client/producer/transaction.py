@@ -1,7 +1,8 @@
 """A producer's transaction as the application uses it: the object of `async with producer.transaction() as tx`.
 
 To "stage" offsets is to add them to the transaction, like Kafka's sendOffsetsToTransaction. A consumer's "part" is its
-TransactionOffsets, and the "scope" is the state of the open transaction.
+TransactionOffsets, through which the transaction stages its offsets or rewinds it. The "scope" is the state of the open
+transaction, an OngoingTransaction. `_id` is the producer's TransactionManager, whose `open` is the current scope.
 """
 
 import asyncio
@@ -95,7 +96,7 @@ class Transaction(RecordSender[V, K]):
     async def _finish(self, kind: object) -> None:
         scope = self._scope
         if scope is None or self._is_aborted:
-            for part in self._staged:  # it may have handed out records since
+            for part in self._staged:  # rewind again: a consumer may have handed out records since the abort
                 part.go_back()
             return
         if kind is not None:
@@ -124,11 +125,12 @@ class Transaction(RecordSender[V, K]):
         """
         scope = self._scope
         if scope is None or self._id.open is not scope:
-            self._open_loop()  # raises
+            self._open_loop()  # raises the error that says why the transaction is not open
             return
         staged_before = len(self._staged)
         part = self._part_of(consumer)  # even after a failure, since the abort must rewind this consumer too
         self._open_loop()
+        # The consumer joins only now, and an earlier abort has not rewound it.
         if len(self._staged) > staged_before and self._id.rewinds.is_due(part):
             text = "the consumer had records of an aborted transaction; it is back at its committed offsets"
             scope.fail(TransactionAbortedError(Reason.TRANSACTION_ABORTED, text, {"cause": text}))
@@ -208,6 +210,7 @@ class Transaction(RecordSender[V, K]):
             for part in self._own:
                 if scope.failure is None:
                     with contextlib.suppress(PenstockError):  # `_stage` has recorded it in the scope
+                        # {} stages nothing more; None stages all that the consumer has handed out.
                         await self._stage(scope, part, {} if part in self._named else None)
         finally:
             with cancelled_afterwards():

@@ -4,6 +4,8 @@ Invariants: at most one transaction is open. The next one begins only after the 
 the producer id and epoch in that answer. The request to end a transaction is repeated unchanged until it is answered: a
 commit for as long as the application waits, an abort until the producer is closed. It runs in a task of its own, so
 cancelling the application's wait does not change it.
+
+`parts` are the TransactionOffsets of the consumers that take part. An abort rewinds them to their committed offsets.
 """
 
 import asyncio
@@ -116,7 +118,7 @@ class TransactionManager:
         """The pauses between attempts to abort."""
         self.cluster = session.connections.cluster
         self.cluster.may_start_afresh = False  # another cluster may have given this producer id to another producer
-        self.cluster.on_gone.append(self._stop)  # so this is called only if the cluster was rolled back
+        self.cluster.on_gone.append(self._stop)  # without switches, only a rollback of the cluster calls this
 
     def _stop(self, why: PenstockError) -> None:
         self._stopped = why
@@ -127,6 +129,7 @@ class TransactionManager:
             try:
                 await self._init()
             except PenstockError as error:
+                # The refusal names a number. A request that repeats it replaces the instance that has the id.
                 takeover = error.metadata.get("takeover", "")
                 if error.reason is not Reason.TRANSACTIONAL_ID_TAKEN or not takeover.isdecimal():
                     raise
@@ -199,7 +202,7 @@ class TransactionManager:
                 await end_tasks([self._ending])
 
     async def _former_ended(self) -> None:
-        """Wait for the end of the former transaction. Raises the error of an attempt that began meanwhile."""
+        """Wait for the end of the former transaction. If its abort fails, wait for one retry, and raise its error."""
         if self._ending is not None:
             await asyncio.wait([self._ending])
         next_attempt = self._ending

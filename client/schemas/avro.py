@@ -14,12 +14,16 @@ from penstock.protocol.schemas import avro_types as types
 from penstock.protocol.schemas.avro_parsing import AvroSchemaParser, FieldDefaultChecker
 
 # ---- Parses schemas for fastavro, including those that the registry accepts and fastavro's own parser rejects.
+#
+# A "form" is a schema or a part of one, in the shape that `fastavro.parse_schema` returns. `used` are the schemas that
+# the root schema refers to.
 
 _RECORDS = ("record", "error")
 _INSIDE = {"array": "items", "map": "values"}
 _WRONG_SHAPE = (ValueError, LookupError, TypeError, AttributeError)
 _UNCHANGED = {"type": "enum", "name": "(default)", "symbols": []}
-"""A type that matches no writer and keeps a default as it is. fastavro reads a union's default by its first branch."""
+"""A dummy first branch for a reader's union whose default is of a later branch. fastavro would convert the default to
+the type of the first branch. This type leaves it as it is, and matches no type of a writer."""
 
 
 def parse(schema: SchemaText, defaults_for: Literal["writing", "reading"] | None = None) -> Any:
@@ -64,12 +68,13 @@ class _FastavroForm:
     def __init__(self, used: list[Any], root: Any, *, is_reader: bool) -> None:
         self._is_reader = is_reader
         self._named: dict[str, Any] = {}
-        marks = root if isinstance(root, dict) else {}  # the application may have had fastavro parse it
-        self._written = {name: (one, "") for name, one in marks.get("__named_schemas", {}).items()}
+        # If the application has had fastavro parse the schema, its named types are under "__named_schemas".
+        attributes = root if isinstance(root, dict) else {}
+        self._written = {name: (one, "") for name, one in attributes.get("__named_schemas", {}).items()}
         """Each named type as it was written, with the namespace around it."""
         self._of(used, "")
-        self._named.clear()  # the first use of a referenced type defines it
-        self.root = self._of(root["type"] if marks.keys() == {"type"} else root, "")
+        self._named.clear()  # the line above only fills `_written`; a type is defined where the root first uses it
+        self.root = self._of(root["type"] if attributes.keys() == {"type"} else root, "")
 
     def marked(self, form: Any) -> Any:
         """Return a whole schema with the marks that keep fastavro from parsing it again."""
@@ -78,6 +83,7 @@ class _FastavroForm:
         return {**form, "__fastavro_parsed": True, "__named_schemas": self._named} if isinstance(form, dict) else form
 
     def _of(self, schema: Any, namespace: str) -> Any:
+        """Return the form of a schema. A named type is written out at its first use, and is only a name later."""
         if isinstance(schema, list):
             return [self._of(branch, namespace) for branch in schema]
         kind = schema if isinstance(schema, str) else schema["type"]
@@ -107,6 +113,7 @@ class _FastavroForm:
             field["default"] = value
 
     def _value(self, form: Any, value: Any, must_fit: bool) -> Any:
+        """Convert a default from JSON. With `must_fit`, one of another type raises, so a union can try each branch."""
         if isinstance(form, list):
             return self._value_in_union(form, value, must_fit)
         form = self._named.get(form, {"type": form}) if isinstance(form, str) else form
@@ -174,7 +181,7 @@ class AvroCodec:
         self.schema = schema
         self._dump, self._load = dump, load
         self._parsed, self._reader = parse(schema, "writing"), parse(schema, "reading")
-        self._needs_check = needs_check(self._parsed)
+        self._needs_check = needs_check(self._parsed)  # whether a value could exceed a limit of avro_limits
 
     def encode(self, value: Any) -> bytes:
         """See SchemaCodec."""
@@ -195,7 +202,8 @@ class AvroCodec:
         """See SchemaCodec."""
         if written.format != "avro":
             raise ValueError(f"it was written with {written.format.upper()}, and the consumer's schema is AVRO")
-        writer = parse(written)  # resolved against itself, ["double", "long"] would make a double of each long
+        writer = parse(written)
+        # Equal schemas skip schema resolution, which would turn each long of a union ["double", "long"] into a double.
         is_same = written == self.schema or writer == parse(self.schema)
         return decoder(writer, None if is_same else self._reader, self._load)
 

@@ -4,6 +4,9 @@ A field that the schema declares gets the declared type, and a value that contra
 are inferred from the values. Arrow's parser reads the values if they fit the type that is known so far; otherwise
 Python's does, and the type is widened. Arrow's own inference is never used: it would mistake strings for timestamps,
 and create any number of columns.
+
+To "widen" a type is to make it hold the new values too; TEXT holds anything, as JSON text. Arrow's null type (_NULL)
+stands for a type that is not declared or not known yet. `kind` is an Arrow type.
 """
 
 import json
@@ -43,7 +46,7 @@ class JsonDecoder:
         self.type = self._declared
 
     def decode(self, values: list[bytes]) -> pa.Array:
-        """See Decoder."""
+        """See rows.Decoder."""
         kind = self._type_for([json.loads(value) for value in values[:SAMPLE_VALUES]])
         try:
             array = _parsed_by_arrow(values, kind)
@@ -61,7 +64,7 @@ class JsonDecoder:
         return array
 
     def check(self, value: bytes) -> None:
-        """See Decoder."""
+        """See rows.Decoder."""
         fitted(json.loads(value), self._declared)
 
     def _type_for(self, values: list[Any]) -> pa.DataType:
@@ -69,7 +72,7 @@ class JsonDecoder:
 
 
 def _parsed_by_arrow(values: list[bytes], kind: pa.DataType) -> pa.Array:
-    """Parse each value as the field of an object, so that one that is not whole cannot join the next one."""
+    """Parse all values in one call. Each is wrapped as {"v": ...}, so that a truncated one cannot run into the next."""
     data = b'{"v":%b}' % b'}\n{"v":'.join(values)
     reading = pa.json.ReadOptions(use_threads=False, block_size=len(data) + 1)
     parsing = pa.json.ParseOptions(pa.schema({"v": kind}), newlines_in_values=True, unexpected_field_behavior="error")
@@ -155,9 +158,9 @@ def _bounded(kind: pa.DataType, declared: pa.DataType) -> tuple[pa.DataType, int
     known = {} if declared == _NULL else fields_of(declared)
     fields = {field.name: _bounded(field.type, known.get(field.name, _NULL)) for field in kind}
     count = sum(count for _, count in fields.values())
-    for name, (_, own) in sorted(fields.items(), key=lambda one: -one[1][1]):  # the largest become text first
-        if count > MAX_INFERRED_FIELDS and own > 1:
-            fields[name], count = (TEXT, 1), count - own + 1
+    for name, (_, field_count) in sorted(fields.items(), key=lambda one: -one[1][1]):  # the largest become text first
+        if count > MAX_INFERRED_FIELDS and field_count > 1:
+            fields[name], count = (TEXT, 1), count - field_count + 1
     return (
         (TEXT, 1) if count > MAX_INFERRED_FIELDS else (pa.struct({name: one[0] for name, one in fields.items()}), count)
     )
@@ -178,17 +181,18 @@ class _SchemaMapper:
         with suppress(LookupError, TypeError):  # an anchor or a relative address leaves the type open
             document = document.uses[name] if name else document
             if (document.text, pointer) in around:
-                return TEXT
+                return TEXT  # the schema is recursive, which an Arrow type cannot be
             if document.text not in self._documents:
                 self._documents[document.text] = json.loads(document.text)
             node = self._documents[document.text]
+            # Follow the JSON Pointer, in which ~1 stands for / and ~0 for ~.
             for step in unquote(pointer).removeprefix("/").split("/") if pointer else ():
                 node = node[int(step) if isinstance(node, list) else step.replace("~1", "/").replace("~0", "~")]
             return self._mapped(node, document, (*around, (document.text, pointer)), depth)
         return _NULL
 
     def _mapped(self, node: Any, document: SchemaText, around: tuple[object, ...], depth: int) -> pa.DataType:
-        self._fields.add()
+        self._fields.add()  # counts towards the limit on the size of a schema
         if not isinstance(node, dict):
             return _NULL
         if depth >= MAX_DEPTH:
@@ -201,7 +205,7 @@ class _SchemaMapper:
             kinds.append(self.referenced(document, node["$ref"], around, depth))
         branches = [one for word in ("allOf", "anyOf", "oneOf") for one in node.get(word, ())]
         kinds += [self._mapped(one, document, around, depth) for one in branches]
-        kinds.append(_inferred(node.get("enum", []), _NULL, MAX_DEPTH))
+        kinds.append(_inferred(node.get("enum", []), _NULL, MAX_DEPTH))  # MAX_DEPTH: objects and lists become text
         return reduce(widened, kinds)
 
     def _named(

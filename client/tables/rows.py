@@ -2,7 +2,10 @@
 
 Keys and values are grouped by their schema, and each group is decoded in one call. A key or value that cannot be
 decoded is kept as bytes, with the reason. The columns start as the union of all registered schema versions, and then
-only widen.
+only widen: they gain fields or get a more general type.
+
+A "frame" is the prefix of data that has a schema: a 0 byte, the schema's id, and for Protobuf the "path" to the message
+type in its file.
 """
 
 import logging
@@ -33,8 +36,10 @@ MAX_UNKNOWN_SCHEMAS = 1_000
 MAX_ERROR_BYTES = 200
 _HEADERS = pa.list_(pa.struct({"key": TEXT, "value": pa.binary()}))
 _OWN_NAME = re.compile(r"_(partition|offset|time|key|value|headers|tombstone|schema_id|raw|raw_key|error)_*", re.I)
+"""The names of the table's own columns. A field of a value with such a name gets another _ at its end."""
 _BEGINS_AN_OBJECT = re.compile(rb"(\xef\xbb\xbf)?\s*(\{|\s$)")
-_FIRST_MESSAGE = b"\0"
+"""Matches the first bytes of what may be a JSON object: { after an optional byte-order mark, or only blanks so far."""
+_FIRST_MESSAGE = b"\0"  # the path to the first message type of a file
 _LOG = logging.getLogger("penstock.client")
 
 _Part: TypeAlias = tuple[list[int], pa.Array]
@@ -71,6 +76,7 @@ class _Group(NamedTuple):
 
     decoder: Decoder
     start: int
+    """Where the data begins in each key or value, after the frame."""
     schema_id: int | None
     rows: list[int]
 
@@ -95,9 +101,9 @@ class _ColumnDecoder:
         if data_format in ("auto", "json"):
             self._plain = JsonDecoder()
         self._has_frames = data_format in ("auto", "schema")
-        self._versions = versions if self._has_frames else ()
+        self._versions = versions if self._has_frames else ()  # the schema ids of the subject's versions
         self._schemas = {schema_id: fetch(schema_id) for schema_id in self._versions}
-        self._unknown = 0
+        self._unknown = 0  # how many ids the registry did not know
         self._decoders: dict[tuple[int, bytes], Decoder] = {}
         self._type = pa.null() if self._has_frames else self._shaped(pa.nulls(0, self._plain.type)).type
         self._add_versions(None)
@@ -119,17 +125,17 @@ class _ColumnDecoder:
         if not self._has_frames:
             yield _Group(self._plain, 0, None, present)
             return
-        objects = []
+        json_rows = []
         for head, rows in _grouped(values, present, itemgetter(slice(HEAD_BYTES))).items():
             if len(head) == HEAD_BYTES and head[0] == 0:
                 yield from self._groups_of_schema(id_of(head), values, rows, errors)
             elif self._format == "auto" and _BEGINS_AN_OBJECT.match(head):
-                objects += rows
+                json_rows += rows
             else:
                 why = "it has no schema and is no JSON object" if self._format == "auto" else "it has no schema"
                 errors.update(dict.fromkeys(rows, why))
-        if objects:
-            yield _Group(self._plain, 0, None, sorted(objects))
+        if json_rows:
+            yield _Group(self._plain, 0, None, sorted(json_rows))
 
     def _groups_of_schema(
         self, schema_id: int, values: list[Any], rows: list[int], errors: dict[int, str]
@@ -233,7 +239,8 @@ def _at(values: list[Any], rows: list[int]) -> list[bytes]:
 def _grouped(values: list[Any], rows: list[int], prefix_of: Callable[[bytes], bytes]) -> Mapping[bytes, list[int]]:
     """Group the rows by a prefix of their values."""
     data = _at(values, rows)
-    if data and (prefix := prefix_of(min(data))) and prefix == prefix_of(max(data)):  # then all between have it too
+    # A shortcut: if the smallest and the largest value share a prefix, all values have it.
+    if data and (prefix := prefix_of(min(data))) and prefix == prefix_of(max(data)):
         return {prefix: rows}
     groups = defaultdict(list)
     for row, prefix in zip(rows, map(prefix_of, data), strict=True):

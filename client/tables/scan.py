@@ -2,6 +2,8 @@
 
 The end offsets are fixed when the scan opens. Each chunk carries offsets that lie after its last record and before the
 next chunk's first one, so a scan that starts from them misses no record and repeats none.
+
+A "bound" is the `since` or `until` of the range: one position for all partitions, or a dict of offsets by partition.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -20,12 +22,13 @@ from penstock.client.tables.options import Bootstrap, ParsedBound, TableConfig
 from penstock.protocol.reasons import Reason
 
 Offsets: TypeAlias = dict[int, CommitPoint]
+"""By partition number: the next offset to read, with the leader epoch of the record before it, if known."""
 Chunk: TypeAlias = tuple[list[Record], Offsets]
 POLL_TIMEOUT_S = 0.2
 
 
 def chunked(steps: Iterable[Chunk], starts: Offsets, config: TableConfig) -> Iterator[Chunk]:
-    """Gather steps into chunks of the configured size. Each step has records, and the offsets that change after it."""
+    """Regroup records into chunks of the configured size. A step is one batch's records, and the offsets after it."""
     chunk: list[Record] = []
     offsets, size = dict(starts), 0
     for records, after in steps:
@@ -115,7 +118,7 @@ class TopicScan:
             bootstrap,
             isolation="read_committed",
             rack=config.rack,
-            start="earliest" if config.on_deleted == "skip" else None,
+            start="earliest" if config.on_deleted == "skip" else None,  # where to go on if records were deleted
             request_timeout_ms=config.request_timeout_ms,
             credentials=config.credentials,
             address_map=config.address_map,
@@ -172,7 +175,8 @@ class TopicScan:
                 yield within(batch.to_records(), end, self._since, self._until), {batch.partition: after}
                 if after.offset >= end:
                     del unread[partition]
-        yield [], {one.partition: CommitPoint(end) for one, end in unread.items()}  # their last records were deleted
+        # No batch reached the end of these partitions, because their last records were deleted.
+        yield [], {one.partition: CommitPoint(end) for one, end in unread.items()}
 
     def _batches(self) -> Iterator[FetchedBatch]:
         timeout_ms = self._consumer.config.request_timeout_ms
