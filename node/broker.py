@@ -4,6 +4,10 @@ Owns only the order in which they start and stop. At the start, the durable stat
 services on the listeners. Nothing is served until the node's session (its registration with the controller) allows it.
 At the stop, leaderships move away, then the listeners close, then the store's writer finishes its queue. If the disk
 fails, the process ends at once, because nobody knows then what is durable.
+
+Each run of the process draws a random "start id". The store keeps the recent ones and the node registers with them, so
+that the controller can tell a restart from a store that was put back to an older state (rule 27). The "view" is this
+node's copy of the cluster's metadata. The store's "room" is its disk space.
 Rule numbers refer to docs/replication-rules.md.
 """
 
@@ -112,11 +116,11 @@ class Broker:
         self._stopping = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         self._first_served_s: float | None = None  # when the node first served, with current metadata
-        self._to_compact = False
+        self._to_compact = False  # whether the node stops in order to compact its store
         self._is_writing = False
         self.clock_trust = ClockSkewDetector()
-        self._commit = self._platform.commit()
-        self._reported_state = DiskSpaceState.OK
+        self._commit = self._platform.commit()  # the Git commit of this build
+        self._reported_state = DiskSpaceState.OK  # the store's state that last caused a heartbeat
 
     async def run(self) -> bool:
         """Start, serve until SIGTERM, SIGINT or `stop`, and stop. Raises BrokerStartError, StorageError, JournalError.
@@ -191,6 +195,7 @@ class Broker:
         config, platform = self.config, self._platform
         self._store, committer = await platform.in_thread(partial(platform.open_store, config))
         stack.callback(self._store.close)
+        # The clean shutdown file. It says whether the earlier runs ended with all appends durable.
         self._clean = platform.clean_mark(config, self._store.durability, self._store.start_ids())
         self._start_id = platform.unique_bytes()
         (recorded,) = committer.commit([RecordStart(self._start_id)])  # rule 27: durable before it is sent
@@ -253,6 +258,7 @@ class Broker:
         return None if node is None else str(node.peer_address)
 
     def _registered_start(self, node_id: int) -> bytes:
+        """Return the start id with which a node has registered, or b"" unless this node's metadata is current."""
         node = self._view.image.nodes.get(node_id)
         return node.start_id if node and self._first_served_s is not None and self._session.serving else b""
 
@@ -268,6 +274,7 @@ class Broker:
 
     def _compose(self, stack: contextlib.AsyncExitStack) -> None:
         config, limits, platform = self.config, self.config.limits, self._platform
+        # Three sets of channels: for small calls, for forwarded writes of records, and for reads of records.
         self._peers, write_channels, read_channels = (
             self._new_channels(stack, options) for options in ((), FOR_RECORDS, ())
         )
@@ -442,6 +449,7 @@ class Broker:
             await self._own_client.report_unreachable(node_id, REPORT_TIMEOUT_S)
 
     async def _refuses(self, node_id: int) -> bool:
+        """Return whether no server runs at the node's peer address."""
         peer = self._find_peer(node_id)
         return peer is not None and await self._platform.refuses(peer.endpoint)
 
@@ -511,6 +519,7 @@ class Broker:
             raise BrokerStartError(str(error)) from error
 
     def _watch(self) -> HealthSubsystem:
+        """Make the part that watches this node's health."""
         dependencies = HealthSubsystemDependencies(
             config=self.config,
             platform=self._platform,
@@ -654,18 +663,21 @@ class Broker:
         await PeriodicTaskRunner(steps).run(TICK_MS, monotonic_ms)
 
     def _watch_links(self, now_ms: int) -> None:
+        """Probe the other nodes, and exchange metadata versions and fitness with them (rules 69, 71)."""
         image, table = self._view.image, self._links.table
         table.metadata_version = image.version
         self._session.hear_version(table.confirmed_version())
+        # Why this node cannot do its work (a slow disk, or lagging metadata), or "" if it can.
         unfit = self._node_health.vitals.disk.unfit(table.timeout_ms) or self._session.lag
         self._links.tick((image.nodes or self.config.voters).keys() - {self.config.node_id}, unfit, now_ms)
-        self._replicas.unfit = frozenset(() if unfit else table.unfit_suspects())
+        self._replicas.unfit = frozenset(() if unfit else table.unfit_suspects())  # an unfit node blames no others
 
     def _reset_reported_state(self) -> None:
         """Report a full store again at once, because each registration resets the store's state in the metadata."""
         self._reported_state = DiskSpaceState.OK
 
     def _check_store(self) -> None:
+        """Send a heartbeat at once if the state of the store's disk space has changed."""
         state = self._store.room.state
         if state is not self._reported_state:
             self._reported_state = state

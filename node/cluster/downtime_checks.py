@@ -1,6 +1,9 @@
 """Checks whether a node, or all nodes of a machine, may be taken offline for a while, as in a rolling restart.
 
 An "objection" is a sentence for the operator that says why not. This module does no IO.
+
+The ELR (eligible leader replicas, KIP-966) are replicas outside the ISR that have all committed records. `info.copies`
+counts replicas as min_insync_replicas does.
 """
 
 from collections.abc import Collection, Iterator
@@ -61,6 +64,7 @@ def objections(image: MetadataImage, *node_ids: int, faults: KnownFaults = NO_FA
     `single_replica_partitions`.
     """
     gone = {*node_ids, *_absent(image), *faults.unfit}
+    # With faults, an ELR member may have to take over from a leader, so its partitions are checked too.
     needed = _in_sync_on(image, node_ids, elr=faults != NO_FAULTS)
     reasons = [text for topic, info in needed if (text := _objection(topic, info, gone, node_ids, faults))]
     if len(reasons) > SHOWN:
@@ -118,21 +122,23 @@ def _absent(image: MetadataImage) -> set[int]:
 def _objection(
     topic: TopicInfo, info: PartitionInfo, gone: set[int], node_ids: Collection[int], faults: KnownFaults
 ) -> str | None:
-    """Check one partition. A faulty leader may be why others are out of sync; ELR members can go on without it."""
+    """Return the objection for one partition, or None. `gone` has the nodes that would be unavailable."""
     if len(info.replicas) == 1:
         return None
     damaged_on = {one for one in info.replicas if (f"{topic.name}/{info.partition}", str(one)) in faults.damaged}
+    # No intact in-sync replica would be left, and the nodes that go offline have one.
     if damaged_on and set(info.isr) <= gone | damaged_on and set(info.isr) & set(node_ids) - damaged_on:
         return (
             f"{_name(topic, info)} is damaged on {sorted(damaged_on)}, and needs {subject_of(node_ids)} for the repair"
         )
+    # If a faulty leader goes offline, ELR members count too: its fault may be why they are out of sync.
     minimum, is_at_fault = topic.config.min_insync_replicas, info.leader in node_ids and faults.touch([info.leader])
     rest = [member for member in (info.isr + info.elr if is_at_fault else info.isr) if member not in gone]
     if not rest and info.leader not in node_ids and faults.touch(info.isr):
         return f"{_name(topic, info)} may need {subject_of(node_ids)} to take over from its leader"
     if not rest:
         return f"{_name(topic, info)} is in sync only on {subject_of(node_ids)}"
-    if is_at_fault and info.copies(info.isr) < minimum:  # it refuses writes already
+    if is_at_fault and info.copies(info.isr) < minimum:  # the partition refuses writes already
         return None
     if info.copies(rest) < minimum:
         return f"{_name(topic, info)} would be in sync only on {rest}, but needs {minimum} in-sync replicas"

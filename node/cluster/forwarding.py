@@ -44,6 +44,7 @@ class Effect(Enum):
     IDEMPOTENT = "idempotent"
     """The call is retried, because a duplicate does no harm."""
     UNREPEATABLE = "unrepeatable"
+    """A duplicate could do harm. The call is retried only if it certainly had no effect."""
 
 
 class Owner(NamedTuple):
@@ -70,7 +71,7 @@ def leader_of(topic: TopicInfo, info: PartitionInfo, image: Callable[[], Metadat
         raise PenstockError(
             Reason.LEADER_NOT_AVAILABLE, f"partition {info.partition} of {topic.name!r} has no leader now"
         )
-    return new(Owner, (info.leader, role, is_current, _NO_LEADER))
+    return new(Owner, (info.leader, role, is_current, _NO_LEADER))  # as Owner(...), but faster
 
 
 def coordinator_of(find: Callable[[], Result]) -> Result | Owner:
@@ -126,6 +127,7 @@ class Forwarder:
         self._timers: dict[asyncio.Task[Any], asyncio.TimerHandle] = {}
         """Timers for the attempts whose owners were replaced. An asyncio.timeout for each would slow Publish down."""
         self._news = asyncio.Event()
+        """Set and replaced when an owner may have changed. That ends the pauses between attempts."""
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
         """Check the owners again if topics or nodes have changed."""
@@ -194,7 +196,8 @@ class Forwarder:
             self._attempts[task], is_sent = (owner, LAST_ANSWER_S if effect is Effect.UNREPEATABLE else 0.0), True
             return await answer_of(send(channel, max(0.001, deadline_s - loop_s())))
         except asyncio.CancelledError:
-            if task in self._attempts or task.uncancel():  # the caller was cancelled, not just this attempt
+            # `_give_up` removes the task and cancels it once. Any other cancellation is meant for the caller.
+            if task in self._attempts or task.uncancel():
                 raise
             is_harmless = not is_sent or effect is Effect.NONE
             raise self._error(owner, "was replaced before it answered", is_harmless=is_harmless) from None

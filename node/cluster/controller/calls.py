@@ -4,7 +4,8 @@ A new call needs its rpc in internal/v1/controller.proto, its handler in `Contro
 of `ControllerClient`. The client's method with its types, and that of the service, follow from the row.
 
 The client calls a local controller directly, and another through a `Forwarder`, which decides by the row's `Effect`
-what is sent again. Every call ends by its deadline.
+what is sent again. Every call ends by its deadline. The refusal STALE means that the metadata on which a change was
+based has changed since.
 """
 
 import asyncio
@@ -33,6 +34,7 @@ from penstock.v1 import topic_service_pb2 as v1
 DEFAULT_TIMEOUT_S = 30.0
 """The longest that the service works on a call, also on one without a deadline."""
 _MOVES = frozenset({Reason.NO_CONTROLLER, Reason.OVERLOADED})
+"""The reasons after which a call is tried again, at whichever node is the controller then."""
 
 Request = TypeVar("Request", bound=Message)
 Response = TypeVar("Response", bound=Message)
@@ -247,6 +249,7 @@ class ControllerClient:
         """Make a call. Retry until there is an answer, the deadline has passed, or a retry could do harm."""
         deadline_s = loop_s() + timeout_s
         attempt = partial(self._once, rpc, request, deadline_s)
+        # With `one_attempt`, the time for retries ends now.
         return await self._forwarder.retry(
             attempt, loop_s() if rpc.one_attempt else deadline_s, _MOVES, rpc.effect_of(request)
         )
@@ -269,7 +272,9 @@ class ControllerClient:
         else:
             owner = Owner(leader, "the controller", lambda: self._leader() == leader, Reason.NO_CONTROLLER)
             response = await self._forwarder.call(owner, send, deadline_s, rpc.effect_of(request))
-        if is_in_doubt and rpc.is_refused(response):  # the forwarder reports this as an unknown outcome
+        # An earlier attempt may have been applied, and so have caused this refusal. The forwarder turns the error that
+        # is raised here into an unknown outcome.
+        if is_in_doubt and rpc.is_refused(response):
             raise PenstockError(Reason.INVALID_ARGUMENT, f"the controller has refused a repetition of {rpc.name}")
         return response
 

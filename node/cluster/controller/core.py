@@ -75,14 +75,15 @@ class ControllerCore:
         self.suspects = NO_SUSPECTS
         """The nodes that should not lead, because of broken network links or a slow disk. The shell updates this."""
         self.may_follow_outage = True
-        """Whether all nodes may have just started. The shell sets this."""
+        """Whether this term may follow an outage of the whole cluster, so that all nodes are just starting."""
         self.skips_producer_ids = image.feature_level > 0
-        """True until the term's first block of producer ids, unless the term founds the cluster (rule 15)."""
+        """Whether the next block of producer ids begins after a random gap, in case a rollback has forgotten used ids.
+        This holds for the first block of each term, unless the term founds the cluster (rule 15)."""
         self._registrations_end_ms = now_ms + REGISTRATIONS_MS
         self._first_sessions_end_ms = now_ms + timing.session_timeout_ms
         self._reassignments = ReassignmentTracker()
         self._reports = HeartbeatReports()
-        self.former_starts = FormerIncarnationIds()
+        self.former_starts = FormerIncarnationIds()  # the start ids (one for each run of a node) of ended processes
         self._stopping: dict[int, int] = {}
         """The node_epoch of nodes that want to stop."""
         self._probing: dict[int, NodeSession] = {}
@@ -94,7 +95,7 @@ class ControllerCore:
 
     def decide(self, image: MetadataImage, now_ms: int) -> ControllerDecision:
         """Return what to do now. Nodes that registered with an earlier controller get a new session here."""
-        if image.feature_level == 0:
+        if image.feature_level == 0:  # the cluster is not founded yet
             genesis = pb.Genesis(
                 cluster_id=self._cluster_id, cluster_uuid=self._cluster_uuid, feature_level=SUPPORTED_LEVEL
             )
@@ -142,6 +143,7 @@ class ControllerCore:
         if request.draining:
             self._stopping[node.node_id] = node.node_epoch
             self._leaders.update(image, now_ms, self.suspects)
+            # The node stops when this is 0. So it is 1 until the metadata shows the node as draining.
             answer.leaderships = self._leaders.movable_from(node.node_id) if node.draining else 1
         return answer
 
@@ -179,6 +181,7 @@ class ControllerCore:
         This is False if all nodes have just started, because no log is more trusted than another then.
         """
         known = image.nodes.get(registration.node_id)
+        # The last start id is that of the process which registers now.
         is_new = known is not None and not known.fenced and registration.start_ids[-1:] != [known.start_id]
         return is_new and not self._is_starting(now_ms)
 
@@ -232,6 +235,7 @@ class ControllerCore:
         return self.may_follow_outage and now_ms < self._first_sessions_end_ms
 
     def _follow_nodes(self, image: MetadataImage, now_ms: int) -> None:
+        """End the sessions of fenced nodes, and start one for each registration that has none."""
         for node_id, node in image.nodes.items():
             if node.fenced:
                 self._sessions.forget(node_id)

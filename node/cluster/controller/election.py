@@ -14,6 +14,7 @@ ISR, since they would only block appends.
 
 A live leader is replaced if it cannot lead (rule 70): it is a suspect, or its partition is "stalled", that is, stays
 below the minimum ISR though enough replicas live. Electing an ELR member for a stalled partition is a "rescue".
+A "relapse" is a node's failure soon after it got its leaderships back; each one doubles its wait for the next time.
 Rule numbers refer to docs/replication-rules.md.
 """
 
@@ -57,6 +58,7 @@ def choose_leader(
     in_sync = [node_id for node_id in live if node_id in info.isr]
     if in_sync:
         leaving = info.removing
+        # Tuples compare from the left, so the first drawback weighs most.
         cost = {
             node: (is_full(nodes, node), node in avoid, nodes[node].draining, suspects.get(node, 0), node in leaving)
             for node in in_sync
@@ -75,7 +77,7 @@ def choose_leader(
 
 def initial_isr(leader: int, members: Iterable[int], nodes: Mapping[int, NodeInfo]) -> tuple[int, ...]:
     """Return the ISR with which this member starts to lead."""
-    all_stay = is_full(nodes, leader)
+    all_stay = is_full(nodes, leader)  # otherwise members with a full store are left out
     return tuple(sorted(node_id for node_id in members if all_stay or not is_full(nodes, node_id)))
 
 
@@ -112,10 +114,14 @@ def rescuer(
     info: PartitionInfo, elr: Collection[int], minimum: int, nodes: Mapping[int, NodeInfo], suspects: Suspects
 ) -> int | None:
     """Return a member of the ELR that might gather the minimum of in-sync replicas, which the live leader lacks."""
-    able = [node for node in info.replicas if is_live(nodes, node) and not is_full(nodes, node)]
-    limit = suspects.get(info.leader, 0)
-    eligible = [node for node in able if node in elr and not nodes[node].draining and suspects.get(node, 0) <= limit]
-    if not eligible or info.copies(able) < minimum:
+    with_room = [node for node in info.replicas if is_live(nodes, node) and not is_full(nodes, node)]
+    leader_weight = suspects.get(info.leader, 0)
+    eligible = [
+        node
+        for node in with_room
+        if node in elr and not nodes[node].draining and suspects.get(node, 0) <= leader_weight
+    ]
+    if not eligible or info.copies(with_room) < minimum:
         return None
     return min(eligible, key=lambda node: suspects.get(node, 0))
 
@@ -136,6 +142,7 @@ PREFERRED_PAUSE_MS = 1_000
 STALL_MS = 9_000
 """How long a partition may stay below its minimum ISR, by default, before another eligible replica tries to lead."""
 MOST_RESCUE_DOUBLINGS = 6
+"""The wait before a rescue doubles with each one that did not help, at most this many times."""
 MOST_DOUBLINGS = 9
 """The maximum number of doublings of the delay after which a preferred leader leads again."""
 STALL_RELAPSES = 4
@@ -145,6 +152,7 @@ FORGIVEN_DELAYS = 30
 """A node's relapses are forgotten once it has led for this many such delays."""
 
 Key = tuple[bytes, int]
+"""A partition: its topic id and its number."""
 
 
 class PendingElectionTracker:
@@ -163,7 +171,7 @@ class PendingElectionTracker:
         self._rescues: dict[Key, int] = {}
         """How many leaders a partition has tried without success since it last had its minimum ISR."""
         self._short_since: dict[Key, int] = {}
-        """Partitions that have an ELR, and since which version of the metadata."""
+        """Partitions below their minimum ISR (they have an ELR), and since which version of the metadata."""
         self._started: dict[int, int] = {}
         """The first node_epoch of each node's present process, if the process started in this controller's term."""
         self._relapses: defaultdict[int, Relapses] = defaultdict(
@@ -244,15 +252,19 @@ class PendingElectionTracker:
 
     def _look_at(self, key: Key, info: PartitionInfo, now_ms: int) -> None:
         # A new controller looks at all partitions, and nearly all have a fit leader that is also the preferred one.
-        is_settled = info.leader == info.replicas[0] and info.leader in self._fit and not info.target
-        if not is_settled and needs_leader(info, self._image.nodes):
+        needs_nothing = info.leader == info.replicas[0] and info.leader in self._fit and not info.target
+        if not needs_nothing and needs_leader(info, self._image.nodes):
             self._leaderless.add(key)
         else:
             self._leaderless.discard(key)
-        if not is_settled and (better := better_leader(info, self._image.nodes, self._suspects)) is not None:
-            if self._started and self._is_outranked(key, better):  # a suspect may not have seen a restarted node's log
-                by_age = replace(info, replicas=tuple(sorted(info.replicas, key=lambda one: self._started.get(one, 0))))
-                better = better_leader(by_age, self._image.nodes, self._suspects) or better
+        if not needs_nothing and (better := better_leader(info, self._image.nodes, self._suspects)) is not None:
+            # A suspect leader may not have checked the log of a node that has restarted. So among equally good
+            # successors, prefer the one whose process has run longest.
+            if self._started and self._is_outranked(key, better):
+                oldest_process_first = replace(
+                    info, replicas=tuple(sorted(info.replicas, key=lambda one: self._started.get(one, 0)))
+                )
+                better = better_leader(oldest_process_first, self._image.nodes, self._suspects) or better
             since_ms, previous_choice = self._movable.get(key, (now_ms, better))
             self._movable[key] = (since_ms if previous_choice == better else now_ms, better)
         else:
@@ -272,6 +284,7 @@ class PendingElectionTracker:
             self._short_since.pop(key, None)
             return
         version, image = self._short_since.setdefault(key, self._image.version), self._image
+        # A node_epoch is the metadata version of a registration, so it can be compared with `version`.
         trusted = tuple(one for one in info.elr if self._started.get(one, 0) < version or self._is_outranked(key, one))
         minimum = image.topics[key[0]].config.min_insync_replicas
         node = None if key in self._leaderless else rescuer(info, trusted, minimum, image.nodes, self._suspects)
@@ -282,6 +295,7 @@ class PendingElectionTracker:
         return self._image.topics[key[0]].partitions[key[1]]
 
     def _is_outranked(self, key: Key, by: int) -> bool:
+        """Return whether the partition's leader is a worse suspect than the node `by`."""
         return self._suspects.get(self._info(key).leader, 0) > self._suspects.get(by, 0)
 
     def _gives_way(self, key: Key) -> bool:

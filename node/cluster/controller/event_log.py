@@ -106,7 +106,7 @@ def _of_mirror(topic: TopicInfo, mirror: str) -> str:
     setting = MirrorSetting.parse(mirror)
     if setting.is_closing:
         return f"the promotion of topic {topic.name!r} has begun"
-    if setting.token:
+    if setting.token:  # the fencing token of the mirror process that may write
         return f"a mirror has taken topic {topic.name!r}: earlier ones can no longer write to it"
     return f"topic {topic.name!r} is free for a mirror to take"
 
@@ -138,9 +138,11 @@ def _in_sync(changes: Sequence[pb.IsrChange], before: MetadataImage) -> Iterator
     behind: dict[int, list[pb.IsrChange]] = {}
     lost: dict[int, list[pb.IsrChange]] = {}
     for change in changes:
-        for member in change.node_epochs:
+        for member in change.node_epochs:  # it lists only the added members
             joined.setdefault(member.node_id, []).append(change)
         info = before.partition(change.topic_id, change.partition)
+        # The former ISR is known only if `before` has the state that the change was based on. Otherwise, only the
+        # members in `lost`, which were removed for having lost records, can be named.
         is_known = info is not None and info.partition_epoch == change.partition_epoch
         for node_id in info.isr if info is not None and is_known else change.lost:
             if node_id not in change.isr:

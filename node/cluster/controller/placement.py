@@ -9,6 +9,9 @@ starts at `seed`, so that small topics do not all start at the same node.
 Invariant: no two replicas of a partition are on one machine. If there are fewer live machines than replicas, each
 partition has one on every live machine, and the others on machines that are down. Those catch up when they are back,
 and then get the leaderships that they would have had from the start.
+
+In the names below, a node is "behind" a leader if it is the second replica of that leader's partition, and "beside" a
+replica if it is in the same partition.
 """
 
 from collections import Counter
@@ -124,11 +127,13 @@ class _ReplicaPlacer:
     """The placement of one topic's new partitions, one after another."""
 
     racks: Mapping[int, str]
+    """The nodes to place replicas on, with their racks."""
     absent: Mapping[int, str]
     """The nodes that are down or stopping, with their racks. They get the replicas that do not fit on the others."""
     seed: int
     topic: ReplicaCountsByNode
     cluster: ReplicaCountsByNode
+    """The replica counts of the whole cluster; `topic` has those of this topic alone. Both grow with each placement."""
     topology: ClusterTopology
 
     def __post_init__(self) -> None:
@@ -148,7 +153,7 @@ class _ReplicaPlacer:
             self._behind[leader] = {node: self._cost_behind(leader, node) for node in self._all}
         chosen, costs = [leader], list(map(add, self._as_follower.values(), self._behind[leader].values()))
         while len(chosen) < replication_factor:
-            costs = list(map(add, costs, self._costs_beside(chosen[-1])))
+            costs = list(map(add, costs, self._costs_beside(chosen[-1])))  # penalize the last choice's machine and rack
             chosen.append(min(order, key=dict(zip(self._all, costs, strict=True)).__getitem__))
         self.topic.add_replicas(chosen)
         self.cluster.add_replicas(chosen)
@@ -160,11 +165,15 @@ class _ReplicaPlacer:
     def _nodes(self, index: int, replication_factor: int) -> list[int]:
         """Return the nodes to choose from: all live ones, and an absent one for each replica beyond their machines."""
         nodes = _rotated(list(self.racks), self.seed + index)
-        free = _rotated(list(self.absent), self.seed + index)
+        absent_candidates = _rotated(list(self.absent), self.seed + index)
         for _ in range(self._live_machines, replication_factor):
-            used = Counter({self.topology.machines.get(node, node): self._rack(node) for node in nodes}.values())
-            free = self.topology.on_other_machines(free, nodes)
-            nodes.append(min(free, key=lambda node: (used[self._rack(node)], self.topic.replicas[node])))
+            machines_by_rack = Counter(
+                {self.topology.machines.get(node, node): self._rack(node) for node in nodes}.values()
+            )
+            absent_candidates = self.topology.on_other_machines(absent_candidates, nodes)
+            nodes.append(
+                min(absent_candidates, key=lambda node: (machines_by_rack[self._rack(node)], self.topic.replicas[node]))
+            )
         return nodes
 
     def _rack(self, node: int) -> str:

@@ -120,7 +120,7 @@ def _machine_count(image: MetadataImage) -> int:
 
 
 def factor_of(topic: TopicInfo) -> int:
-    """Return the smallest number of replicas, whether a running reassignment is completed or cancelled."""
+    """Return the lowest replica count of the topic's partitions, before (`original`) or after (`settled`) a move."""
     return min(min(len(info.settled), len(info.original)) for info in topic.partitions)
 
 
@@ -268,7 +268,7 @@ def setting_values(config: TopicConfig) -> dict[str, object]:
 def requested_settings(
     topic: TopicInfo | None, asked: v1.TopicConfig, reset: Sequence[str] = ()
 ) -> tuple[dict[str, object], dict[str, object]]:
-    """Return the present settings of a topic, if it is known, and those that a request names, if they are valid."""
+    """For the audit log: return a topic's present settings, and those that a request names. Both empty if invalid."""
     factor = DEFAULT_REPLICATION_FACTOR if topic is None else factor_of(topic)
     present = topic_config.defaults(factor) if topic is None else topic.config
     named_fields = {*reset, *(field.name for field, _ in asked.ListFields())}
@@ -304,7 +304,7 @@ def plan_add(image: MetadataImage, request: v1.AddPartitionsRequest, seed: int) 
     command = pb.MetadataCommand(
         add_partitions=pb.AddPartitions(topic_id=topic.topic_id, present_partitions=present, partitions=placements)
     )
-    if topic.config.mirror:  # the setting may change before the command is applied
+    if topic.config.mirror:  # with config_epoch, the command is refused if the `mirror` setting changes meanwhile
         command.add_partitions.config_epoch, command.feature_level = topic.config_epoch, MIRROR_LEVEL
     partitions = topic.partitions + preview(image, placements, present)
     larger = TopicInfo(topic.topic_id, topic.name, topic.config, partitions, topic.internal, topic.config_epoch)
@@ -396,6 +396,7 @@ class NewTopicRandomValues(NamedTuple):
 
     topic_id: bytes
     placement: int
+    """The seed for the placement of its replicas."""
 
 
 def plan_internal(

@@ -6,6 +6,9 @@ Each probe and each answer carries its sender's report. So one working direction
 found, and a node that nobody can call learns that it is at fault. Where both directions are dead, a third node passes
 reports on. A link counts as broken only while both of its nodes are known to run: a node that has ended, is frozen or
 has just started is handled by its session timeout instead. Times are monotonic ms.
+
+`shell` keeps one probe's connection to each peer open (the "held" connection), to see whether connections last. A
+"break" is a held connection that closed early. A "round" is the time within which all nodes notice a change.
 Rule numbers refer to docs/replication-rules.md.
 """
 
@@ -62,11 +65,11 @@ class LinkTable:
         self.node_id = node_id
         self.timeout_ms = session_timeout_ms
         """The timeout of a probe. A link is broken when its probes have failed for this long."""
-        self.metadata_version = 0
+        self.metadata_version = 0  # the version that this node has applied, for its report
         self._peers: frozenset[int] = frozenset()
         self._running = _Span(now_ms, now_ms)
         self._unfit: _Span | None = None
-        self._failing: dict[int, _Span] = {}
+        self._failing: dict[int, _Span] = {}  # by peer: the time in which all probes have failed
         self._breaks: dict[int, int] = {}
         """For each peer, the number of consecutive connections that did not last."""
         self._reports: dict[int, tuple[int, pb.LinkReport]] = {}
@@ -77,6 +80,7 @@ class LinkTable:
     @property
     def interval_ms(self) -> int:
         """The pause between probes of a working link. It grows with the cluster, to bound a node's probe rate."""
+        # Two thirds of the timeout with up to 8 peers. With more, a node sends 12 probes per timeout in all.
         return self.timeout_ms * max(8, len(self._peers)) // 12
 
     @property
@@ -131,6 +135,7 @@ class LinkTable:
         if not failure or peer not in self._peers:
             return previous is not None and previous.last_ms - previous.first_ms >= self.timeout_ms
         span = self._failing[peer] = _Span(previous.first_ms if previous else sent_ms, now_ms, failure[:WHY_CHARACTERS])
+        # The link has just broken if this probe is the one that makes the failures last a whole timeout.
         return (previous.last_ms - previous.first_ms if previous else 0) < self.timeout_ms <= now_ms - span.first_ms
 
     # ---- queries
@@ -213,10 +218,12 @@ class LinkTable:
         return report
 
     def _fresh(self, now_ms: int) -> dict[int, tuple[int, pb.LinkReport]]:
+        """Return the reports of the last two rounds, this node's included, each with the time at which it was made."""
         known = self._reports | {self.node_id: (now_ms, self._report(now_ms))}
         return {node: known[node] for node in sorted(known) if now_ms - known[node][0] <= 2 * self._round_ms}
 
     def _broken(self, now_ms: int) -> list[BrokenLink]:
+        """Return the links whose probes have failed for a whole timeout during which both ends were running."""
         if not self._failing and not any(report.failing for _, report in self._reports.values()):
             return []
         fresh, links = self._fresh(now_ms), []
@@ -224,6 +231,7 @@ class LinkTable:
         for caller, (made_ms, report) in fresh.items():
             for link in report.failing:
                 if link.node_id in runs:
+                    # In a report, `first_ms` and `last_ms` are ages, counted back from when it was made.
                     spans = (_Span(made_ms - link.first_ms, made_ms - link.last_ms), runs[caller], runs[link.node_id])
                     first_ms, last_ms = max(span.first_ms for span in spans), min(span.last_ms for span in spans)
                     if last_ms - first_ms >= self.timeout_ms:
@@ -235,7 +243,9 @@ class LinkTable:
         counts, weights = Counter(node for pair in pairs for node in pair), Counter[int]()
         for one, other in sorted(map(sorted, pairs)):
             weights.update({one: LINK_WEIGHT // counts[other], other: LINK_WEIGHT // counts[one]})
-        if weights:  # a node that has just ended or started has no broken links, and is not the best one
+        # Subtract the best node's weight. Only nodes that run steadily count for that: one that has just ended or
+        # started shows no broken links, and would wrongly seem to be the best.
+        if weights:
             steady_weights = (
                 weights[node]
                 for node, (made_ms, report) in self._fresh(now_ms).items()

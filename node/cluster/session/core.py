@@ -15,7 +15,8 @@ because the other nodes may all be down.
 A node whose metadata stays behind what others have applied would send clients to former leaders. After a session
 timeout it stops serving and sending heartbeats until it has caught up, so it is fenced (rule 71).
 
-A node that is fenced again and again waits ever longer before it registers, unless it is needed (rule 72).
+A node that is fenced again and again waits ever longer before it registers, unless it is needed (rule 72). Each
+such fencing soon after a registration is a "relapse", and the wait is a "rest".
 
 Rule numbers refer to docs/replication-rules.md.
 """
@@ -34,6 +35,7 @@ TIME_WAIT_MS = 3_000
 FORGIVEN_SESSIONS = 10
 """A node's relapses are forgotten once it has been registered for this many session timeouts."""
 LONGEST_PAUSE_SESSIONS = 4
+"""The longest rest, in session timeouts."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,14 +90,14 @@ class BrokerLifecycleCore:
         """The node's latest known registration, perhaps by a former process, or 0 if there is none."""
         self._heard_ms: int | None = None
         """When the latest answered request was sent."""
-        self._sent_ms: int | None = None
-        self._due_ms: int | None = None
-        self._is_urgent = False
+        self._sent_ms: int | None = None  # when the request in flight was sent
+        self._due_ms: int | None = None  # when to send the next request
+        self._is_urgent = False  # whether that one follows the answer at once
         self._in_view: RegistrationInMetadata | None = None
-        """Equals `(node_epoch, True)` if the current registration is fenced, `(node_epoch, False)` if it is not."""
+        """What this node's metadata shows of it: `(node_epoch, True)` is the current registration, fenced."""
         self._time_due_ms: int | None = None
         """While this node waits for the cluster's time: when it gives up."""
-        self._version = 0
+        self._version = 0  # the metadata version that this node has applied
         self._awaited: tuple[int, int] | None = None
         """A version of the metadata that others have applied and this node has not, and when it heard of that."""
         self._relapses = Relapses(FORGIVEN_SESSIONS * session_timeout_ms)
@@ -247,7 +249,7 @@ class BrokerLifecycleCore:
             self._awaited = None
 
     def correct(self, now_ms: int) -> None:
-        """Register again, because the metadata lacks a part of this node's registration and would now accept it."""
+        """Register again, for example to add a setting that the cluster's feature level could not store before."""
         if self.is_registered and self._in_view is not None and self._in_view.node_epoch == self.node_epoch:
             self._register_again(now_ms)
 

@@ -46,8 +46,9 @@ DURABILITIES = {
 }
 """v1.Durability by its name in the configuration file."""
 RegistrationSource = Callable[[], pb.Registration]
-"""Returns the current registration; the start ids change over time."""
+"""Returns the current registration. Its start ids (a random id for each run of the process) change over time."""
 _NOT_REFUSALS = {Reason.NO_CONTROLLER, Reason.OUTCOME_UNKNOWN, Reason.OVERLOADED, Reason.INTERNAL}
+"""Errors that mean that the controller could not answer. Any other means that it rejects this node."""
 
 
 class RaftJournalStatus(Protocol):
@@ -163,7 +164,7 @@ class BrokerLifecycleManager:
         self._core = BrokerLifecycleCore(limits.session_timeout_ms, limits.heartbeat_interval_ms)
         self._announced: tuple[int | None, bool] = (None, False)
         self._logged_refusal = ""
-        self._has_time = False
+        self._has_time = False  # whether an answer has brought the cluster's time
         self._changed = asyncio.Event()
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._unsubscribe: Callable[[], None] = lambda: None
@@ -227,7 +228,7 @@ class BrokerLifecycleManager:
                 while self._core.leaderships != 0:
                     self._core.hurry(self._clock())
                     self._changed.set()
-                    await asyncio.sleep(self._limits.heartbeat_interval_ms / 4000)
+                    await asyncio.sleep(self._limits.heartbeat_interval_ms / 4000)  # a quarter of the interval
         return self._core.leaderships == 0
 
     async def leave(self, timeout_s: float) -> None:
@@ -295,7 +296,7 @@ class BrokerLifecycleManager:
             self._core.on_overtaken(response.present_node_epoch, self._clock())
             return
         self._pass_on_time(response, sent_ms, image)  # before this node serves and sets any timestamp
-        self.hear_version(response.node_epoch)
+        self.hear_version(response.node_epoch)  # a node epoch is the metadata version of the registration
         remark = "" if response.kept_places else " as a new store, without in-sync replicas"
         _log.info("registered with node_epoch %d%s", response.node_epoch, remark)
         for output in self._core.on_registered(response.node_epoch, self._clock(), clocks_pending=not self._has_time):
@@ -322,8 +323,10 @@ class BrokerLifecycleManager:
     def _pass_on_time(
         self, response: controller.RegisterResponse | controller.HeartbeatResponse, sent_ms: int, image: MetadataImage
     ) -> None:
-        """Pass on the cluster's time from a response.
+        """Pass on the cluster's time from a response to the `on_cluster_time` callbacks.
 
+        `wall_time_ms` is the median of the nodes' clocks, or 0 if too few are known. If the clocks disagree or are too
+        few, `median_high_ms`, the later of the middle ones, is used: a timestamp that is too old could lose records.
         `image` is from before the request, so the controller knew all its nodes when it answered.
         """
         now_ms = self._clock()
@@ -336,7 +339,8 @@ class BrokerLifecycleManager:
             cluster_ms = response.wall_time_ms + abs(response.wall_time_ms - own_ms)
         is_final = bool(cluster_ms and response.wall_time_ms)
         cluster_ms = cluster_ms or response.wall_time_ms
-        if cluster_ms and (response.wall_time_ms or not self._has_time):  # a few clocks are better than ours alone
+        # A time from only a few clocks is used until the cluster's time is known: it is better than our clock alone.
+        if cluster_ms and (response.wall_time_ms or not self._has_time):
             # The two flags say that the nodes' clocks do not agree, and that this is the only node.
             self._call(self.on_cluster_time, cluster_ms, at_ms, not is_agreed, len(image.nodes) < 2)
         if is_final:

@@ -22,12 +22,14 @@ FILES_SHARE = 0.8
 STILL_REACHED_PERCENT = 98
 """A limit that was reached is reported as reached until the count falls below this share of it."""
 NAMED_PARTITIONS, FAILING_FILES, HOUR_MS = 20, 3, 3_600_000
+"""At most NAMED_PARTITIONS damaged partitions are reported. Damage in FAILING_FILES files a day means a bad disk."""
 
 
 class HealthCondition(NamedTuple):
     """Something that is wrong with a node."""
 
     reason: str
+    """The code of its kind, such as DISK_SLOW."""
     message: str
     file: str = ""
     """The file that the condition is about, if any."""
@@ -68,7 +70,8 @@ def of_clock(node_id: int, trust: ClockSkewDetector) -> Iterator[HealthCondition
 def of_certificates(node_id: int, files: Iterable[CertificateStatus], now: dt.datetime) -> Iterator[HealthCondition]:
     """Yield conditions for certificates that expire soon, have expired, are unsuitable, or are new and unusable."""
     for status in files:
-        own_path = next(iter(status.validities))
+        own_path = next(iter(status.validities))  # the node's certificate comes first, then the CA's
+        # `further` has the certificates of the chain that not every client needs, by their position in the file.
         for number, (begins, ends) in (status.further or {}).items():
             if _ends_soon(begins, ends, now):
                 name = f"certificate number {number} in {own_path} of broker {node_id}"
@@ -84,9 +87,9 @@ def of_certificates(node_id: int, files: Iterable[CertificateStatus], now: dt.da
                 yield HealthCondition("CERTIFICATE_ENDED", f"{name} {problem}", str(path), is_problem=True)
             elif _ends_soon(begins, ends, now):
                 yield HealthCondition("CERTIFICATE_ENDS", f"{name} ends in {_span(ends - now)}, on {day}", str(path))
-        if status.flaw:
+        if status.flaw:  # why some clients or nodes refuse the certificate in use
             yield HealthCondition("CERTIFICATE_UNSUITABLE", f"on broker {node_id}, {status.flaw}", str(own_path))
-        if status.refusal:
+        if status.refusal:  # why changed files cannot be used
             text = f"broker {node_id} goes on with the certificate that it read before: {status.refusal}"
             yield HealthCondition("CERTIFICATE_UNUSABLE", text, str(own_path))
 

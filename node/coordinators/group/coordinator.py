@@ -3,6 +3,9 @@
 Owns the table of committed offsets, the log writer and the managers of the groups' members. A transaction's offsets are
 "staged" until it ends. Loop thread only.
 
+Groups are of two kinds. `membership` manages those with server-side assignment, whose members are in the cluster's
+metadata and talk on a Join stream. `client_assigned` manages Kafka's classic groups, whose members are in this log.
+
 Invariant, besides those of `internal_log.coordinator`: when a group is deleted, its committed offsets are deleted
 before a new group of that name can see them. Rule numbers refer to docs/replication-rules.md.
 """
@@ -87,6 +90,7 @@ class GroupCoordinatorDependencies:
     pace: LoopWorkBudget = field(default_factory=LoopWorkBudget)
     """The budget of event loop time. Like the following field, it is shared by all coordinators of the node."""
     differences: GroupMetadataDeltaCache = field(default_factory=GroupMetadataDeltaCache)
+    """Finds the groups that differ between two metadata images, once for all coordinators."""
 
 
 class GroupCoordinator(BaseCoordinator):
@@ -104,8 +108,8 @@ class GroupCoordinator(BaseCoordinator):
         super().__init__(partition, leader_epoch)
         self._dependencies = dependencies
         self._log: OffsetsLogWriter | None = None
-        self._deleting: set[str] = set()
-        self._expire_ms = 0
+        self._deleting: set[str] = set()  # groups whose offsets go once the metadata shows their deletion
+        self._expire_ms = 0  # when to check for expired offsets next
         self._expiring: asyncio.Task[None] | None = None
         self._spawn(self._load_and_serve())
 
@@ -120,7 +124,8 @@ class GroupCoordinator(BaseCoordinator):
         table = await self._load_table(load, LOG)
         if table is None:
             return
-        await asyncio.to_thread(self._groups)  # slow the first time only: the groups' partitions are cached
+        await asyncio.to_thread(self._groups)  # fills the cache of which partition each group belongs to
+        # Wait for a turn of the event loop that has time left for this many groups.
         await self._dependencies.pace.admit(len(self._dependencies.image().groups))
         self._start_serving(table)
 
@@ -187,7 +192,8 @@ class GroupCoordinator(BaseCoordinator):
         """See OffsetCommitHandler.commit.
 
         Raises for a commit without a member: UNKNOWN_GROUP if the group was deleted meanwhile, GROUP_IN_TRANSACTION if
-        a transaction has staged offsets for one of the partitions. Sequences put a member's commits in order.
+        a transaction has staged offsets for one of the partitions. A member's commits need no such check: they are
+        ordered by their sequence numbers. `beside_members` accepts a commit without a member while the group has some.
         """
         if not request.member_id:
             self._check_group(request.group_id)
@@ -226,9 +232,9 @@ class GroupCoordinator(BaseCoordinator):
 
         Without a member_id, this creates the group if it does not exist.
         """
-        request, is_checked = self._without_client_assigned_member(request)
+        request, is_client_assigned = self._without_client_assigned_member(request)
         begin = partial(
-            self.commit, beside_members=is_checked, may_be_beyond_end=may_be_beyond_end, may_delete=may_delete
+            self.commit, beside_members=is_client_assigned, may_be_beyond_end=may_be_beyond_end, may_delete=may_delete
         )
         return pb.CommitOffsetsResponse(results=await self._outside_stream(request, begin, may_delete=may_delete))
 
@@ -238,8 +244,8 @@ class GroupCoordinator(BaseCoordinator):
         With `beside_members`, a request without a member_id is accepted even while the group has members.
         """
         check_transaction(request)
-        request, is_checked = self._without_client_assigned_member(request)
-        begin = partial(self._stage, beside_members=beside_members or is_checked)
+        request, is_client_assigned = self._without_client_assigned_member(request)
+        begin = partial(self._stage, beside_members=beside_members or is_client_assigned)
         return pb.StageOffsetsResponse(results=await self._outside_stream(request, begin))
 
     async def copy_offsets(self, request: CopyOffsetsRequest) -> CopyOffsetsResponse:
@@ -402,7 +408,7 @@ class GroupCoordinator(BaseCoordinator):
             return
         self._committer.expire(now_ms)
         self._log.retry()
-        self._log.restate_after_gap(self.partition)
+        self._log.restate_after_gap(self.partition)  # rewrites the table if the log has lost records
         self._staging.tick(now_ms)
         self.client_assigned.tick(now_ms, is_serving=self.membership.is_serving())
         if now_ms >= self._expire_ms and (self._expiring is None or self._expiring.done()):
@@ -416,6 +422,7 @@ class GroupCoordinator(BaseCoordinator):
         now_ms, retention_ms = wall.trusted_ms(), self._dependencies.retention_ms
         if now_ms is None:
             return
+        # A "fence" is a record that keeps late offsets of an ended transaction out of a group (rule 39).
         self._housekeeping.expire_fences(now_ms, self._dependencies.producer_expiry_ms)
         is_crowded = excess(len(self._dependencies.image().groups), MAX_GROUPS) > 0
         deletable, idle_ms = [], min(retention_ms, CROWDED_RETENTION_MS) if is_crowded else retention_ms

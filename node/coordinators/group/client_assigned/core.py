@@ -168,13 +168,13 @@ class ClientAssignedGroupCore:
         self._stored = saved
         """What the log has, or will have after the latest SaveGroupAction."""
         self._takeover: SavedClassicGroup | None = None
-        """The group while the replacement of a static member by a new process is being stored."""
-        self._must_store_takeover = False
+        """The group that is being stored for a "takeover": a new process replaces a static member."""
+        self._must_store_takeover = False  # storing it has failed, so `tick` tries again
         self._open_ms = 0
         """The group waits for more members until then."""
         self._deadline_ms = 0
         """Members that have not joined, or not synced, by this time are removed."""
-        self._is_saving = False
+        self._is_saving = False  # whether the leader's assignment is being stored
 
     # ---- questions
 
@@ -199,6 +199,7 @@ class ClientAssignedGroupCore:
         return bool(instance_id) and self._holder(instance_id) not in {"", member_id}
 
     def _holder(self, instance_id: str) -> str:
+        """Return the member_id of the static member with this instance_id, or ""."""
         requests = (member.request for member in self._members.values())
         return next((one.member_id for one in requests if one.instance_id == instance_id), "")
 
@@ -224,9 +225,8 @@ class ClientAssignedGroupCore:
         if refusal is not None:
             return [JoinOrSyncRefusal(request.member_id, refusal)]
         member = self._members.get(request.member_id)
-        must_assign = (
-            self.phase is ClassicGroupPhase.STABLE and request.member_id == self.leader
-        )  # the leader rejoins to ask for a rebalance
+        # The leader of a stable group rejoins to ask for a rebalance. Any other unchanged member just gets its answer.
+        must_assign = self.phase is ClassicGroupPhase.STABLE and request.member_id == self.leader
         is_same = member is not None and member.request.protocols == request.protocols
         if (
             member is not None
@@ -381,6 +381,7 @@ class ClientAssignedGroupCore:
         return outputs + (self._go_on(now_ms) if timed_out else self._complete_join(now_ms))
 
     def _late(self) -> list[str]:
+        """Return the members that have not yet sent the join or the sync that this phase waits for."""
         if self.phase is ClassicGroupPhase.JOINING:
             return [member_id for member_id, member in self._members.items() if not member.waits]
         if self.phase is ClassicGroupPhase.SYNCING and not self._is_saving:

@@ -22,8 +22,11 @@ from penstock.v1 import group_service_pb2 as pb
 # and members keep their partitions unless the balance requires a move.
 
 Held = dict[str, set[GroupPartition]]
+"""The partitions of each member, while they are being assigned."""
 Previous = Mapping[str, frozenset[GroupPartition]]
+"""The partitions that each member had before."""
 Leaving = frozenset[GroupPartition]
+"""Partitions that their members were already told to give up, so that moving them costs nothing more."""
 
 
 def sticky(
@@ -89,13 +92,13 @@ def _balance(
     in_turn = sorted(free, key=lambda p: (len(subscribers[p.topic_id]), p))
     for topic_id, partitions in groupby(in_turn, key=lambda p: p.topic_id):
         _deal(partitions, subscribers[topic_id], held)
-    topic_counts = {member: Counter(p.topic_id for p in those) for member, those in held.items()}
+    topic_counts = {member: Counter(p.topic_id for p in share) for member, share in held.items()}
     cheap_to_move = {*free, *leaving}
     moved = True
     while moved:  # each move lowers the sum of squared loads, so this ends
         moved = False
-        for topic_id, those in subscribers.items():
-            moved = _even_out(topic_id, those, held, topic_counts, cheap_to_move) or moved
+        for topic_id, topic_members in subscribers.items():
+            moved = _even_out(topic_id, topic_members, held, topic_counts, cheap_to_move) or moved
 
 
 def _deal(partitions: Iterable[GroupPartition], subscribers: Sequence[str], held: Held) -> None:
@@ -239,19 +242,20 @@ class TargetAssignment(NamedTuple):
 def compute_targets(members: Members, catalog: SubscribableTopics) -> TargetAssignment:
     """Return the target of each member.
 
+    A member's `target` is what it will have after the rebalance, and `owned` is what it may read now.
     The sticky assignor keeps the previous targets. A partition without a target stays with its owner. Static members
     are ordered by instance, so a restart moves nothing.
     """
     selects = _selections(catalog)
     assignor = chosen_assignor(member.assignor for member in members.values())
     keys = {member_id: _key(member) for member_id, member in members.items()}
-    claimed = frozenset().union(*(member.target for member in members.values()))
+    targeted = frozenset().union(*(member.target for member in members.values()))
     shares = assign(
         assignor,
         {keys[member_id]: selects(subscription_of(member)) for member_id, member in members.items()},
         catalog.counts,
-        {keys[member_id]: member.target | (member.owned.keys() - claimed) for member_id, member in members.items()},
-        frozenset().union(*(member.owned for member in members.values())) - claimed,
+        {keys[member_id]: member.target | (member.owned.keys() - targeted) for member_id, member in members.items()},
+        frozenset().union(*(member.owned for member in members.values())) - targeted,
     )
     return TargetAssignment(assignor, {member_id: shares[key] for member_id, key in keys.items()})
 

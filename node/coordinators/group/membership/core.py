@@ -9,6 +9,10 @@ change that is proposed to the controller. Times are monotonic milliseconds, exc
 - No partition changes its owner while a commit for it is in flight (rule 31).
 - This is the one place that knows who is in the group. Members with client-side assignment (see
   node/coordinators/group/client_assigned) and other members are never in a group at the same time.
+
+Each member has one Join stream to the coordinator; `stream` is its number. A member's `target` is what it will have
+after the rebalance, and `owned` is what it may read now, each partition with the generation in which it was granted.
+A static member is "returning" if it has announced a restart. The "catalog" has the topics that can be subscribed to.
 """
 
 from collections import Counter
@@ -208,16 +212,16 @@ class ConsumerGroupCore:
         self._limits = limits
         self._catalog = catalog
         self._client_assigned_members = client_assigned_members
-        self._former_names = catalog.names
+        self._former_names = catalog.names  # topic names before the last change, to name deleted topics
         self._topics_changed = True
         self._joins: dict[str, _PendingJoin] = {}
         self._left_early: dict[str, str] = {}
         """Members that left while the change with which they join was in flight, and the cause."""
-        self._updates: dict[str, MembershipRequest] = {}
+        self._updates: dict[str, MembershipRequest] = {}  # by member: its latest subscription and settings
         self._removed = MemberRemovalHistory()
         self._committing = InFlightOffsetCommits()
         self._change = InFlightGroupChange()
-        self._must_exist = False
+        self._must_exist = False  # whether to create the group even without members
         self._is_deleting = False
         self.failure: PenstockError | None = None
         """Why the group could not be created or deleted."""
@@ -330,7 +334,7 @@ class ConsumerGroupCore:
         if member is not None:
             return self._on_rejoin(member, request, stream, now_ms)
         member_id = request.member.member_id
-        if request.generation > 0:
+        if request.generation > 0:  # it claims to be a member, but the metadata no longer has it
             self.check_instance(member_id, request.member.instance_id)
             raise self._not_a_member(member_id)
         if client_assigned_members := self._client_assigned_members():
@@ -364,7 +368,10 @@ class ConsumerGroupCore:
             raise instance_fenced(self.group_id, member_id, holder)
 
     def on_heartbeat(self, member_id: str, polls: int, now_ms: int) -> None:
-        """Take a heartbeat. If this raises UNKNOWN_MEMBER or INSTANCE_FENCED, it must not be acknowledged."""
+        """Take a heartbeat with the member's count of its polls.
+
+        If this raises UNKNOWN_MEMBER or INSTANCE_FENCED, the heartbeat must not be acknowledged.
+        """
         session = self.sessions.get(member_id)
         if session is None or session.removal is not None or session.returning:
             raise self._not_a_member(member_id)
@@ -497,6 +504,7 @@ class ConsumerGroupCore:
         self._former_names, self._catalog = self._catalog.names, catalog
         self._topics_changed = True
         for member in self.group.members.values():
+            # The last test finds a member that still owns partitions outside its target, perhaps of such a topic.
             if member.pattern or not changed.isdisjoint(member.topics) or not member.target.issuperset(member.owned):
                 self.is_dirty = True
                 return
@@ -600,7 +608,8 @@ class ConsumerGroupCore:
         session = self.sessions[member.member_id]
         if session.removal is not None:
             raise self._not_a_member(member.member_id)
-        if client_assigned_members := self._client_assigned_members():  # a change that was given up added this member
+        # A change that this core had given up on may have added the member after client-assigned ones took the group.
+        if client_assigned_members := self._client_assigned_members():
             raise taken_by_client_assigned(self.group_id, client_assigned_members)
         if request.member.instance_id != member.instance_id:
             raise invalid(
