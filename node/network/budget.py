@@ -25,7 +25,7 @@ LOGIN_S = 10.0
 """How long a connection may stay without authenticating."""
 UNAUTHENTICATED_BYTES = 40 << 20
 """The limit on the memory of all unauthenticated connections together."""
-PLAIN_BYTES = 32 << 10
+PLAIN_BYTES = 32 << 10  # the overhead that is counted for an unauthenticated connection without TLS
 TLS_BYTES = 192 << 10
 """The overhead that is counted for an unauthenticated TLS connection. TLS uses half of that, but allocates 256 KiB
 more, which become resident as connections come and go."""
@@ -33,8 +33,8 @@ YOUNG_S = 3.0
 YOUNG_BYTES = UNAUTHENTICATED_BYTES * 2 // 3
 """A handshake waits while unauthenticated connections younger than YOUNG_S take this much. So clients that all connect
 at once do not evict each other."""
-LOOK_AGAIN_S = 0.02
-BEGUN_PER_LOOK = 16
+LOOK_AGAIN_S = 0.02  # how often waiting handshakes are checked for room
+BEGUN_PER_LOOK = 16  # the most handshakes that begin at one such check
 TURN_US = 25_000
 UNAUTHENTICATED_TURN_US = 4_000
 """The work that connections may begin per turn, in estimated microseconds: authenticated ones, and the others."""
@@ -59,8 +59,8 @@ class _TurnBudget:
         self.served_us = 0
         """The work of the connection that left the queue last. A newcomer counts as having done slightly more, or a
         stream of newcomers would starve all others."""
-        self._arrivals = itertools.count()
-        self._is_due = False
+        self._arrivals = itertools.count()  # breaks ties in the heap, in FIFO order
+        self._is_due = False  # whether `_renew`, which refills the budget, is scheduled
 
     def wait(self, done_us: int, resume: Callable[[], None]) -> None:
         heapq.heappush(self.line, (max(done_us, self.served_us + REQUEST_US), next(self._arrivals), resume))
@@ -88,14 +88,14 @@ class NodeBudget:
     def __init__(self) -> None:
         self.turn = _TurnBudget(TURN_US)
         self.small_turn = _TurnBudget(TURN_US)
-        """A separate budget for users' small reads, which would otherwise wait for one large read per connection."""
+        """A separate budget for small socket reads of authenticated clients, so that none waits for large ones."""
         self.unauthenticated_turn = _TurnBudget(UNAUTHENTICATED_TURN_US)
         self.unauthenticated_bytes = 0
         self._unauthenticated: dict[ConnectionAccount, int] = {}
         """The memory that is counted for each unauthenticated connection."""
         self._handshakes: list[tuple[str, asyncio.Future[None]]] = []
         """The waiting handshakes with their addresses, newest last. A timer runs while there are any."""
-        self._by_host = Counter[str]()
+        self._by_host = Counter[str]()  # the memory of the unauthenticated connections of each address
         self._complaints = RateLimitedLogger(_log)
 
     async def begin_tls(
@@ -128,6 +128,7 @@ class NodeBudget:
         return self._handshakes[-1][1]
 
     def _room_for_young(self) -> int:
+        """Return how many more TLS handshakes fit into YOUNG_BYTES."""
         young_since_s = loop_s() - YOUNG_S
         young = sum(size for account, size in self._unauthenticated.items() if account.since_s > young_since_s)
         return (YOUNG_BYTES - young) // TLS_BYTES
@@ -183,7 +184,7 @@ class ConnectionAccount:
         self._budget, self._turn = budget, budget.turn
         self._is_tls = transport is None or transport.get_extra_info("sslcontext") is not None
         self._transport = transport
-        self._done_us = self._held = 0
+        self._done_us = self._held = 0  # its work so far, by which the queue is ordered; the bytes given to `hold`
         self._login: asyncio.TimerHandle | None = None
         """Set while the connection's memory counts."""
         self._limit_reads(is_limited=False)
@@ -246,7 +247,7 @@ class ConnectionAccount:
         """Count work that has begun."""
         turn = self._turn
         turn.left_us -= cost_us
-        if turn.left_us * 4 < turn.limit_us * 3:  # so a node with little to do schedules nothing
+        if turn.left_us * 4 < turn.limit_us * 3:  # refill only when a quarter is spent: an idle node need not
             turn.renew_soon()
         if turn.line:
             self._done_us = max(self._done_us, turn.served_us) + cost_us

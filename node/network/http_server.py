@@ -47,14 +47,14 @@ class HttpMemory:
 
     def __init__(self) -> None:
         self.size = 0
-        self._held: dict[HttpConnection, int] = {}
-        self._pages: dict[HttpConnection, bytes] = {}
+        self._held: dict[HttpConnection, int] = {}  # each connection's reservation; `size` is their sum
+        self._pages: dict[HttpConnection, bytes] = {}  # the *page* (a body such as the metrics) that each is sending
         self._looked_s = float("-inf")
 
     def take(self, connection: "HttpConnection", size: int, *, is_due: bool = False) -> bool:
         """Change a connection's reservation to `size` if there is room. If not, end the connections that stall.
 
-        With `is_due`, it cannot wait and may fill twice the limit. A connection that is alone may keep any size.
+        With `is_due` (a ready response), twice the limit may be used. A connection that is alone may keep any size.
         """
         reserved = self._held.get(connection, 0)
         limit = 2 * MAX_HELD_BYTES if is_due else MAX_HELD_BYTES if size <= LARGE_BYTES else MAX_HELD_BYTES * 3 // 4
@@ -104,7 +104,7 @@ CLOSE_S = 10.0
 HEAD_S = 10.0
 """The time limit for a request's head (its request line and headers), from the first byte on. Before a login, the body
 has this limit too."""
-BODY_S = 30.0
+BODY_S = 30.0  # the time limit for a request's body
 SEND_S = 30.0
 """Longest time in which a client must take an answer, or an item of a list."""
 STALL_S = 2.0
@@ -121,12 +121,12 @@ MAX_SHOWN = 200
 """How many characters of a request an error may quote."""
 SOCKET_BYTES = 64 << 10
 """The size of the socket's receive and send buffers."""
-_PIECE = 16 << 10
+_PIECE = 16 << 10  # the most bytes that are parsed or written at a time
 _COPIES = 3
 """How many copies of a head are in memory while its request is served."""
 _PREPAID_US = 400
 """This much work is charged to the budget in advance, so that an ordinary request waits for only one loop turn."""
-_LINE_US = 10
+_LINE_US = 10  # the estimated work to read one line, in microseconds
 
 
 class HttpConnection(asyncio.Protocol, ABC):
@@ -140,10 +140,12 @@ class HttpConnection(asyncio.Protocol, ABC):
         self.task: asyncio.Task[None] | None = None
         """The task that runs the connection. The listener sets it."""
         self._unread = bytearray()
-        self._parsed = self._prepaid_us = 0
+        self._parsed = self._prepaid_us = 0  # this request's bytes given to h11; work paid in advance (see `_pay`)
+        # In order: no more input comes; the transport is lost; its write buffer is full; the login timeout has passed.
         self._is_read_out = self._is_lost = self._is_full = self._is_late = False
         self._change: asyncio.Future[None] | None = None
         """Set while the connection waits for its client."""
+        # `_patience_s` is how much longer the client may keep the connection waiting before it counts as stalled.
         self._waits_since_s, self._patience_s = 0.0, STALL_S
 
     # ---- the transport's events
@@ -303,7 +305,7 @@ class HttpConnection(asyncio.Protocol, ABC):
             tail = tail[-MAX_BLANKS:] + data.replace(b"\t", b" ")
             if lines > MAX_HEAD_LINES or b" " * (MAX_BLANKS + 1) in tail:
                 raise h11.RemoteProtocolError("it has too many headers, or too many spaces in a row", 431)
-            await self._pay(len(data) // 8)
+            await self._pay(len(data) // 8)  # the estimated microseconds that h11 takes to parse it
             data = await self._read(left)
             self._http.receive_data(data)
             self._parsed += len(data)
@@ -414,7 +416,7 @@ class HttpBodyConnection(HttpConnection):
         if not self._account.is_authenticated:
             self._account.authenticated()
             if self._has_tls:
-                limit_reads(self._transport, is_limited=True)  # no limit would account for larger buffers
+                limit_reads(self._transport, is_limited=True)  # `authenticated` lifts this limit; keep it
         await self._pay(HANDLER_US)
 
     async def _body(self, headers: Mapping[str, str], most: int, work_bytes: int = 0) -> bytes:
@@ -467,7 +469,7 @@ class HttpBodyConnection(HttpConnection):
             return body
         del body
         await self._reserve(size)
-        await self._pay(size // 100)
+        await self._pay(size // 100)  # the estimated microseconds to make it again
         return await make()
 
     async def _write(self, body: bytes) -> None:
@@ -503,7 +505,7 @@ class HttpPageConnection(HttpConnection):
     """An HTTP connection that serves the pages of these routes. Requests have no parameters and no body.
 
     Clients with TLS must have shown a certificate for the paths in `certified`. Nobody logs in, so the connection
-    always counts in the node's budget. It is kept after an answer only if the port has a slot for it.
+    always counts in the node's budget. It is kept after an answer only if the port has a slot for it (see HttpLimits).
     """
 
     def __init__(self, routes: Routes, listener: "HttpListener", certified: Collection[str] = ()) -> None:

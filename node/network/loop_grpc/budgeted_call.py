@@ -1,6 +1,7 @@
 """The server side of a client's gRPC call, with its memory and parsing time charged to the node's limits.
 
-It extends ServedCall. memory.py has the pools from which it reserves, and explains their rules. Loop thread only.
+It extends ServedCall. memory.py has the pools from which it reserves, and explains their rules. *Held* bytes are
+those that a call has in memory, whether or not it has *reserved* them in a pool. Loop thread only.
 """
 
 import asyncio
@@ -38,15 +39,15 @@ RESPONSE_COPIES = 3
 """A response that waits for its client takes this many times its size: the handler keeps the message and its source."""
 OBJECT_BYTES = 640
 OBJECT_US = 6
-"""The memory and the work for one object in a request, as estimated for a record of Publish."""
+"""The memory and the microseconds for one protobuf object in a request, as estimated for a record of Publish."""
 PARSED_OBJECT_BYTES = 160
 """The part of that memory which the parser takes."""
 FEW_OBJECTS = 128
 """A request with at most this many objects never waits for their memory."""
 MANY_OBJECTS = 2_000
-"""A request with more objects than this is heavy work."""
-MESSAGE_US = 10
-UNPACKED_BYTES_PER_US = 512
+"""A request with more objects than this waits in the separate queue of `HeavyWork`."""
+MESSAGE_US = 10  # the estimated work for any message
+UNPACKED_BYTES_PER_US = 512  # the estimated speed of decompression
 MOST_EXPANSION = 1_032
 """The highest compression ratio that deflate can reach."""
 
@@ -98,15 +99,17 @@ class BudgetedCall(ServedCall):
         ServedCall.__init__(self, limits, request, caller)
         self.holder: Holder = holder
         self._account, self._memory = holder.account, memory
+        # Whether the handler has the latest request; whether unread responses count in `CallMemory.responses`. The
+        # calls of subscribers turn the latter off, since they have a limit of their own.
         self.is_with_handler, self.counts_responses = False, True
         self.on_wait: Callable[[], None] | None = None
         """Called each second while the next request waits for memory."""
-        self._arrival: Arrival | None = None
+        self._arrival: Arrival | None = None  # set while `CallMemory` watches how fast a request arrives
         self._kept_bytes = 0
         """The size of the request that the handler has. It is part of the held bytes."""
         self._pools: tuple[ReservationPool, ...] = ()
         """The pools in which the latest request has or awaits reservations."""
-        self._granted: asyncio.Future[None] | None = None
+        self._granted: asyncio.Future[None] | None = None  # done when the awaited reservation is granted
         self._is_counted = False
         """Whether `CallMemory` may be counting a read-ahead window or a waiting response of this call."""
         self._is_unwinding = False
@@ -152,7 +155,7 @@ class BudgetedCall(ServedCall):
             self.set_aside()
 
     def set_aside(self) -> None:
-        """See Call."""
+        """Give all reservations back, but go on counting the request as held."""
         pools, self._pools = self._pools, ()
         if self._granted is not None and not self._granted.done():
             self._granted.set_result(None)
@@ -160,11 +163,14 @@ class BudgetedCall(ServedCall):
             pool.release(self)
 
     def tell_waiting(self) -> None:
-        """See Call."""
+        """Called each CHECK_S while a reservation waits. Refuses a first request at the last check before its deadline.
+
+        The client then knows that the call had no effect, which a timeout would not tell it.
+        """
         left_s = self.time_remaining()
         if self.on_wait is not None:
             self.on_wait()
-        elif left_s is not None and left_s < 1.5 * CHECK_S and not self._has_read:  # later its outcome would be unknown
+        elif left_s is not None and left_s < 1.5 * CHECK_S and not self._has_read:
             self.refuse_overloaded("this node has had no memory for the request until shortly before its deadline")
 
     async def _reserve(self, pool: ReservationPool, size: int) -> None:
@@ -180,6 +186,7 @@ class BudgetedCall(ServedCall):
         inbox, memory = self._inbox, self._memory
         if inbox.missing > 0 and inbox.size > FIRST_WINDOW_BYTES and not self._pools:
             return self._reserve_arriving(memory.large if inbox.size > LARGE_BYTES else memory.ordinary)
+        # A stream may be silent between requests. Any other wait for data is watched for slowness.
         if self._arrival is None and not (inbox.is_empty and self._handler.request_deserializer.is_stream):
             self._watch()
         return super()._wait_for_data()
@@ -264,7 +271,7 @@ class BudgetedCall(ServedCall):
 
     @property
     def unsent_bytes(self) -> int:
-        """See Call."""
+        """The bytes of a response that the client has yet to read."""
         return 0 if self._connection is None else self._connection.session.watch_unsent(self._number)
 
     def _respond(self, block: bytes) -> None:
@@ -307,7 +314,7 @@ class BudgetedCall(ServedCall):
         return self._has_read
 
     def refuse_overloaded(self, why: str) -> None:
-        """See Call."""
+        """End the call with OVERLOADED, and give back all that it holds."""
         self._memory.complaints.say(f"ended a call from {self._account.host}: {why}")
         self._refuse(PenstockError(Reason.OVERLOADED, f"{why}; try again"), Code.UNAVAILABLE)
 

@@ -9,7 +9,10 @@ window:
 
 Decompressing and parsing take reservations too. A call reserves for receiving, decompressing and parsing in that order,
 so calls cannot deadlock. A response with records takes a reservation before they are read from the log. Data that
-arrives unasked is counted, and calls are ended when it exceeds its limit. Loop thread only.
+arrives unasked is counted, and calls are ended when it exceeds its limit (*shedding*).
+
+A timer runs `CallMemory.check` every CHECK_S, and most waits are counted in these *checks*. A message falls one check
+*behind* with each check, and catches up by the bytes that have arrived meanwhile. Loop thread only.
 """
 
 import asyncio
@@ -37,7 +40,7 @@ AHEAD_S = 10.0
 """How long a read-ahead window is counted. A stream that has not used it by then is idle."""
 CHECK_S = 1.0
 """How often messages that are arriving are checked."""
-LEAST_BYTES_PER_CHECK = 1_024
+LEAST_BYTES_PER_CHECK = 1_024  # the slowest pace at which a message may arrive
 SLOW_CHECKS = 30
 """A call is ended when its message is this many checks behind that pace."""
 UNAUTHENTICATED_SLOW_CHECKS = 5
@@ -62,10 +65,10 @@ class Holder(Protocol):
 
     held_bytes: int
     """The bytes that the connection's requests take."""
-    reserved_bytes: int
+    reserved_bytes: int  # the sum of its calls' reservations for requests
     asked_bytes: int
     """The connection's position in the pools' fair queues. Only the pools change it."""
-    slow_until_s: float
+    slow_until_s: float  # until then it counts as slow, and goes last in the pools' queues
 
     def shed(self) -> None:
         """End calls to free half of the connection's unreserved bytes, if their clients can tell the outcome."""
@@ -111,7 +114,7 @@ class ReservationPool:
         self.reservations: dict[Call, int] = {}
         # A heap of waiting calls: is slow, the connection's `asked_bytes`, arrival number, size, call, future.
         self._line: list[tuple[bool, int, int, int, Call, asyncio.Future[None]]] = []
-        self._served_bytes = 0
+        self._served_bytes = 0  # the queue position that was served last; a new waiter starts from there
         self._arrivals = itertools.count()
 
     def reserve(self, call: Call, size: int) -> "asyncio.Future[None] | None":
@@ -162,9 +165,9 @@ class Arrival:
     """The bytes that have arrived since the last check."""
     behind: float = 0.0
     """How many checks the message is behind. Checks are counted, not timed, so a stalled node blames no client."""
-    behind_contended: float = 0.0
+    behind_contended: float = 0.0  # the same, by the faster pace that applies while others wait (CONTENDED_CHECKS)
     connection_behind: float = 0.0
-    """The same for all messages of its connection together: a client may finish one before it continues another."""
+    """`behind` for all messages of its connection together: a client may finish one before it continues another."""
 
 
 class CallMemory:
@@ -172,6 +175,7 @@ class CallMemory:
 
     def __init__(self, request_bytes: int, response_bytes: int) -> None:
         """`request_bytes` is the base of all limits for requests. `response_bytes` limits unread responses."""
+        # The pools for receiving messages up to and above LARGE_BYTES, for decompressing them, and for parsing them.
         self.ordinary, self.large = ReservationPool(request_bytes), ReservationPool(request_bytes // 2)
         self.unpacked, self.parsed = ReservationPool(request_bytes // 2), ReservationPool(request_bytes)
         self._pools = (self.ordinary, self.large, self.unpacked, self.parsed)
@@ -282,11 +286,12 @@ class CallMemory:
             arrival = self._arrivals.get(call)
             # The comparison is true if a connection other than the call's own is waiting.
             if arrival is not None and len(waiting) > (call.holder in waiting):
-                done = arrival.moved_bytes * CONTENDED_CHECKS / size
-                arrival.behind_contended = max(0.0, arrival.behind_contended + 1 - done)
+                checks_earned = arrival.moved_bytes * CONTENDED_CHECKS / size
+                arrival.behind_contended = max(0.0, arrival.behind_contended + 1 - checks_earned)
                 if arrival.behind_contended > CONTENDED_SLOW_CHECKS:
                     slow.append((call, arrival))
         fast_waiters = sum(not _is_slow(holder) for holder in waiting)
+        # Stalled messages come first, then those that lack the most bytes.
         slow.sort(key=lambda one: (one[1].behind >= CONTENDED_SLOW_CHECKS, one[1].missing_bytes), reverse=True)
         for at, (call, arrival) in enumerate(slow):
             if at < fast_waiters or arrival.behind >= CONTENDED_SLOW_CHECKS:
@@ -301,8 +306,8 @@ class CallMemory:
             moved[holder] += self._finished_bytes[holder]
         self._finished_bytes.clear()
         for call, arrival in self._arrivals.items():
-            done = moved[call.holder] / LEAST_BYTES_PER_CHECK
-            arrival.connection_behind = max(0.0, arrival.connection_behind + 1 - done)
+            checks_earned = moved[call.holder] / LEAST_BYTES_PER_CHECK
+            arrival.connection_behind = max(0.0, arrival.connection_behind + 1 - checks_earned)
             arrival.behind = max(0.0, arrival.behind + 1 - arrival.moved_bytes / LEAST_BYTES_PER_CHECK)
             arrival.missing_bytes, arrival.moved_bytes = arrival.missing_bytes - arrival.moved_bytes, 0
             if arrival.connection_behind > arrival.patience:
@@ -321,20 +326,21 @@ class CallMemory:
             call.refuse_overloaded("too many responses wait for their clients")
             return
         pool.reservations.setdefault(call, 0)
-        pool.release(call, size)
+        pool.release(call, size)  # sets the reservation to `size`, without waiting for room
         if pool.used >= pool.limit:
             self.check_soon()
 
     def _end_stalled(self, calls: Iterable[Call]) -> None:
+        """End the calls of connections that have read nothing of their responses for STALLED_CHECKS checks."""
         unsent: dict[Holder, set[tuple[Call, int]]] = {}
         for call in calls:
             if size := call.unsent_bytes:
                 unsent.setdefault(call.holder, set()).add((call, size))
         last_unsent, self._unsent = self._unsent, {}
         for holder, responses in unsent.items():
-            before, checks = last_unsent.get(holder, (frozenset(), 0))
-            self._unsent[holder] = frozenset(responses), checks + 1 if before <= responses else 1
+            last_responses, checks = last_unsent.get(holder, (frozenset(), 0))
+            self._unsent[holder] = frozenset(responses), checks + 1 if last_responses <= responses else 1
             if self._unsent[holder][1] >= STALLED_CHECKS:
                 holder.slow_until_s = loop_s() + SLOW_S
-                for call, _ in responses & before:
+                for call, _ in responses & last_responses:
                     call.refuse_overloaded("a response has not been taken while the node had no room for more")

@@ -1,6 +1,7 @@
 """A gRPC server on the event loop: its ports and connections, which calls it takes, and how it stops.
 
-Loop thread only.
+Each connection has an *account* in the node's *budget* (budget.py), which limits the work begun per turn of the loop,
+and the memory of unauthenticated connections. memory.py limits the memory of calls. Loop thread only.
 """
 
 import asyncio
@@ -53,7 +54,7 @@ HEADER_BUFFER_BYTES = 192 << 10
 HEADER_EXPANSION = 32
 """The buffers for a header block grow up to this size, by at most this multiple of what has arrived."""
 WRITE_BUFFER_BYTES = 64 << 10
-"""Above this, a client's responses wait where they are counted. TLS would take 512 KiB, and never shrink."""
+"""Above this, responses wait in their calls, where they are counted. TLS's buffer would grow to 512 KiB for good."""
 LEAST_CALLS = 8
 """A connection may always have this many calls, however many the others have."""
 LAST_CALLS_S = 2.0
@@ -263,16 +264,18 @@ class _ServerConnection(Http2Connection):
         self._is_secure = is_secure
         self._caller: Caller
         self.account: ConnectionAccount
-        self.reserved_bytes = self.asked_bytes = 0
+        self.reserved_bytes = self.asked_bytes = 0  # these and `slow_until_s` belong to the pools: see memory.Holder
         self.slow_until_s = 0.0
-        self._known: dict[bytes, Request] = {}
+        self._known: dict[bytes, Request] = {}  # the cache of parsed header blocks
+        # In order: the highest stream id; streams not charged to the budget yet; running handlers; bytes received
+        # before authentication.
         self._last_stream = self._new_streams = self._handler_count = self._arrived_bytes = 0
         self._begun: list[ServedCall] = []
         """The calls of this portion of frames. They have no handlers yet."""
         self._unread: bytes | memoryview = b""
         """The received bytes that wait for a later turn."""
         self._is_draining = False
-        self._last_calls: asyncio.TimerHandle | None = None
+        self._last_calls: asyncio.TimerHandle | None = None  # the timer for LAST_CALLS_S
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Begin HTTP/2, or close the connection if the server has too many or has stopped."""
@@ -350,7 +353,7 @@ class _ServerConnection(Http2Connection):
     # ---- before a call is authenticated
 
     def count_unauthenticated(self) -> None:
-        """See BudgetedConnection."""
+        """Tell the budget how much memory the connection takes, as long as it has not authenticated."""
         if not self.account.is_authenticated and self.is_open:
             buffers = min(HEADER_EXPANSION * self._arrived_bytes, HEADER_BUFFER_BYTES)
             buffers += len(self._unread)
@@ -442,7 +445,7 @@ class _ServerConnection(Http2Connection):
         self._begun.clear()
 
     def shed(self) -> None:
-        """See Holder. Calls that have had no effect go first, and of them the newest."""
+        """End calls to free half of their unreserved bytes. Those without effect so far go first, newest first."""
         calls = [stream for stream in reversed(self.streams.values()) if isinstance(stream, BudgetedCall)]
         bytes_to_free = sum(call.unreserved_bytes for call in calls) // 2
         for call in sorted(calls, key=lambda call: call.has_read):
@@ -459,7 +462,7 @@ class _ServerConnection(Http2Connection):
         self._is_draining = True
         self.session.announce_goaway()
         self.flush()
-        self.session.ping()  # it would overtake a GOAWAY that waits in nghttp2
+        self.session.ping()  # only after the flush, or it would overtake the GOAWAY in nghttp2
         self.flush()
 
     def on_signal(self, kind: int) -> None:

@@ -38,7 +38,8 @@ from penstock.protocol.text_files import FileError, read_pem
 # written, leave the former ones in use. gRPC asks on threads of its own, so everything here is thread-safe.
 #
 # At startup, only files that no client could use are refused. Other flaws are warnings: the clock may be wrong, and
-# some clients check less than others. A renewal is refused if it is worse than the files in use.
+# some clients check less than others. A renewal is refused if it is worse than the files in use. In names here, to
+# *show* a certificate is to present it, and `showing` is the verify mode that says whether a client must.
 
 _log = logging.getLogger("penstock.node.network.tls.files")
 
@@ -96,7 +97,7 @@ class LoadedCertificates:
     for_channels: ssl.SSLContext
     """The context for gRPC's channels on the event loop."""
     validities: Mapping[Path, CertificateValidity]
-    further: Mapping[int, CertificateValidity]
+    further: Mapping[int, CertificateValidity]  # both as in CertificateStatus
     hosts: frozenset[str]
     """Those of the node's advertised hosts for which the certificate is valid."""
     flaws: list[str]
@@ -135,7 +136,7 @@ class CertificateFiles:
         self._lock = threading.Lock()
         self._refusal = ""
         self._seen: _Signature = self._signature()
-        self._identity = self._read(frozenset())
+        self._identity = self._read(frozenset())  # the certificates in use
         self._offered: LoadedCertificates | None = None
         """The files' contents, if they were read but are not in use. They may become valid later."""
         self._report()
@@ -196,9 +197,10 @@ class CertificateFiles:
         return None
 
     def _loss(self, offered: LoadedCertificates) -> str | None:
+        """Return in what way the offered files are worse than those in use, or None."""
         path, former = self._paths.certificate, self._identity
         if _problem_of_time(former, path):
-            return None  # nothing can be lost
+            return None  # the certificate in use is not valid now, so any other is as good
         if new_flaws := [flaw for flaw in offered.flaws if flaw not in former.flaws]:
             return new_flaws[0]
         if self._is_peer and not self._refusal_by_peers(former.for_grpc, former.for_channels):
@@ -250,8 +252,9 @@ class CertificateFiles:
             raise CertificateFileError(f"{paths.certificate} has no certificate in PEM")
         if problem := problem_of_chain(certificate):
             raise CertificateFileError(f"{paths.certificate} {problem}")
+        # Where client certificates are optional, a CA that gRPC cannot use may still serve the other listeners.
         if self._showing is ssl.CERT_REQUIRED and (problem := problem_of_authorities(ca or b"")):
-            raise CertificateFileError(f"{paths.ca} {problem}")  # else it may be for other clients than gRPC's
+            raise CertificateFileError(f"{paths.ca} {problem}")
         try:
             context, optional = (_context(paths, key, showing) for showing in (self._showing, _optional(self._showing)))
             for_grpc, for_channels = _context(paths, key, self._grpc_showing), _channel_context(paths, key)
@@ -261,10 +264,10 @@ class CertificateFiles:
             raise CertificateFileError(f"{paths.certificate} or its key or CA cannot be read: {error}") from error
         now = dt.datetime.now(dt.UTC)
         ca = ca and latest_first(ca, now)
-        known = {*former_roots, *(one.subject for one in read_all(ca or b"") if one.is_root)}
-        roots = roots_of(chain, known, now)
-        contexts, times = (context, optional, for_grpc, for_channels), _validities(paths, chain, roots, ca)
-        return LoadedCertificates(certificate, key, ca, *contexts, *times, hosts, flaws, roots)
+        known_roots = {*former_roots, *(one.subject for one in read_all(ca or b"") if one.is_root)}
+        roots = roots_of(chain, known_roots, now)
+        contexts, validities = (context, optional, for_grpc, for_channels), _validities(paths, chain, roots, ca)
+        return LoadedCertificates(certificate, key, ca, *contexts, *validities, hosts, flaws, roots)
 
     def _try(self, own: Certificate, key: bytes) -> tuple[frozenset[str], list[str]]:
         """Try a handshake in memory. Return the hosts for which the certificate is valid, and its flaws."""
@@ -276,6 +279,7 @@ class CertificateFiles:
         ):
             flaws.append(refusal)
         try:
+            # The client trusts the certificate file itself, so only flaws that do not depend on a CA show here.
             peer_view = shake_hands(*_contexts_ignoring_time(self._paths._replace(ca=path), key, ssl.CERT_NONE))
         except ssl.SSLError as error:
             return frozenset(), [*flaws, f"{path} would be refused by clients: {_words(error)}"]
@@ -412,10 +416,10 @@ class InterNodeTls:
         """Read the certificate. `host` is the name that other nodes connect to. Raises CertificateFileError."""
         paths = CertificatePaths(settings.certificate, settings.key, settings.ca)
         self.files = CertificateFiles(paths, is_peer=True, hosts=[host] if host else [])
-        self._connects = settings.mode != "accepted"
+        self._connects = settings.mode != "accepted"  # in that mode, the node accepts TLS but connects without it
         self.plaintext = settings.plaintext
         """Whether peers without TLS are served too."""
-        self._made_of: LoadedCertificates | None = None
+        self._made_of: LoadedCertificates | None = None  # the certificates from which the cached `_made` was built
         self._made: grpc.ChannelCredentials
 
     def server(self) -> grpc.ServerCredentials:
