@@ -1,8 +1,9 @@
 """Finds changed, duplicate and invented records in the history of a chaos run. `missing` finds the missing ones.
 
 A "spot" is the number that `Facts` gives to one partition of one topic. A "claim" is a record that a poll returned.
-A write has the flag ONCE if it is idempotent, and SURVIVES if it has acks=all. The numbered rules are in
-docs/replication-rules.md.
+Each record's value is a number that is unique in the run. A `row` is a write's index in the columns of `facts.writes`,
+and a `poll` one in `facts.polls`. A write has the flag ONCE if it is idempotent, and SURVIVES if it has acks=all.
+`anomaly` defines `Check`, `Allowance` and `at`. The numbered rules are in docs/replication-rules.md.
 """
 
 from collections import defaultdict
@@ -54,7 +55,7 @@ class InconsistentOffsets:
 
     def _acknowledgements(self, facts: Facts) -> Iterator[Anomaly]:
         writes = facts.writes
-        unread: dict[tuple[int, int], int] = {}
+        first_row_at_unread: dict[tuple[int, int], int] = {}
         for row in writes.acknowledged:
             spot, offset, value = writes.spots[row], writes.offsets[row], writes.values[row]
             log = facts.logs[spot]
@@ -65,7 +66,7 @@ class InconsistentOffsets:
                     what_was_read = f"{facts.reader(poll)} read {log.values[offset]} there"
                     yield self._anomaly(facts, row, f"{value} was acknowledged at {where}, {what_was_read}", poll)
                 continue
-            first_row = unread.setdefault((spot, offset), row)
+            first_row = first_row_at_unread.setdefault((spot, offset), row)
             if first_row != row:
                 message = f"{writes.values[first_row]} and {value} were both acknowledged at {where}"
                 yield at(facts, self.kind, message, spot, facts.write_operation(first_row), facts.write_operation(row))
@@ -86,19 +87,24 @@ class Duplicate:
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
         writes = facts.writes
-        moved = _moved(facts)
-        for row, polls in moved.items():
+        further_reads = _moved(facts)
+        # First the values that were read at several offsets, then those read at one and acknowledged at another.
+        for row, poll_by_offset in further_reads.items():
             if not writes.flags[row] & ONCE:
                 continue
-            offsets = {writes.read_offsets[row], *polls} if self._was_read_where_sent(facts, row) else set(polls)
+            offsets = (
+                {writes.read_offsets[row], *poll_by_offset}
+                if self._was_read_where_sent(facts, row)
+                else set(poll_by_offset)
+            )
             acknowledged = self._acknowledged_at(facts, row)
             offsets |= acknowledged
             if len(offsets) > 1:
                 yield self._anomaly(
-                    facts, row, sorted(offsets), [facts.poll_operation(poll) for poll in polls.values()]
+                    facts, row, sorted(offsets), [facts.poll_operation(poll) for poll in poll_by_offset.values()]
                 )
         for row in writes.acknowledged:
-            if row in moved or not writes.flags[row] & ONCE or writes.read_offsets[row] == writes.offsets[row]:
+            if row in further_reads or not writes.flags[row] & ONCE or writes.read_offsets[row] == writes.offsets[row]:
                 continue
             if self._was_read_where_sent(facts, row):
                 yield self._anomaly(facts, row, [writes.offsets[row], writes.read_offsets[row]], [])
@@ -177,7 +183,7 @@ class RepeatedSend:
 
 
 def _moved(facts: Facts) -> dict[int, dict[int, int]]:
-    """Return, by row, further offsets in its partition at which the value was read, with the polls."""
+    """Return {row: {offset: poll}} for the reads of a value in its partition at other offsets than its first read."""
     moved: dict[int, dict[int, int]] = defaultdict(dict)
     for claim in facts.moved:
         row = facts.writes.rows[claim.value]

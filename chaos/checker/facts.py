@@ -1,7 +1,8 @@
 """The contents of a chaos run's history, in the form that the checks use. Only `ingest` writes it.
 
 Processes and partitions are represented by numbers. A "spot" is the number of one partition of one topic. The "final
-reading" reads every partition at the end of a run, after all faults are healed.
+reading" reads every partition at the end of a run, after all faults are healed. `Writes` and `Polls` are tables stored
+as columns, and a `row` is an index into one. A "trim" is Kafka's DeleteRecords. A `line` is a line of the history.
 """
 
 from collections import Counter, defaultdict
@@ -74,12 +75,15 @@ class Facts:
         """Positions before and after each poll of the final reading, by spot and isolation level."""
         self.metadata = Metadata()
         self.groups, self.queues = Memberships(), QueueFacts()
+        # `course` is the run's timeline: stalled writers, leader changes, faults and health reports.
         self.transactions, self.course = Transactions(), Course()
+        # How many lines the history has of each operation (`f`), by their type: invoke, ok, fail or info.
         self.counts: dict[str, Counter[str]] = defaultdict(Counter)
         self.line = 0
         """Number of the line being read."""
         self.is_cut_off = False
         """Whether the last line is incomplete."""
+        # Cached results of the methods below.
         self._deletable: set[str] | None = None
         self._complete: dict[int, bool] = {}
         self._last_epochs: dict[int, int] | None = None
@@ -113,21 +117,21 @@ class Facts:
             self._starts = {}
             known_starts = [(answer.spot, answer.offset) for answer in self.starts]
             known_starts += [(trim.spot, trim.highest) for trim in self.trims if trim.outcome != FAIL]
-            for number, offset in known_starts:
-                self._starts[number] = max(offset, self._starts.get(number, 0))
+            for known_spot, offset in known_starts:
+                self._starts[known_spot] = max(offset, self._starts.get(known_spot, 0))
         return self._starts.get(spot, 0)
 
     def compacted(self, spot: int) -> CompactedLog | None:
         """Return the compaction state of a partition, or None without compaction. Call it when all is read."""
         if self._compacted is None:
             topics = self.metadata.compacted()
-            spots = [number for number, one in enumerate(self.spots.names) if one.topic in topics]
-            self._compacted = {number: CompactedLog() for number in spots}
-            for row, number in enumerate(self.writes.spots):
-                if number in self._compacted and self.writes.outcomes[row] != FAIL:
-                    self._compacted[number].add_write(self.writes, row)
-            for number, log in self._compacted.items():
-                log.finish(self.logs[number].seen)
+            spots = [compacted_spot for compacted_spot, name in enumerate(self.spots.names) if name.topic in topics]
+            self._compacted = {compacted_spot: CompactedLog() for compacted_spot in spots}
+            for row, compacted_spot in enumerate(self.writes.spots):
+                if compacted_spot in self._compacted and self.writes.outcomes[row] != FAIL:
+                    self._compacted[compacted_spot].add_write(self.writes, row)
+            for compacted_spot, log in self._compacted.items():
+                log.finish(self.logs[compacted_spot].seen)
         return self._compacted.get(spot)
 
     def last_epochs(self) -> dict[int, int]:
@@ -150,7 +154,10 @@ class Facts:
         return offset < self.start(spot) or (log is not None and not log.stays(offset))
 
     def skipped(self, poll: int, first: int, end: int) -> int:
-        """Return how many records at [first, end) the poll's reader should have got: those that somebody has read."""
+        """Return how many records at [first, end) a poll should have returned: those that any reader has got.
+
+        Records of transactions that may be aborted count only at read_uncommitted, and without tiered storage.
+        """
         spot = self.polls.spots[poll]
         log = self.logs[spot]
         gets_aborted = self.polls.isolations[poll] == UNCOMMITTED and not self.is_tiered(spot)

@@ -2,7 +2,8 @@
 
 A committed offset is visible when a member starts to read a newly assigned partition, and at the end of the run, when
 the coordinator is asked for all of them. A "share" is a pair of a group and a partition, and a "spot" is a partition's
-number in `Facts`. The numbered rules are in docs/replication-rules.md.
+number in `Facts`. A "holding" is a period in which one member owned a share. A group is "drained" if it had committed
+everything at the end. The numbered rules are in docs/replication-rules.md.
 """
 
 from bisect import bisect_left
@@ -20,7 +21,7 @@ from penstock.chaos.checker.verdict import Anomaly, Operation
 from penstock.chaos.checker.writes import OK, UNKNOWN
 
 _IN_THE_END = 2**62
-"""A generation after all others."""
+"""A generation, or an offset, above all others."""
 
 
 class _Seen(NamedTuple):
@@ -33,6 +34,7 @@ class _Seen(NamedTuple):
     who: str
     operation: Operation
     how: str = "found"
+    """The verb for an anomaly's message: the offset was "found" or "committed"."""
 
 
 class CommitSkip:
@@ -49,6 +51,7 @@ class CommitSkip:
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
         for commit in facts.groups.commits:
+            # `most` is the highest offset that the member may commit, given the records that it got.
             if commit.most != UNKNOWN_POSITION and commit.offset > commit.most:
                 who, where = facts.processes[commit.process], _name(facts, commit.share)
                 text = f"{who} committed {commit.offset} of {where}, but had got records only up to {commit.most}"
@@ -86,11 +89,11 @@ class CommitRegressed:
                 [*seen, *(_seen_in_commit(facts, commit) for commit in commits.get(share, []))], key=_granted
             )
             granted = [one.granted for one in by_generation]
-            highest = list(accumulate(by_generation, _higher))
+            running_highest = list(accumulate(by_generation, _higher))
             for one in seen:
-                count = bisect_left(granted, one.granted)
-                if count and highest[count - 1].offset > one.offset:
-                    yield self._anomaly(facts, share, one, highest[count - 1])
+                earlier_count = bisect_left(granted, one.granted)
+                if earlier_count and running_highest[earlier_count - 1].offset > one.offset:
+                    yield self._anomaly(facts, share, one, running_highest[earlier_count - 1])
 
     def _anomaly(self, facts: Facts, share: Share, seen: _Seen, former: _Seen) -> Anomaly:
         text = (
@@ -123,7 +126,7 @@ class GroupLost:
                     yield from self._of(facts, share, offset_rows[spot], end)
 
     def _of(self, facts: Facts, share: Share, offset_rows: dict[int, int], end: int) -> Iterator[Anomaly]:
-        handed = facts.groups.handed.get(share, bytearray())
+        handed = facts.groups.handed.get(share, bytearray())  # for each offset: 1 if a member got the record
         for offset in sorted(offset_rows):
             if offset >= end or (offset < len(handed) and handed[offset]) or facts.may_be_gone(share.spot, offset):
                 continue
@@ -146,11 +149,12 @@ def _seen_in_commit(facts: Facts, commit: Commit) -> _Seen:
 
 
 class _FinishedOffset:
-    """Tracks the offset below which the members had finished all records. Call `at` with ascending times."""
+    """Tracks the offset below which the members had finished ("passed") all records. Call `at` with ascending times."""
 
     def __init__(self, passed: list[Passed], start: int) -> None:
         self._passed = sorted(passed)
-        self._seen_in_commit = bytearray(max((one.end for one in passed), default=0) + 1)
+        self._is_finished = bytearray(max((one.end for one in passed), default=0) + 1)
+        """For each offset: 1 once it is finished. The last byte stays 0, so that `at` always finds one."""
         self._next_index = 0
         self._reached = start
 
@@ -158,10 +162,10 @@ class _FinishedOffset:
         """Return the offset below which everything was finished at this time."""
         while self._next_index < len(self._passed) and self._passed[self._next_index].at <= when:
             _, first, end = self._passed[self._next_index]
-            self._seen_in_commit[first:end] = b"\1" * (end - first)
+            self._is_finished[first:end] = b"\1" * (end - first)
             self._next_index += 1
-        if self._reached < len(self._seen_in_commit) and self._seen_in_commit[self._reached]:
-            self._reached = self._seen_in_commit.index(0, self._reached)
+        if self._reached < len(self._is_finished) and self._is_finished[self._reached]:
+            self._reached = self._is_finished.index(0, self._reached)
         return self._reached
 
 

@@ -2,6 +2,8 @@
 
 A "spot" is the number that `Facts` gives to one partition of one topic. A "share" is a pair of a group and a spot. A
 "holding" is a period in which one member owned a share. Records are "passed" once a member has finished them.
+`Holding.proved` is the latest time at which the member certainly acted as the owner. chaos/history.py lists the fields
+of each line; `natural`, `text` and `moment` read one as a number, a string or a time.
 """
 
 from collections import defaultdict
@@ -41,12 +43,13 @@ class _Member:
 
     group: int
     mode: str
+    """How it commits: one of MODES."""
     held: dict[int, Holding] = field(default_factory=dict)
     """Partitions that it owns, by spot."""
     latest: dict[int, Holding] = field(default_factory=dict)
     """The latest holding of each spot, even if it has ended."""
     unasked: dict[int, Passed] = field(default_factory=dict)
-    """Records of its last poll, by spot. It has not polled again since."""
+    """With auto commit: the records of its last poll, by spot. They are passed only when it polls again."""
     given_up: set[int] = field(default_factory=set)
     """Spots that it released and was not assigned again."""
     generation: int = 0
@@ -86,7 +89,7 @@ class GroupsReader:
         if process in self._members:
             raise Malformed(f"{entry['process']} joins twice")
         self._members[process] = _Member(group, entry["commits"])
-        if entry.get("moves_to"):
+        if entry.get("moves_to"):  # the member copies what it reads to this topic, in transactions
             self._facts.transactions.copies.groups[text(entry, "moves_to")] = group
         self._groups.topics[group].update(entry["topics"])
 
@@ -164,6 +167,7 @@ class GroupsReader:
         share, began, at = Share(member.group, spot), moment(entry, "began"), moment(entry, "at")
         if member.mode == PROCESS:
             self._groups.passed[share] += [Passed(at, offset, offset + 1) for offset in offsets]
+        # A handler that ends after the release of its partition is an anomaly.
         if spot in member.given_up:
             line = self._facts.line
             self._groups.ran_on += [RanOn(share, process, offset, line, began, at) for offset in offsets]
@@ -203,7 +207,7 @@ class GroupsReader:
         )
 
     def finish(self) -> None:
-        """Call this at the history's end. Whether killed members polled again after their last records is unknown."""
+        """Call this at the history's end. A killed member may have polled again, so its last records are passed."""
         for member in self._members.values():
             if not member.has_left:
                 for spot, passed in member.unasked.items():
@@ -254,6 +258,7 @@ class GroupsReader:
             holding.proved = max(holding.proved, began)
 
     def _committing(self, entry: Entry, topic: str, partition: int, offset: int) -> Commit:
+        """Return the Commit of one partition. The records from the holding's previous commit on count as passed."""
         process, member = self._of(entry)
         spot = spot_of(self._facts, {"topic": topic, "partition": partition})
         share, at = Share(member.group, spot), moment(entry, "at")

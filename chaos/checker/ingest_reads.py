@@ -1,7 +1,8 @@
 """Reads a history's polls, assignments, and log start and end offsets into `Facts`. This is the checker's inner loop.
 
 A "spot" is the number that `Facts` gives to one partition of one topic. The "final reading" reads every partition at
-the end of a run, after all faults are healed.
+the end of a run, after all faults are healed. chaos/history.py lists the fields of each line. A poll has a `read` for
+each partition, and each read becomes a `row` of the table `Polls`. A `Claim` is a record as one poll returned it.
 """
 
 from typing import Any
@@ -66,6 +67,7 @@ class ReadsReader:
             spot = spot_of(self._facts, read)
             if is_final:
                 self._facts.final_ranges[spot, isolation].append((read["from"], read["to"]))
+            # A group copies its records to this topic, so the values are no new writes. Only the final copies count.
             if read["topic"] in self._facts.transactions.copies.groups:
                 if is_final and isolation == COMMITTED:
                     note_copies(self._facts, read)
@@ -113,6 +115,7 @@ class ReadsReader:
         return len(polls) - 1
 
     def _note_positions(self, row: int, process: int, spot: int, read: dict[str, Any]) -> None:
+        """Store the positions before and after a read. Note a Jump if it did not begin at the process's position."""
         start, end = natural(read, "from"), natural(read, "to")
         self._polls.starts.append(start)
         self._polls.ends.append(end)
@@ -123,6 +126,7 @@ class ReadsReader:
         self._positions[process, spot] = end, False
 
     def _records(self, row: int, spot: int, flags: int, read: dict[str, Any]) -> None:
+        """Add a read's records to the partition's log. `flags` say which kind of poll has seen these offsets."""
         log = self._facts.logs[spot]
         values, epochs, seen, length = log.values, log.epochs, log.seen, len(log.values)
         records: list[Record] = read["records"]
@@ -149,7 +153,7 @@ class ReadsReader:
         offset = claim.offset
         if type(claim.value) is not int or type(claim.epoch) is not int:
             raise Malformed(f"a record of value {claim.value!r} and leader epoch {claim.epoch!r}: not whole numbers")
-        if log.grow(offset + 1):
+        if log.grow(offset + 1):  # False for an absurdly high offset, which is not stored
             if log.values[offset] == NOTHING:
                 log.values[offset], log.epochs[offset], log.polls[offset] = claim.value, claim.epoch, claim.poll
             elif log.values[offset] != claim.value or not self._same_epoch(log, claim):

@@ -1,8 +1,10 @@
 """Checks the outcome of each job of a queue (Kafka's share group): it must be done, or be exactly one dead letter.
 
-A job is a record. A worker "settles" it, for example as DONE or GIVE_UP. A queue is "drained" when no job is open. A
-"spot" is the number that `Facts` gives to one partition of one topic. The numbered rules are in
-docs/replication-rules.md.
+A job is a record. A worker "settles" (acknowledges) it, for example as DONE or GIVE_UP. A job that is given up becomes
+a "letter" in the dead-letter topic. Until it is done or a letter, it is "open"; afterwards a settlement is answered
+GONE. A queue is "drained" when no job is open. A "receipt" ties a settlement to one delivery; Kafka's clients have
+none. The "final reading" reads all logs at the end of the run. A "spot" is the number that `Facts` gives to one
+partition of one topic. The numbered rules are in docs/replication-rules.md.
 """
 
 from collections.abc import Iterator, Sequence
@@ -15,6 +17,7 @@ from penstock.chaos.checker.queues import DONE, GIVE_UP, Delivery, Drain, Job, Q
 from penstock.chaos.checker.verdict import Anomaly, Operation
 
 OPEN_COUNTS = ("waiting", "leased", "dying")
+"""The queue's counters of open jobs. A "dying" job was given up, but its dead letter is not written yet."""
 
 
 def _drained(facts: Facts) -> Iterator[tuple[Queue, Drain]]:
@@ -85,6 +88,7 @@ class JobSettledTwice:
         """See Check."""
         for queue in facts.queues:
             for job, deliveries in queue.deliveries.items():
+                # `surely` finds a settlement with a receipt that was answered OK. A GIVE_UP and its letter count once.
                 endings = [f"done by {one.worker}" for one in deliveries if one.surely(DONE)]
                 given_up = [f"given up by {one.worker}" for one in deliveries if one.surely(GIVE_UP)]
                 endings += given_up or ["a dead letter"] * (job in queue.letters)

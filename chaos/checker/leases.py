@@ -2,8 +2,11 @@
 
 A worker holds a job from when it receives it until its lease ends by the worker's clock, or it sends a settlement (an
 acknowledgement). If that is answered OK, the lease lasted until then. Kafka's clients are not told when a lease began,
-so the earliest possible time is assumed. A worker that is frozen or killed holds its jobs until their leases end. The
-numbered rules are in docs/replication-rules.md.
+so the earliest possible time is assumed. A worker that is frozen or killed holds its jobs until their leases end.
+
+A `Delivery`'s lease began between `since` and `at`, and was held until `end`; `number` is the job's delivery count. A
+"receipt" ties a settlement to one delivery; Kafka's clients have none. The answer GONE says that the job was finished
+before. An "ordered" queue gives out one job of a key at a time. The numbered rules are in docs/replication-rules.md.
 """
 
 import math
@@ -37,12 +40,12 @@ def _keys(facts: Facts) -> Iterator[tuple[str, list[Delivery]]]:
 
 def _overlaps(deliveries: Iterable[Delivery]) -> Iterator[tuple[Delivery, Delivery]]:
     """Return pairs of which neither lease can have ended before the other began."""
-    longest: Delivery | None = None
+    last_to_end: Delivery | None = None
     for delivery in sorted(deliveries, key=lambda delivery: delivery.at):
-        if longest is not None and longest.end > delivery.at and delivery.end > longest.at:
-            yield longest, delivery
-        if longest is None or delivery.end > longest.end:
-            longest = delivery
+        if last_to_end is not None and last_to_end.end > delivery.at and delivery.end > last_to_end.at:
+            yield last_to_end, delivery
+        if last_to_end is None or delivery.end > last_to_end.end:
+            last_to_end = delivery
 
 
 def _anomaly(facts: Facts, kind: str, message: str, *parts: Delivery | Settlement) -> Anomaly:
@@ -89,16 +92,18 @@ class KeyOutOfOrder:
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
         for key, deliveries in _keys(facts):
-            later: Delivery | None = None
+            first_of_later_jobs: Delivery | None = None
             descending = sorted(deliveries, key=lambda delivery: (-delivery.job.offset, delivery.at))
             for _, grouped in groupby(descending, key=lambda delivery: delivery.job):
                 of_job = list(grouped)
                 for delivery in of_job:
-                    if later is not None and min(delivery.at, delivery.end) > later.at:
-                        message = f"{key}: {_describe_delivery(delivery)}, after {_describe_delivery(later)}"
-                        yield _anomaly(facts, self.kind, message, later, delivery)
-                if later is None or of_job[0].at < later.at:
-                    later = of_job[0]
+                    if first_of_later_jobs is not None and min(delivery.at, delivery.end) > first_of_later_jobs.at:
+                        message = (
+                            f"{key}: {_describe_delivery(delivery)}, after {_describe_delivery(first_of_later_jobs)}"
+                        )
+                        yield _anomaly(facts, self.kind, message, first_of_later_jobs, delivery)
+                if first_of_later_jobs is None or of_job[0].at < first_of_later_jobs.at:
+                    first_of_later_jobs = of_job[0]
 
 
 class SettledJobReturns:
@@ -109,23 +114,26 @@ class SettledJobReturns:
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
         for deliveries in _jobs(facts):
-            closing = [(one, own) for own in deliveries for one in own.settlements if self._closes(one)]
+            closing = [(one, delivery) for delivery in deliveries for one in delivery.settlements if self._closes(one)]
             if not closing:
                 continue
-            settlement, settled = min(closing, key=lambda pair: pair[0].answered)
-            last_number = settled.number if settlement.result == OK and settled.has_receipt else math.inf
+            settlement, settled_delivery = min(closing, key=lambda pair: pair[0].answered)
+            # Only a settlement with a receipt that was answered OK proves which delivery was the last.
+            last_number = (
+                settled_delivery.number if settlement.result == OK and settled_delivery.has_receipt else math.inf
+            )
             for delivery in deliveries:
                 if delivery.since > settlement.answered or delivery.number > last_number:
-                    said = f"{settlement.action} of {settled.worker} was answered {settlement.result}"
+                    said = f"{settlement.action} of {settled_delivery.worker} was answered {settlement.result}"
                     message = f"{_describe_delivery(delivery)}, although {said} at {settlement.answered:.3f} s"
-                    yield _anomaly(facts, self.kind, message, settled, settlement, delivery)
+                    yield _anomaly(facts, self.kind, message, settled_delivery, settlement, delivery)
 
     def _closes(self, settlement: Settlement) -> bool:
         return settlement.result == GONE or (settlement.result == OK and settlement.action in (DONE, GIVE_UP))
 
 
 class JobTooEarly:
-    """A job was given before its header says, or before the delay with which it was put back had ended (rule 52)."""
+    """A job was given before the time in its not-before header, or before a worker's retry delay ended (rule 52)."""
 
     kind: ClassVar[str] = "job-too-early"
 
@@ -140,6 +148,7 @@ class JobTooEarly:
                     if delivery.at < due - CLOCKS_S:
                         message = f"{_describe_delivery(delivery)}, which was due at {due:.3f} s"
                         yield _anomaly(facts, self.kind, message, *causes, delivery)
+                # A job that was certainly put back (AGAIN) is due after that delay, for the following deliveries.
                 for again in filter(None, (delivery.surely(AGAIN) for delivery in same_number)):
                     due, causes = again.sent + again.delay_s, [again]
 

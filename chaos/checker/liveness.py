@@ -1,6 +1,9 @@
 """Checks liveness: health reports must be true, and the cluster must keep working during a lasting fault.
 
-Some scenarios leave each fault active for a long time: it is "lasting". `course` has the timeline, BOUND_S and GAP_S.
+Some scenarios leave each fault active for a long time: it is "lasting". `facts.course` is the run's timeline.
+Its `answers` are health reports, each asked for at "began" and received at "time". Its `stalls` map a waiting writer
+and the start of its wait to the end. Its `pauses` are the times at which the history went on after more than GAP_S
+without a line: the runner, which writes it, was stuck. BOUND_S is how long a fault may keep clients from progress.
 """
 
 from collections import Counter, defaultdict
@@ -17,6 +20,7 @@ from penstock.chaos.history import Entry, host_of
 from penstock.chaos.measure.windows import Fault
 
 CALM_S, RED_S, RETURN_S = 60.0, 10.0, 120.0
+"""When the cluster counts as calm; how long a false alarm may last; how long a healed node may take to be back."""
 CHANGES_A_MINUTE = 6
 REASONS = {"kill-backup": "TIER_NOT_SAVED", "fail-location": "TIER_UNREADABLE", "hang-location": "TIER_UNREADABLE"}
 """For each lasting fault that affects no node: the problem that a health report must list."""
@@ -34,12 +38,12 @@ class FalseGreen:
         """See Check."""
         course = facts.course
         for (who, began), ended in course.stalls.items():
-            excused = [
+            excused_periods = [
                 (fault.inject, fault.healed) for fault in course.faults.result() if host_of(who) in fault.cut_hosts
             ]
-            excused += [(at - GAP_S, at) for at in course.pauses]
+            excused_periods += [(at - GAP_S, at) for at in course.pauses]
             for one in (one for one in course.answers if one["healthy"] and one["time"] + GAP_S <= ended):
-                since = max([began, *(end for start, end in excused if start <= one["time"] + GAP_S)])
+                since = max([began, *(end for start, end in excused_periods if start <= one["time"] + GAP_S)])
                 if (waited_s := one["began"] - since) >= BOUND_S:
                     yield _report_anomaly(self.kind, one, f"healthy when {who} had waited for {waited_s:.0f} s")
                     break
@@ -57,12 +61,13 @@ class FalseRed:
         disturbances += [(at, at) for at in {0.0, *course.pauses, *(at for at, _ in course.changes)}]
 
         def judged(report: Entry) -> tuple[int, bool]:
-            is_calm = (end + CALM_S < report["began"] or report["time"] < start for start, end in disturbances)
-            return report["node"], not report["healthy"] and all(is_calm)
+            """Return the report's node, and whether the report is a false alarm."""
+            is_clear_of_each = (end + CALM_S < report["began"] or report["time"] < start for start, end in disturbances)
+            return report["node"], not report["healthy"] and all(is_clear_of_each)
 
-        for (_, is_false), alike in groupby(sorted(course.answers, key=lambda report: report["node"]), judged):
-            first, *later = alike
-            if is_false and later and (red_s := later[-1]["began"] - first["time"]) >= RED_S:
+        for (_, is_false), streak in groupby(sorted(course.answers, key=lambda report: report["node"]), judged):
+            first, *rest = streak
+            if is_false and rest and (red_s := rest[-1]["began"] - first["time"]) >= RED_S:
                 yield _report_anomaly(
                     self.kind, first, f"{', '.join(first['reasons'])} for {red_s:.0f} s in a calm cluster"
                 )
@@ -125,9 +130,10 @@ class NoReturn:
         for fault, _, ended in _lasting(facts):
             due = fault.healed + RETURN_S
             is_calm = not any(ended < other.inject < due for other in course.faults.result())
-            states = [short for at, short in course.short if at <= ended][-1:]
-            states += [short for at, short in course.short if ended < at <= due]
-            is_back = any(short.isdisjoint(fault.nodes) for short in states)
+            # `short` has, over time, the nodes that are outside an ISR, or are preferred leaders that do not lead.
+            lagging_sets = [lagging for at, lagging in course.short if at <= ended][-1:]
+            lagging_sets += [lagging for at, lagging in course.short if ended < at <= due]
+            is_back = any(lagging.isdisjoint(fault.nodes) for lagging in lagging_sets)
             if is_calm and not is_back and any(one["time"] >= due for one in course.answers):
                 yield _fault_anomaly(
                     self.kind, fault, f"the node lacked its share for {RETURN_S:.0f} s after the repair"
@@ -147,7 +153,7 @@ class NoRepair:
 
 
 def _lasting(facts: Facts) -> Iterator[tuple[Fault, float, float]]:
-    """Return each lasting fault that had an effect, with the times of its start and its end."""
+    """Return each long fault that had an effect and left a majority, with when it was in effect and healing began."""
     for fault in facts.course.faults.result():
         began, ended = fault.injected or inf, facts.course.repairs.get(fault.id, 0.0)
         if ended - began > BOUND_S + RED_S and fault.hit and fault.no_majority_from is None:
@@ -159,7 +165,7 @@ def _names_fault(answer: Entry, fault: Fault) -> bool:
 
 
 def _between_steps(facts: Facts) -> Iterator[tuple[tuple[str, float], float]]:
-    """Return the times in which groups committed nothing new and workers settled nothing, as in `Course.stalls`."""
+    """Return the times in which groups committed nothing new and workers settled no job, as ((who, start), end)."""
     progress_times: dict[str, dict[object, float]] = defaultdict(dict)
     for commit in (commit for commit in facts.groups.commits if commit.outcome == OK):
         who = f"group {facts.groups.groups[commit.share.group]} on {facts.spots[commit.share.spot]}"
@@ -168,10 +174,12 @@ def _between_steps(facts: Facts) -> Iterator[tuple[tuple[str, float], float]]:
         for one in (one for deliveries in queue.deliveries.values() for one in deliveries):
             for where in (facts.spots[one.job.spot], f"host {host_of(one.worker)}"):
                 progress_times[f"queue {queue.name} on {where}"] |= {
-                    s.op: s.answered for s in one.settlements if s.result == "ok"
+                    settlement.op: settlement.answered for settlement in one.settlements if settlement.result == "ok"
                 }
     return (
-        ((who, a), b) for who, times in progress_times.items() for a, b in pairwise([0.0, *sorted(times.values()), inf])
+        ((who, since), until)
+        for who, times in progress_times.items()
+        for since, until in pairwise([0.0, *sorted(times.values()), inf])
     )
 
 

@@ -3,6 +3,9 @@
 A Holding is the time for which one member owned a partition. The member certainly believed that it owned the partition
 from `began`, when it was assigned, to `proved`, the start of the last action that it did as the owner. If it was frozen
 or killed afterwards, nothing is known about the time after `proved`.
+
+`process` and `group` are the numbers that the checker gives to names. `line` is a line of the chaos run's history, `op`
+the number of an operation in it, and `at` a time in seconds since the run began.
 """
 
 from collections import defaultdict
@@ -37,9 +40,9 @@ class Holding:
     process: int
     member: str
     generation: int
-    """Generation of the assignment."""
+    """The group's generation in the assignment that told the member."""
     granted: int
-    """Generation in which the coordinator granted it."""
+    """The generation in which the coordinator gave this partition to the member. It may be an earlier one."""
     position: int
     """Where the member began to read, which is the committed offset, or else UNKNOWN_POSITION."""
     began: float
@@ -78,6 +81,7 @@ class Commit:
     """When it began, by the member's clock."""
     completed: float = NEVER
     outcome: int = OPEN
+    """OK, FAIL or INFO (unknown), as in `writes`. OPEN until the commit has ended."""
 
 
 class Committed(NamedTuple):
@@ -110,6 +114,7 @@ class Drain:
     drained: bool
     waited_s: float
     unread: list[str]
+    """For messages: each partition that was not read to its end, with the committed offset and the end."""
     line: int
     at: float
 
@@ -144,6 +149,7 @@ class Memberships:
     drains: list[Drain] = field(default_factory=list)
     backward: list[Backward] = field(default_factory=list)
     remade: list[Round] = field(default_factory=list)
+    """The rounds in which a topic was deleted and created again while groups kept reading it."""
 
     def hand(self, share: Share, first: int, end: int) -> None:
         """Note that a member got these records."""

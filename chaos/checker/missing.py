@@ -6,7 +6,8 @@ is a LostWrite, Unseen or AckedPastFinalLog, depending on its offset.
 
 Records may be missing if they are below the log's start (Facts.start; `starts` checks that this is not too high), or in
 a compacted topic if they are tombstones or not the latest of their key (CompactedLog.stays). A "spot" is the number
-that `Facts` gives to one partition of one topic.
+that `Facts` gives to one partition of one topic, and a `row` is a write's index in `facts.writes`. `log.seen` has flags
+for each offset: READ if any poll returned it, and a bit of FINAL for each isolation level whose final reading did.
 """
 
 from collections.abc import Iterator
@@ -27,6 +28,7 @@ class _MissingRecord(NamedTuple):
     offset: int
     value: int
     why: str
+    """Why it should be there, for the message: "acknowledged to …" or "read by …"."""
     operation: Operation
 
 
@@ -40,7 +42,7 @@ class LostWrite:
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
-        return _find(facts, self.kind, 0)
+        return _find(facts, self.kind, 0)  # the region up to the final reading's last record
 
 
 class Unseen:
@@ -53,7 +55,7 @@ class Unseen:
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
-        return _find(facts, self.kind, 1)
+        return _find(facts, self.kind, 1)  # the region between that last record and the log's end
 
 
 class AckedPastFinalLog:
@@ -63,7 +65,7 @@ class AckedPastFinalLog:
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
-        return _find(facts, self.kind, 2)
+        return _find(facts, self.kind, 2)  # the region from the log's end on
 
 
 class FinalReadingsDiffer:
@@ -101,17 +103,20 @@ class UnexplainedGap:
     def count(self, facts: Facts) -> int:
         """See Allowance."""
         writes = facts.writes
-        known = {(writes.spots[row], writes.offsets[row]) for row in writes.acknowledged if not _is_read(facts, row)}
+        acked_but_unread = {
+            (writes.spots[row], writes.offsets[row]) for row in writes.acknowledged if not _is_read(facts, row)
+        }
         gaps = 0
         for spot in facts.final_spots():
             log, start, end = facts.logs[spot], facts.start(spot), facts.final_ends[spot]
+            # `copies.groups` has the topics to which groups copy records, which they do in transactions.
             if spot in facts.transactions.spots or facts.spots[spot].topic in facts.transactions.copies.groups:
                 continue
             if facts.compacted(spot) is not None or (len(log) >= end and not log.seen.count(0, start, end)):
                 continue
             unseen = (offset for offset, flags in enumerate(log.seen[start:end], start) if not flags)
-            gaps += sum(1 for offset in unseen if (spot, offset) not in known)
-            gaps += sum(1 for offset in range(max(start, len(log)), end) if (spot, offset) not in known)
+            gaps += sum(1 for offset in unseen if (spot, offset) not in acked_but_unread)
+            gaps += sum(1 for offset in range(max(start, len(log)), end) if (spot, offset) not in acked_but_unread)
         return gaps
 
 
@@ -183,6 +188,7 @@ def _missing(facts: Facts, final_spots: set[int]) -> Iterator[_MissingRecord]:
         log = facts.logs[spot]
         if spot not in final_spots or (offset < len(log) and log.seen[offset] & FINAL) or _is_elsewhere(facts, row):
             continue
+        # If another value was read at this offset, `data.InconsistentOffsets` reports it.
         if offset >= len(log) or log.values[offset] in (NOTHING, writes.values[row]):
             why = f"acknowledged to {facts.writer(row)}"
             yield _MissingRecord(spot, offset, writes.values[row], why, facts.write_operation(row))
@@ -209,7 +215,7 @@ def _is_left_out(facts: Facts, spot: int, offset: int) -> bool:
 def _is_elsewhere(facts: Facts, row: int) -> bool:
     """Whether the final reading has the record at another offset: then it is a duplicate, not a loss."""
     writes = facts.writes
-    # The flag ONCE marks an idempotent write.
+    # The flag ONCE marks an idempotent write. `read_spots` and `read_offsets` say where it was first read.
     if not writes.flags[row] & ONCE or writes.read_spots[row] != writes.spots[row]:
         return False
     log, read_offset = facts.logs[writes.spots[row]], writes.read_offsets[row]

@@ -1,7 +1,8 @@
 """The checker's facts about queues (Kafka's share groups): deliveries of jobs, their settlements, and dead letters.
 
 A job is a record. A settlement is a worker's acknowledgement of a delivery. It is answered OK, GONE (the job is no
-longer open) or LOST (the lease has ended). A receipt names one delivery. A "spot" is a partition's number in `Facts`.
+longer "open": it was done or given up) or LOST (the lease has ended). A receipt names one delivery. A "spot" is a
+partition's number in `Facts`. A record's `value` is a number that is unique in the run.
 """
 
 import math
@@ -13,6 +14,7 @@ from typing import NamedTuple
 from penstock.chaos.checker.verdict import Operation
 
 DONE, AGAIN, GIVE_UP, EXTEND, UNTOUCHED = ACTIONS = "done", "again", "give_up", "extend", "untouched"
+"""The job is finished; put back for a retry; given up; leased for longer; put back without counting the delivery."""
 OK, GONE, LOST = RESULTS = "ok", "gone", "lost"
 UNKNOWN = "unknown"
 """The result of a settlement without an answer."""
@@ -68,7 +70,7 @@ class Delivery:
     line: int
     settlements: list[Settlement] = field(default_factory=list)
     handled: float = -math.inf
-    """Until when the library let a handler run."""
+    """Until when `Consumer.process` had not cancelled the job's handler. Only for workers that use it."""
     end: float = math.nan
     """When the worker stopped holding the job. `Queue.finish` sets it."""
 
@@ -87,7 +89,7 @@ class Delivery:
 
 
 class Letter(NamedTuple):
-    """A dead letter."""
+    """A dead letter: its offset in the dead-letter topic, the job that was given up, and how often it was delivered."""
 
     offset: int
     job: Job
@@ -103,6 +105,7 @@ class Drain(NamedTuple):
     ends: Mapping[int, int]
     """The log ends that the queue had to reach, by spot."""
     counts: Mapping[str, int]
+    """The queue's own counters of jobs, such as "done" and "waiting"."""
     operation: Operation
 
 
@@ -150,7 +153,7 @@ class QueueFacts:
 def _end_of(delivery: Delivery) -> float:
     """Return when the worker stopped holding the job: its lease, as far as confirmed, ran out, or it settled the job.
 
-    A handler that the library lets run holds its job in any case.
+    A handler that `Consumer.process` has not cancelled holds its job in any case.
     """
     lease_end, settled_at = delivery.since + delivery.lease_s, math.inf
     for one in delivery.settlements:

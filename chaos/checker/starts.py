@@ -1,7 +1,8 @@
 """Checks the log start offsets in a chaos run: deleted records must stay deleted, and no others may be deleted.
 
 A "trim" deletes the records below an offset, like Kafka's DeleteRecords. A "spot" is the number that `Facts` gives to
-one partition of one topic.
+one partition of one topic. `facts.starts` has the leaders' answers to requests for the log start; their type is `End`.
+A "process" is a client; it gets a new name, an "incarnation", after each operation of unknown outcome.
 """
 
 from bisect import bisect_right
@@ -39,31 +40,31 @@ class LogStartBack:
         """See Check."""
         last_epochs = facts.last_epochs()
         trims = sorted((trim for trim in facts.trims if trim.outcome == OK), key=lambda trim: trim.completed)
-        by_process: dict[tuple[str, int], Trim] = {}
-        by_anybody: dict[int, Trim] = {}
-        by_epoch: dict[tuple[int, int], End] = {}
+        highest_trim_of_client: dict[tuple[str, int], Trim] = {}
+        highest_trim: dict[int, Trim] = {}
+        highest_start_in_epoch: dict[tuple[int, int], End] = {}
         next_trim = next_answer = 0
         for answer in sorted(facts.starts, key=lambda start: start.began):
             while next_trim < len(trims) and trims[next_trim].completed < answer.began:
                 trim = trims[next_trim]
-                _keep_highest(by_process, (_client(facts, trim.process), trim.spot), trim)
-                _keep_highest(by_anybody, trim.spot, trim)
+                _keep_highest(highest_trim_of_client, (_client(facts, trim.process), trim.spot), trim)
+                _keep_highest(highest_trim, trim.spot, trim)
                 next_trim += 1
             while next_answer < len(facts.starts) and facts.starts[next_answer].ended < answer.began:
                 former = facts.starts[next_answer]
-                known = by_epoch.setdefault((former.spot, former.epoch), former)
+                known = highest_start_in_epoch.setdefault((former.spot, former.epoch), former)
                 if known.offset < former.offset:
-                    by_epoch[former.spot, former.epoch] = former
+                    highest_start_in_epoch[former.spot, former.epoch] = former
                 next_answer += 1
-            own_trim = by_process.get((_client(facts, answer.process), answer.spot))
-            any_trim = by_anybody.get(answer.spot) if answer.epoch == last_epochs[answer.spot] != UNKNOWN else None
+            own_trim = highest_trim_of_client.get((_client(facts, answer.process), answer.spot))
+            any_trim = highest_trim.get(answer.spot) if answer.epoch == last_epochs[answer.spot] != UNKNOWN else None
             for trimmed in (own_trim, any_trim):
                 if trimmed is not None and trimmed.log_start > answer.offset:
                     what = f"{facts.processes[trimmed.process]} had trimmed it to {trimmed.log_start}"
                     yield self._anomaly(facts, answer, what, facts.trim_operation(trimmed))
                     break
             else:
-                before = by_epoch.get((answer.spot, answer.epoch)) if answer.epoch != UNKNOWN else None
+                before = highest_start_in_epoch.get((answer.spot, answer.epoch)) if answer.epoch != UNKNOWN else None
                 if before is not None and before.offset > answer.offset:
                     what = f"{facts.processes[before.process]} had been told {before.offset} in the same epoch"
                     yield self._anomaly(facts, answer, what, facts.start_operation(before))
@@ -106,21 +107,24 @@ class DroppedUnasked:
 
     def _of(self, facts: Facts, spot: int, answers: list[End], rows: list[int]) -> Iterator[Anomaly]:
         topic = facts.spots[spot].topic
+        # `settings` returns (time, value) for each value that the topic may have had. Retention by time is not checked.
         if any(value is not None for _, value in facts.metadata.settings(topic, "retention_ms")):
             return
-        sizes = facts.metadata.settings(topic, "retention_bytes")
+        retention_changes = facts.metadata.settings(topic, "retention_bytes")
         trims = [trim for trim in facts.trims if trim.spot == spot and trim.outcome != FAIL]
-        trimmed = list(accumulate((trim.highest for trim in trims), max))
+        highest_trims = list(accumulate((trim.highest for trim in trims), max))
         invoked = [trim.invoked for trim in trims]
         log_bytes = _BytesAbove(facts, rows)
         for answer in answers:  # in the order of their completion
-            count = bisect_right(invoked, answer.ended)
-            if count and answer.offset <= trimmed[count - 1]:
+            trims_before = bisect_right(invoked, answer.ended)
+            if trims_before and answer.offset <= highest_trims[trims_before - 1]:
                 continue
-            retained = min((int(value) for at_s, value in sizes if at_s <= answer.ended and value), default=NEVER)
+            min_retention = min(
+                (int(value) for at_s, value in retention_changes if at_s <= answer.ended and value), default=NEVER
+            )
             max_bytes = log_bytes.above(answer.offset, answer.ended)
-            if max_bytes is not None and max_bytes < retained:
-                kept = "never by itself" if retained == NEVER else f"so that {retained} bytes stay"
+            if max_bytes is not None and max_bytes < min_retention:
+                kept = "never by itself" if min_retention == NEVER else f"so that {min_retention} bytes stay"
                 message = (
                     f"{facts.processes[answer.process]} was told that {facts.spots[spot]} begins at {answer.offset}; "
                     f"no trim went that far, and the topic deletes records {kept}: there were {max_bytes} at most"
@@ -135,9 +139,11 @@ class _BytesAbove:
         writes = facts.writes
         self._writes, self._rows, self._next_index = writes, rows, 0
         self._is_known = all(writes.flags[row] & ONCE and writes.sizes[row] != UNKNOWN for row in rows)
+        """Whether the bytes can be computed: each write has a known size, and is stored at most once (idempotent)."""
         self._sums = [0] * (max((writes.log_offset(row) for row in rows), default=0) + 2)
         """A Fenwick tree over the offsets, from the highest down."""
         self._unplaced = 0
+        """The bytes of the records whose offset is unknown."""
 
     def above(self, offset: int, when: float) -> int | None:
         """Return the largest possible size of the records invoked by then, or None if it is not known."""

@@ -81,22 +81,23 @@ class ReadPastEnd:
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
         polls, last_epochs, final_spots = facts.polls, facts.last_epochs(), set(facts.final_spots())
-        highest: dict[tuple[int, int, int], tuple[int, int]] = {}
+        # (offset, poll) of the highest read so far, by reader, spot and isolation level.
+        highest_read: dict[tuple[int, int, int], tuple[int, int]] = {}
         next_poll = 0
         for end in sorted(facts.ends, key=lambda end: end.began):
             while next_poll < len(polls) and polls.ended[next_poll] < end.began:
                 read = polls.highest[next_poll], next_poll
                 for reader in (polls.processes[next_poll], _ANYBODY):
                     key = reader, polls.spots[next_poll], polls.isolations[next_poll]
-                    if highest.get(key, _NO_READ) < read:
-                        highest[key] = read
+                    if highest_read.get(key, _NO_READ) < read:
+                        highest_read[key] = read
                 next_poll += 1
-            is_last = end.spot in final_spots and end.epoch == last_epochs[end.spot] != UNKNOWN
-            reader = _ANYBODY if is_last else end.process
+            is_from_last_leader = end.spot in final_spots and end.epoch == last_epochs[end.spot] != UNKNOWN
+            reader = _ANYBODY if is_from_last_leader else end.process
             isolations = (COMMITTED,) if end.isolation == COMMITTED else (UNCOMMITTED, COMMITTED)
-            known = [highest.get((reader, end.spot, isolation), _NO_READ) for isolation in isolations]
-            if max(known)[0] >= end.offset:
-                yield self._anomaly(facts, end, *max(known))
+            known_reads = [highest_read.get((reader, end.spot, isolation), _NO_READ) for isolation in isolations]
+            if max(known_reads)[0] >= end.offset:
+                yield self._anomaly(facts, end, *max(known_reads))
 
     def _anomaly(self, facts: Facts, end: End, offset: int, poll: int) -> Anomaly:
         message = (
@@ -120,16 +121,19 @@ class LeaderIncomplete:
         """See Check."""
         writes = facts.writes
         acknowledged = writes.acknowledged
-        known: dict[int, Stairs[int]] = {}
+        # `Stairs.highest(epoch)` returns the highest offset of that epoch or a lower one, and its evidence: the write.
+        acks_by_spot: dict[int, Stairs[int]] = {}
         next_ack = 0
         for end in sorted(facts.ends, key=lambda end: end.began):
             while next_ack < len(acknowledged) and writes.completed[acknowledged[next_ack]] < end.began:
                 row = acknowledged[next_ack]
                 if writes.epochs[row] != UNKNOWN:
-                    known.setdefault(writes.spots[row], Stairs()).add_step(writes.epochs[row], writes.offsets[row], row)
+                    acks_by_spot.setdefault(writes.spots[row], Stairs()).add_step(
+                        writes.epochs[row], writes.offsets[row], row
+                    )
                 next_ack += 1
-            if end.isolation == UNCOMMITTED and end.epoch != UNKNOWN and end.spot in known:
-                highest = known[end.spot].highest(end.epoch)
+            if end.isolation == UNCOMMITTED and end.epoch != UNKNOWN and end.spot in acks_by_spot:
+                highest = acks_by_spot[end.spot].highest(end.epoch)
                 if highest is not None and highest[0] >= end.offset:
                     yield self._anomaly(facts, end, highest[1])
 
@@ -162,11 +166,11 @@ def _decreases(facts: Facts, kind: str, known_level: int, asked_level: int) -> I
 
 
 def _higher(end: End, of_process: End | None, of_anybody: Stairs[End] | None) -> End | None:
+    """Return a known end above `end`: the process's own highest, or anybody's from the same or a lower epoch."""
     if of_process is not None and of_process.offset > end.offset:
         return of_process
-    highest = (
-        None if of_anybody is None else of_anybody.highest(end.epoch)
-    )  # without an epoch there is nothing to compare
+    # This is (offset, End). It is None if the epoch is UNKNOWN (-1), which is below all others.
+    highest = None if of_anybody is None else of_anybody.highest(end.epoch)
     return highest[1] if highest is not None and highest[0] > end.offset else None
 
 

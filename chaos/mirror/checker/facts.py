@@ -1,8 +1,9 @@
 """Reads the history of a run with two clusters (penstock.chaos.mirror) into what the checks need. Pure.
 
-A record is known by its value, which is unique in the run. The *copy* of a partition is the part of the target's log
-below the first offset that was written there. A *promotion* ends the mirroring and makes the target writable. A *probe*
-tries to write there earlier. The *final reading* reads all logs at the end of the run.
+A mirror copies topics from the source cluster to the target. A record is known by its value, which is unique in the
+run. The *copy* of a partition is the part of the target's log below the first offset that a client wrote there itself.
+A *promotion* ends the mirroring and makes the target writable. A *probe* tries to write there earlier. The *final
+reading* reads all logs at the end of the run. An entry's `f` names its operation. A *trim* is Kafka's DeleteRecords.
 """
 
 from collections import Counter, defaultdict
@@ -21,19 +22,19 @@ COMMITTED, UNCOMMITTED = "read_committed", "read_uncommitted"
 
 @dataclass(slots=True)
 class Call:
-    """An operation with two lines."""
+    """An operation with two lines in the history: its invocation, and its completion if there is one."""
 
     invoke: Entry
     end: Entry | None = None
 
     @property
     def outcome(self) -> str:
-        """The outcome: ok, fail or info."""
+        """The outcome: ok, fail (it had no effect) or info (unknown)."""
         return "info" if self.end is None else str(self.end["type"])
 
     @property
     def cluster(self) -> str:
-        """The cluster that the client has called."""
+        """The cluster that the client has called. In these runs, a client's host has the name of its cluster."""
         return host_of(self.invoke["process"])
 
     @property
@@ -157,7 +158,11 @@ class MirrorFacts:
 
     @cached_property
     def copy_ends(self) -> dict[Partition, int]:
-        """Where the copy of each partition ends. Probes may have been written before the runner asked."""
+        """The offset at which the copy of each partition ends.
+
+        It is the target's end right after the promotion (`copy_ended`), or else its final end. A probe may have been
+        written before that end was asked for, so the first record that a client wrote there limits it.
+        """
         ends = {partition: log.end for partition, log in self.logs[TARGET, UNCOMMITTED].items()}
         for entry in self.lines["copy_ended"]:
             ends |= {(topic, index): end for topic, index, end in entry["ends"]}

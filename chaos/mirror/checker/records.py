@@ -2,7 +2,9 @@
 
 A record of the source is *due* at the target if it was committed: it was acknowledged, or the source has it in the end.
 It need not be there if a trim may have deleted it, or if its topic is compacted and a later record has its key. A
-*promotion* ends the mirroring and makes the target writable. Only a forced one may leave the copy incomplete.
+*promotion* ends the mirroring and makes the target writable. Only a forced one may leave the copy incomplete;
+`facts.is_whole` says that the promotion was not forced. A record's `value` is a number that is unique in the run. A
+*trim* is Kafka's DeleteRecords. `facts.is_read` says whether a cluster's logs were read completely at the end.
 """
 
 from collections import defaultdict
@@ -14,6 +16,7 @@ from penstock.chaos.mirror.checker.facts import UNCOMMITTED, Known, MirrorFacts,
 from penstock.chaos.mirror_options import SOURCE, TARGET
 
 TRIMMED, COMPACTED, BEYOND, MISSING = "trimmed", "compacted", "lost with the source", "missing"
+"""Why a record is absent. BEYOND: it is past the end of a copy that may be incomplete. MISSING: nothing explains it."""
 
 
 class Absent(NamedTuple):
@@ -31,12 +34,12 @@ def absent(facts: MirrorFacts) -> Iterator[Absent]:
     """Yield the committed records of both clusters that the target does not have, with the reason."""
     if not facts.is_read(TARGET):
         return
-    trimmed = facts.trimmed_below("ok", "info")
+    trimmed = facts.trimmed_below("ok", "info")  # a trim of unknown outcome ("info") may have happened
     for cluster, partitions in facts.committed.items():
-        for partition, known in list(partitions.items()):
+        for partition, committed_records in list(partitions.items()):
             target_values = {one.value for one in facts.log(TARGET, partition).records.values()}
-            replaced = _replaced(facts, cluster, partition)
-            for offset, one in sorted(known.items()):
+            compactable = _replaced(facts, cluster, partition)
+            for offset, one in sorted(committed_records.items()):
                 if one.value in target_values:
                     continue
                 why = MISSING
@@ -44,7 +47,7 @@ def absent(facts: MirrorFacts) -> Iterator[Absent]:
                     why = TRIMMED
                 elif cluster == SOURCE and not facts.is_whole and offset >= facts.copy_ends.get(partition, 0):
                     why = BEYOND
-                elif offset in replaced:
+                elif offset in compactable:
                     why = COMPACTED
                 yield Absent(cluster, partition, offset, one.value, why)
 
@@ -190,10 +193,17 @@ class DeletedKeyLives:
     def _find(self, facts: MirrorFacts, partition: Partition, known: dict[int, Known]) -> Iterator[Anomaly]:
         at_target = {one.key: one for one in facts.log(TARGET, partition).records.values()}
         for key, (offset, last) in {one.key: (offset, one) for offset, one in sorted(known.items())}.items():
-            is_covered = facts.is_whole or offset < facts.copy_ends.get(partition, 0)
-            living = at_target.get(key)
-            if last.is_tombstone and is_covered and living and living.crc is not None and living.offset < offset:
-                text = f"key {key!r} was deleted at offset {offset}, but has the value of offset {living.offset}"
+            must_be_copied = facts.is_whole or offset < facts.copy_ends.get(partition, 0)
+            target_record = at_target.get(key)
+            # `last` is the key's last record at the source. A record with a `crc` has a value, so it is no tombstone.
+            if (
+                last.is_tombstone
+                and must_be_copied
+                and target_record
+                and target_record.crc is not None
+                and target_record.offset < offset
+            ):
+                text = f"key {key!r} was deleted at offset {offset}, but has the value of offset {target_record.offset}"
                 yield anomaly(self.kind, text, partition, *facts.operations_of(last.value))
 
 
