@@ -3,6 +3,9 @@
 Owns the sequence of these steps and the run's folder: `run.json` (options and plan, enough to repeat the run),
 `history.jsonl`, `verdict.json`, `report.html`, `logs/`, and `cluster/` with the nodes' data. `cluster/` is deleted at
 the end if the run is valid. A run with a mirror has `source/` and `target/` instead, and the steps of `mirror.steps`.
+
+A `Testbed` is a cluster with its proxies and disks, and its `site` is what faults act on. The `Nemesis` injects them.
+With `machines`, each node has a network namespace of its own. A `Tier` is the tiered storage of a run.
 """
 
 import asyncio
@@ -59,7 +62,7 @@ STOP_PATIENCE_S = 60.0
 FINAL_PATIENCE_S = 300.0
 PROGRESS_INTERVAL_S = 5.0
 NOT_STARTED = "not started: "
-"""Begins the line in which `isolated` prints a RunError."""
+"""The prefix of the line in which the child process of `_perform_isolated` prints a RunError."""
 _HEALTH_TIMEOUT_MS = 2_000
 _POLL_S = 0.2
 
@@ -234,7 +237,7 @@ class Run:
 
     async def _with_load(self, testbed: Testbed, plan: plans.Plan, recorder: Recorder) -> None:
         options = self._scenario.workload
-        if self._options.cluster_file is not None:  # an earlier run may have left faults
+        if self._options.cluster_file is not None:  # an existing cluster may have the topics of an earlier run
             options = replace(options, prefix=f"chaos-{secrets.token_hex(4)}-")
         workload = Workload(recorder, testbed.access, options, self._options.seed, _observed(testbed))
         queues = tuple(options.prefix + workers.queue for workers in options.workers)
@@ -265,7 +268,9 @@ class Run:
         problem = await _until_healthy(testbed, HEALTH_PATIENCE_S)
         if problem is not None:
             self._trouble.append(f"the cluster is not healthy {HEALTH_PATIENCE_S:.0f} s after the last heal: {problem}")
-        if self._scenario.machines:  # a stale connection shows only when the node leads again, however late it starts
+        # With machines, the load runs for all of `tail_s` from now on. A stale connection to a node that lost power
+        # shows only once that node leads again, which may be late.
+        if self._scenario.machines:
             since = recorder.now()
         await asyncio.sleep(max(0.0, self._scenario.tail_s - (recorder.now() - since)))
 
@@ -273,8 +278,8 @@ class Run:
         healthy = not self._trouble
         recorder.note("runner", "phase", name="final", healthy=healthy)
         if testbed.site.tier is not None:
-            kept = [topic.name for topic in self._scenario.workload.tiered if not topic.drops]
-            self._trouble += await testbed.site.tier.doubts(kept)
+            undeleted_topics = [topic.name for topic in self._scenario.workload.tiered if not topic.drops]
+            self._trouble += await testbed.site.tier.doubts(undeleted_topics)  # why reading would not test the tier
         self._options.say("reading everything")
         try:
             await workload.final(testbed.cluster.bootstrap, FINAL_PATIENCE_S)

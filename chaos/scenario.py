@@ -1,4 +1,10 @@
-"""The chaos suite's scenarios: the faults, load, cluster and duration of each. `penstock-chaos list` shows them."""
+"""The chaos suite's scenarios: the faults, load, cluster and duration of each. `penstock-chaos list` shows them.
+
+A `Profile` says how faults are drawn. Its positional arguments are the weight of each fault, the range of their lengths
+in seconds, lengths for single faults, and the range of the quiet time between faults. workload/options.py explains the
+clients. `only(...)` keeps just the named kinds of clients. A topic "drops" if it deletes records. A "tier" is tiered
+storage, which the backup service writes to a remote "location". A "mirror" copies topics to a second cluster.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -51,10 +57,13 @@ class Scenario:
     workload: WorkloadOptions = field(default_factory=WorkloadOptions)
     nodes: int = 3
     spare: int = 0
+    """Further nodes that are configured but not started, for faults that add nodes."""
     hosts: tuple[str, ...] = ("c1", "c2")
+    """Names of simulated client hosts. Each has proxies of its own, so that faults can cut it off."""
     disk: DiskKind = DiskKind.PLAIN
     disk_bytes: int = DEFAULT_BYTES
     limits: Mapping[str, int] = field(default_factory=dict)
+    """Settings for the `limits` section of the nodes' configuration."""
     tail_s: float = 20.0
     """How long the load continues after the last fault is healed, so that recovery can be measured."""
     quick: bool = False
@@ -194,6 +203,7 @@ TRANSACTIONS = replace(
 )
 """About 200 transactions a second, and a group that copies a topic in transactions."""
 _MODERATE = {"leave": 2.0, "kill": 2.0, "freeze": 1.0, "stall": 1.0}
+"""How often each thing happens to a group's members, relative to the others."""
 KAFKA_MEMBERS = Members(
     count=6,
     at_first=4,
@@ -260,9 +270,11 @@ GROUP_FAULTS = [fault.name for fault in registry.GROUPS["group"]]
 CHANGES = [fault.name for fault in registry.GROUPS["change"]]
 """The changes by operators. They come one after the other, without other faults, and clients must not notice them."""
 _OF_MIRRORS = ("mirror", "mirror-link", "mirror-node")
-_APART = ("change", "address", "machine", "queue", "lasting", "damage", "tier", *_OF_MIRRORS)
+_SEPARATE_GROUPS = ("change", "address", "machine", "queue", "lasting", "damage", "tier", *_OF_MIRRORS)
 """Groups of faults that need scenarios of their own."""
-_EVERYTHING = [fault.name for group, faults in registry.GROUPS.items() if group not in _APART for fault in faults]
+_EVERYTHING = [
+    fault.name for group, faults in registry.GROUPS.items() if group not in _SEPARATE_GROUPS for fault in faults
+]
 
 PATIENCE_S = 120
 """The usual timeout of an application. Without faults, it is long enough even on a slow machine."""
@@ -325,6 +337,7 @@ _LINKS_AND_PAUSES = {
 
 
 _HALF_ALIVE = {"cut-some-links": 8.0, "relapsing": 3.0, "asymmetric": 1.0, "hung-disk": 1.0, "disk-full": 1.0}
+"""The weights of the faults that leave a node partly working."""
 _STEADY = Members(count=2, at_first=2, commits=("manual",), static=0, every_s=None, paces_s=(0.3,))
 LASTING = WorkloadOptions(
     topics=(TopicPlan(ORDERS, 6), TopicPlan(JOBS, 3), TopicPlan(DEAD_JOBS, 1)),

@@ -2,6 +2,7 @@
 
 Clients should notice none of it: they may wait for a new leader, but get no error. Each change is complete, and the
 cluster healthy, before the next one begins. Afterwards the voters are the same as before, and no node is left drained.
+Voters are the nodes of the controller quorum. `base` defines `Fault`, whose methods are marked "As Fault" here.
 """
 
 import asyncio
@@ -29,7 +30,7 @@ class Desk:
     cluster: ClusterDescription
     """The cluster as it was before the change."""
     others: Sequence[int]
-    """Live voters other than the controller, in the drawn order."""
+    """Live voters other than the controller, in the random order that the fault has drawn."""
 
     @property
     def observer(self) -> int:
@@ -77,21 +78,21 @@ class _Change:
         return draw_order(rng, shape)
 
     async def inject(self, site: Site, params: Params) -> Injected:
-        """Begin the change, and kill the controller."""
+        """Begin the change, and kill the controller. First start a spare node, if replicas have nowhere else to go."""
         cluster, old_controller = await with_spare(site), await site.roles.controller()
         voters = {broker.node_id for broker in cluster.brokers if broker.voter and not broker.fenced}
         other_voters = [node for node in params["order"] if node in voters - {old_controller}]
         async with Admin(site.cluster.bootstrap, timeout_ms=TIMEOUT_MS) as admin:
             desk = Desk(site, admin, cluster, other_voters)
             detail = await self.begin(desk)
-            moving = len(await admin.list_reassignments())
+            moving_count = len(await admin.list_reassignments())
         controller = await site.roles.controller()
         if controller is None:
             raise FaultError("there is no controller to kill")
         await site.cluster.do(Action.KILL, controller)
-        majority = await goes_on(site.cluster, [controller])
-        effect = Effect(f"{detail}; kill controller {controller}", (controller,), majority)
-        return _Begun(self, desk, effect, moving)
+        keeps_majority = await goes_on(site.cluster, [controller])
+        effect = Effect(f"{detail}; kill controller {controller}", (controller,), keeps_majority)
+        return _Begun(self, desk, effect, moving_count)
 
 
 class _Begun:
@@ -123,6 +124,7 @@ class Reassign(_Change):
     async def begin(self, desk: Desk) -> str:
         """As _Change."""
         live = live_nodes(desk.cluster)
+        # Each partition drops its first replica, and gets the first live node that has none of it yet.
         replicas = {
             TopicPartition(topic.name, one.partition): (*one.replicas[1:], new)
             for topic in desk.cluster.topics
@@ -170,6 +172,7 @@ class ReplicationFactor(_Change):
 
     @staticmethod
     async def _set(desk: Desk, more: int) -> str:
+        """Give the topic with the most partitions `more` replicas than it had before the change."""
         topic = max(desk.cluster.topics, key=lambda topic: (len(topic.partitions), topic.name))
         plan = await desk.admin.plan_replication_factor(topic.name, topic.replication_factor + more)
         return await desk.move(plan.replicas)
@@ -186,7 +189,7 @@ class Drain(_Change):
         return f"drain node {desk.others[0]}: {await desk.empty(desk.others[0])}"
 
     async def finish(self, desk: Desk) -> None:
-        """Start the node again, so that it may have partitions."""
+        """Restart the node, which ends its drain, so that it may get partitions again."""
         for action in (Action.STOP, Action.START):
             await desk.site.cluster.do(action, desk.others[0])
 
@@ -219,7 +222,7 @@ class Decommission(_Change):
         while desk.observer in [broker.node_id for broker in await desk.admin.list_brokers()]:
             try:
                 await desk.admin.retire_broker(desk.observer, unregister=True)
-            except PenstockError:  # it counts as running for a moment
+            except PenstockError:  # the controller refuses until it has noticed that the node has stopped
                 await asyncio.sleep(POLL_S)
         await desk.site.cluster.do(Action.START, desk.observer)
 

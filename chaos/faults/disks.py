@@ -1,4 +1,7 @@
-"""Faults that fill a disk, or make its syncs fail or slow. Other disk faults are in `power` and `disk_loss`."""
+"""Faults that fill a disk, or make its syncs fail or slow. Other disk faults are in `power` and `disk_loss`.
+
+`base` defines `Fault`, whose methods are marked "As Fault" here, and `Hit`: whether a fault had an effect.
+"""
 
 import asyncio
 import random
@@ -20,7 +23,9 @@ from penstock.chaos.shims.faulty_disk import FOREVER, FaultyDisk
 LEAVE_BYTES = (0, 0, 1 << 16, 1 << 20)
 """Free space on a full disk, mostly none. More could stay unnoticed: a node checks its disk only every 16 MiB."""
 FULL_WORDS = ("appends are refused",)
+"""Words in the log of a node that has noticed that its disk is full."""
 FAIL_SYNCS = (1, 3, FOREVER)
+"""How many syncs fail. One of these is drawn."""
 FAIL_AFTER = 20
 """At most this many syncs succeed before the first one fails."""
 DELAYS_MS = (20, 1000)
@@ -69,6 +74,7 @@ class _Filled:
     def __init__(self, site: Site, effect: Effect) -> None:
         self.effect = effect
         self.left: list[int] = []
+        """The free bytes that were left on each disk."""
         self._site = site
         self._logs = [LogSince(site.cluster.log_path(node_id)) for node_id in effect.nodes]
 
@@ -127,10 +133,10 @@ class _Syncs(ABC):
         """As Fault."""
         nodes, why = await choose_one(site, params)
         disk = _faulty_disk(site, nodes[0])
-        majority = await goes_on(site.cluster, nodes)
+        keeps_majority = await goes_on(site.cluster, nodes)
         before = disk.counts()
         detail = f"{self.begin(disk, params)} on {named(nodes)}: {why}"
-        return _BadSyncs(site, disk, Effect(detail, tuple(nodes), majority), before.failed + before.delayed)
+        return _BadSyncs(site, disk, Effect(detail, tuple(nodes), keeps_majority), before.failed + before.delayed)
 
 
 def _faulty_disk(site: Site, node_id: int) -> FaultyDisk:
@@ -151,6 +157,7 @@ class _BadSyncs:
         self._site = site
         self._disk = disk
         self._before = before
+        """How many syncs had failed or were delayed before this fault."""
 
     async def heal(self) -> Hit:
         """Repair the disk, and start the node if it has ended itself (docs/operations/start.md: exit code 70)."""

@@ -1,7 +1,8 @@
 """Common parts of the network faults: they disturb links, measure their traffic, heal them, and report the effect.
 
 A link is a Toxiproxy proxy from a node or client host to a node. A fault cuts it, or "strains" it with toxics such as
-latency. Each injection is a separate owner for `Links`, so that overlapping faults do not undo each other.
+latency. `Links` keeps disturbances by "owner", and each injection is one, so overlapping faults do not undo each other.
+A `Stream` is one direction of a link. `base` defines `Fault`, `Effect` and `Hit`: whether a fault had an effect.
 """
 
 import asyncio
@@ -29,7 +30,8 @@ ROLES = {
     "drawn": choosing.drawn,
 }
 COUNTED_S = 2.0
-"""Toxiproxy counts a connection shortly after its end. This is how long to wait if there is no other source."""
+"""How long healing waits for Toxiproxy's counters, which include a connection only shortly after its end. They are the
+only evidence of a cut if Toxiproxy runs on another machine, whose open connections cannot be listed."""
 POLL_S = 0.1
 WATCH_S = 0.5
 _injections = itertools.count(1)
@@ -37,7 +39,7 @@ _injections = itertools.count(1)
 
 @dataclass(frozen=True, slots=True)
 class Cutting:
-    """Links to cut, in one direction or both."""
+    """Links to cut, in one direction or both. `detail` describes this for the history; `nodes` are those affected."""
 
     streams: Mapping[Link, tuple[Stream, ...]]
     detail: str
@@ -47,7 +49,7 @@ class Cutting:
 
 @dataclass(frozen=True, slots=True)
 class Strain:
-    """Links and the toxics for them."""
+    """Links and the toxics for them. `detail` and `nodes` are as in Cutting."""
 
     links: tuple[Link, ...]
     toxics: tuple[Toxic, ...]
@@ -106,6 +108,7 @@ class LinkFault(ABC):
     summary: ClassVar[str]
     needs_nodes: ClassVar[bool] = True
     needs_hosts: ClassVar[bool] = False
+    """These two say which proxies the fault needs: those between nodes, and those from client hosts to nodes."""
 
     def missing(self, site: Site) -> str | None:
         """As Fault."""
@@ -152,6 +155,7 @@ class CutLinks:
         self._owner = owner
         self._before: Snapshot = {}
         self._cut: Snapshot = {}
+        """The links' traffic counters right after the cut. `_before` has them from before it."""
 
     @classmethod
     async def begin(cls, links: Links, effect: Effect, cutting: Cutting, owner: str) -> "CutLinks":
@@ -214,6 +218,7 @@ class StrainedLinks:
         self._owner = owner
         self._before: Snapshot = {}
         self._ended = 0
+        """How many connections were seen to end."""
         self._watching: asyncio.Task[None] | None = None
 
     @classmethod

@@ -1,7 +1,9 @@
 """Faults of membership: nodes are added, drained and removed, replicas and leaderships move.
 
-Clients should not notice any of them, so all of them leave a majority. Healing does not undo them: added nodes stay,
-and replicas stay where they have moved.
+Clients should not notice any of them, so all of them leave a majority of the voters (the controller quorum). Healing
+does not undo them: added nodes stay, and replicas stay where they have moved. A "planned" or "spare" node is configured
+for the run, but not started with the cluster. `settled` returns the partitions that are not being reassigned.
+`params["order"]` is a random order of the nodes. `base` defines `Fault`, and `Hit`: whether a fault had an effect.
 """
 
 import random
@@ -111,7 +113,7 @@ class _LeadersMoved(_Moved):
 
 
 class _DrawsShare:
-    """A fault of partitions. It draws only a seed: the partitions are chosen at the injection, when they are known."""
+    """A fault of partitions. It draws only their share and a seed: they are not known before the injection."""
 
     def draw(self, rng: random.Random, shape: Shape) -> Params:
         """As Fault."""
@@ -233,8 +235,8 @@ class _StoppedNode:
 async def _drained(site: Site, params: Params) -> tuple[int, int]:
     """Drain the first running node of the order that has replicas. Return the node, and how many it had."""
     description = await with_spare(site)
-    holding = {node_id for placement in settled(description) for node_id in placement.replicas}
-    candidates = [node_id for node_id in await running_in_order(site, params) if node_id in holding]
+    nodes_with_replicas = {node_id for placement in settled(description) for node_id in placement.replicas}
+    candidates = [node_id for node_id in await running_in_order(site, params) if node_id in nodes_with_replicas]
     if not candidates:
         raise FaultError("no running node has a replica")
     return candidates[0], await drain(site, candidates[0])
@@ -248,6 +250,7 @@ def _sample_partitions(rng: random.Random, description: ClusterDescription, para
 
 
 def _has_elsewhere(placement: PartitionPlacement, live: list[int]) -> bool:
+    """Whether there are enough live nodes for the partition's replicas, and one of them has no replica yet."""
     return len(live) >= len(placement.replicas) and not set(live) <= set(placement.replicas)
 
 

@@ -1,7 +1,8 @@
 """Measures a chaos run: the share of acknowledged writes, time series, and availability and recovery for each fault.
 
-Pure: it computes numbers from the entries of a history. `chaos.checker` checks correctness. Each module defines its
-numbers.
+Pure: it computes numbers from the entries of a history. `chaos.checker` checks correctness. Each module of this
+package defines the numbers that it computes. `f` is the name of an operation in the history, such as `send`. A `Share`
+counts writes by outcome. An "episode" is a set of faults that overlap in time.
 """
 
 from collections import Counter
@@ -51,6 +52,7 @@ class Measures:
     load: tuple[float, float]
     """From the first send or append to the phase LOAD_ENDS, or without it to the last send or append."""
     phases: tuple[tuple[str, float], ...]
+    """The name and start of each phase of the run."""
     records: Share
     """The outcomes of sends, appends and transactions."""
     metadata: Share
@@ -59,11 +61,12 @@ class Measures:
     """Sends, appends and transactions by client host."""
     by_f: dict[str, Share]
     judged: Share
-    """All writes that should have succeeded: see `judged`."""
+    """The outcomes of the writes that should have succeeded despite the faults. The module `judged` selects them."""
     polls: int
     records_read: int
     faults: tuple[FaultMeasure, ...]
     aims: tuple[Aim, ...]
+    """The availability targets, and whether the run reached them."""
     series: Series
     latency: Latency
     """The latency of sends."""
@@ -134,11 +137,11 @@ class _Gathered:
         availabilities = [
             (fault, availability_of(fault, judged.within(fault.inject, fault.healed))) for fault in faults
         ]
-        found = episodes(faults)
-        episode_recoveries = list(zip(found, recoveries(_ack_times(self.writes), load, found), strict=True))
+        merged = episodes(faults)
+        episode_recoveries = list(zip(merged, recoveries(_ack_times(self.writes), load, merged), strict=True))
         overall = judged.within(0.0, self.end + 1)
         by_f = _shares(self.writes, self.writes.f, WRITES)
-        records = bytes(WRITES[f] in RECORD_WRITES for f in self.writes.f)
+        is_record_write = bytes(WRITES[f] in RECORD_WRITES for f in self.writes.f)
         series = series_of(self.writes, self.reads, self.end)
         return Measures(
             duration_s=self.end,
@@ -146,13 +149,14 @@ class _Gathered:
             phases=tuple(self.phases),
             records=_sum(by_f, RECORD_WRITES),
             metadata=_sum(by_f, METADATA_WRITES),
-            hosts=_shares(self.writes, self.writes.host, self.writes.hosts, records),
+            hosts=_shares(self.writes, self.writes.host, self.writes.hosts, is_record_write),
             by_f=by_f,
             judged=overall,
             polls=self.reads.polls,
             records_read=self.reads.records,
             faults=tuple(
-                FaultMeasure(fault, found, _recovery_of(fault, episode_recoveries)) for fault, found in availabilities
+                FaultMeasure(fault, availability, _recovery_of(fault, episode_recoveries))
+                for fault, availability in availabilities
             ),
             aims=aims_of(overall, availabilities, episode_recoveries),
             series=series,
@@ -196,6 +200,6 @@ def _sum(by_f: dict[str, Share], names: Iterable[str]) -> Share:
     )
 
 
-def _recovery_of(fault: Fault, back: Iterable[tuple[Episode, Recovery]]) -> Recovery:
-    found = (result for episode, result in back if any(fault.id == each.id for each in episode.faults))
+def _recovery_of(fault: Fault, episode_recoveries: Iterable[tuple[Episode, Recovery]]) -> Recovery:
+    found = (result for episode, result in episode_recoveries if any(fault.id == each.id for each in episode.faults))
     return next(found, Recovery(None, None, "not injected" if fault.status is Status.SKIPPED else ""))

@@ -1,7 +1,8 @@
 """A consumer group member of a chaos run that uses confluent-kafka. It has the messages and commands of `program`.
 
 It commits offsets explicitly, or copies its records in transactions. The client does not reveal in which generation it
-got a partition. The member's clock is used instead: a later owner has a later time.
+got a partition. The member's clock is used instead: a later owner has a later time. The `plan` has the member's
+options. Its `Voice` reports each step to the runner, the chaos run's main process, which writes the history.
 """
 
 import faulthandler
@@ -25,8 +26,8 @@ TRANSACTION_TIMEOUT_MS = 10_000
 PATIENCE_S = 15.0
 """How long a call of a transaction is retried. By then the coordinator has aborted the transaction.
 
-librdkafka asks who coordinates a group only when one of its connections changes. After the death of the coordinator it
-may wait for it until then, however often the call is repeated. A member that went on would keep its partitions.
+librdkafka looks up a group's coordinator only when one of its connections changes. Until that happens it may wait for a
+dead coordinator, however often the call is retried. So the member ends; otherwise it would keep its partitions.
 """
 STUCK_S = 40.0
 """A member whose transaction takes longer than this ends, and reports where it was stuck. `send_offsets_to_transaction`
@@ -41,7 +42,7 @@ class TransactionEndedError(Exception):
 
 
 class Orders:
-    """The commands of the runner, the chaos run's main process. A separate thread reads them."""
+    """The runner's commands: leave the group, hurry (drop the pause `pace_s`), or stall once. A thread reads them."""
 
     def __init__(self, reader: Iterable[bytes], pace_s: float) -> None:
         self.leaving = threading.Event()
@@ -158,6 +159,7 @@ class KafkaMember:
         self._must_report_poll = bool(rows_by_partition)
 
     def _read(self, partition: PartitionKey, rows: Sequence[tuple[int, int, int]]) -> Mapping[str, object]:
+        """Return a partition's part of a poll for the history. `rows` are (offset, value, leader epoch)."""
         first, after = self._positions.get(partition, rows[0][0]), rows[-1][0] + 1
         self._positions[partition] = after
         return {"topic": partition[0], "partition": partition[1], "from": first, "to": after, "records": rows}
@@ -233,6 +235,7 @@ class KafkaMember:
             _with_retries(producer.send_offsets_to_transaction, _partitions(offsets), metadata, CALL_TIMEOUT_S)
             _with_retries(producer.commit_transaction, CALL_TIMEOUT_S)
         except KafkaException as error:
+            # In the history, "fail" means that the commit had no effect, and "info" that its outcome is unknown.
             self._voice.not_committed(number, "fail" if _is_aborted(producer, error) else "info", error)
             raise TransactionEndedError from error
         finally:

@@ -1,8 +1,11 @@
 """The program of a chaos run's group member: a Consumer that runs until it is told to leave, and reports each step.
 
-The runner, which is the run's main process, sends it commands, as lines on the connection: `{"order": "leave"}`,
-`{"order": "hurry"}` (handle records as fast as possible), `{"order": "stall", "how": block or wait, "seconds": …}`. If
-the connection ends, it ends at once.
+The runner, which is the run's main process, first sends a "plan": the member's options, as a line of JSON. By the plan,
+`live` may run a sender, queue workers or one of Kafka's clients instead. Then come commands, a line each:
+`{"order": "leave"}`, `{"order": "hurry"}` (handle records as fast as possible), `{"order": "stall", "how": block or
+wait, "seconds": …}` (take that long once). If the connection ends, the member ends at once.
+
+A `Voice` sends reports to the runner. A `Witness` is the rebalance listener that reports partitions, polls and commits.
 """
 
 import asyncio
@@ -39,7 +42,7 @@ def live(connection: socket.socket) -> None:
     if fields["job"] == "work":
         _work(WorkersPlan.from_line(line), connection, reader)
         return
-    if fields["program"]:
+    if fields["program"]:  # a client in another language replaces this process, with the connection as stdin and stdout
         for standard in (sys.stdin, sys.stdout):
             os.dup2(connection.fileno(), standard.fileno())
         os.execvp(fields["program"][0], [*fields["program"], line.decode().strip()])  # noqa: S606  our own program
@@ -126,7 +129,7 @@ class Member:
         commits = self._plan.commits
         if commits == "process":
             await self._process(consumer)
-        elif commits == "transactions":
+        elif commits == "transactions":  # a Mover copies the records to another topic, and commits with the copies
             await Mover(self._plan, self._voice, self._witness, self._handle).run(consumer, self._leaving)
         else:
             await self._poll(consumer)
@@ -146,7 +149,7 @@ class Member:
             if records:
                 await self._handle()
                 if self._plan.commits == "manual":
-                    await self._witness.commit(self._witness.in_hand())
+                    await self._witness.commit(self._witness.in_hand())  # the positions that are not committed yet
 
     async def _handle(self) -> None:
         """Take as long as an application would to handle records."""

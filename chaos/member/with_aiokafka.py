@@ -1,7 +1,8 @@
 """A group member or a sender of a chaos run that uses aiokafka. It has the messages and commands of `program`.
 
 Its members commit offsets only explicitly, never in transactions. aiokafka does not tell a transaction which group
-member it belongs to, so a member that was replaced could still commit. That happens with Kafka too.
+member it belongs to, so a member that was replaced could still commit. That happens with Kafka too. The `plan` has the
+options. A `Voice` reports each step to the runner, the chaos run's main process, which writes the history.
 """
 
 import asyncio
@@ -24,7 +25,7 @@ POLL_TIMEOUT_MS = 250
 
 
 class Orders:
-    """The commands of the runner, the chaos run's main process. A separate thread reads them."""
+    """The runner's commands: leave, send a record, hurry (drop the pause `pace_s`), or stall. A thread reads them."""
 
     def __init__(self, reader: Iterable[bytes], pace_s: float) -> None:
         self.leaving = asyncio.Event()
@@ -69,7 +70,9 @@ class AioMember(ConsumerRebalanceListener):  # type: ignore[misc]  # the library
         self._positions: dict[TopicPartition, int] = {}
         self._committed: dict[TopicPartition, int] = {}
         self._began = voice.now()
+        """When the present poll began."""
         self._must_report_poll = False
+        """Whether the last poll returned records. Then the next is reported even if empty, as proof of a new poll."""
         self._in_use = asyncio.Lock()
         """Held while records are handled. Otherwise aiokafka would revoke their partitions meanwhile."""
 
@@ -104,7 +107,7 @@ class AioMember(ConsumerRebalanceListener):  # type: ignore[misc]  # the library
         batches = await self._consumer.getmany(timeout_ms=POLL_TIMEOUT_MS, max_records=self._plan.most_records)
         reads = []
         for partition, records in batches.items():
-            rows = [(record.offset, value_of(record.value, ()), -1) for record in records]
+            rows = [(record.offset, value_of(record.value, ()), -1) for record in records]  # -1: no leader epoch
             first, after = self._positions.get(partition, rows[0][0]), rows[-1][0] + 1
             self._positions[partition] = after
             reads.append(
@@ -137,7 +140,7 @@ class AioMember(ConsumerRebalanceListener):  # type: ignore[misc]  # the library
         try:
             await self._consumer.commit(offsets)
         except KafkaError as error:
-            self._voice.not_committed(number, "info", error)
+            self._voice.not_committed(number, "info", error)  # "info": the outcome is unknown
         else:
             self._voice.committed(number)
             self._committed |= offsets

@@ -5,7 +5,9 @@ move one by one, the producers stop and the topics are promoted (made writable a
 they are promoted by force. All clients go on at the target. A command that fails is repeated. In the end the faults are
 healed, and both clusters are read. A lost source is started again only for that, when no mirror runs any more.
 
-Owns the clients and the processes of the program: none is left when `perform` ends.
+The faults come in "waves" (one fault, or two that overlap), with quiet time between them. `beds` has each cluster's
+Testbed: its nodes, proxies and disks. A "prober" tries to write to the target before the promotion. This module owns
+the clients and the processes of `penstock mirror`: none is left when `perform` ends.
 """
 
 import asyncio
@@ -42,7 +44,7 @@ from penstock.chaos.workload.transactors import Transactor
 from penstock.client import PenstockError
 
 GROWS_AT, GROUPS_MOVE_AT, PRODUCERS_MOVE_AT = 0.2, 0.4, 0.65
-"""When these steps begin at the earliest, as shares of the plan of faults."""
+"""When these steps begin at the earliest, as fractions of the fault plan's duration."""
 MORE_PARTITIONS = 2
 FAILING_S = (0.0, 1.5)
 """How long the mirror's links to the source are cut before the source is killed. One of these is drawn."""
@@ -89,6 +91,7 @@ class MirrorSteps:
         self._clients: dict[tuple[str, str], Clients] = {}
         """The clients, by cluster and role."""
         self._consumed: dict[str, set[int]] = {members.group: set() for members in self._load.members}
+        """The values of the records that each group has got, in either cluster."""
         self._watcher = TargetWatcher(
             self._clients_at(TARGET, "watcher").common, self._access[TARGET], beds[TARGET].cluster
         )
@@ -161,13 +164,13 @@ class MirrorSteps:
     def _is_target_group(self, key: tuple[str, str]) -> bool:
         return key[0] == TARGET and key[1] in self._consumed
 
-    async def _drain(self, members: Members, lasting: Mapping[str, set[int]]) -> None:
-        """Let a group that has moved read on for as long as it lacks records and gets any."""
+    async def _drain(self, members: Members, surviving_values: Mapping[str, set[int]]) -> None:
+        """Let a moved group read on until it has all of `surviving_values` (by topic), or stalls for STALL_S."""
         if (clients := self._clients.get((TARGET, members.group))) is None:
             return
         consumed, wanted = (
             self._consumed[members.group],
-            {one for topic in members.topics for one in lasting.get(topic, ())},
+            {one for topic in members.topics for one in surviving_values.get(topic, ())},
         )
         count, since_s = len(consumed), self._recorder.now()
         while not wanted <= consumed and self._recorder.now() < since_s + STALL_S:
@@ -199,6 +202,7 @@ class MirrorSteps:
             raise errors[0]
 
     async def _disturb(self, plan: Plan) -> None:
+        """Inject the plan's waves one by one, each after the mirror has recovered from the previous one."""
         site = replace(self._beds[SOURCE].site, mirror=self._site)
         try:
             for round_index in range(ROUNDS):
@@ -216,7 +220,7 @@ class MirrorSteps:
             self._planned_s, self._faults_ended_s = inf, self._recorder.now()
 
     async def _until_recovered(self) -> None:
-        """Wait for a while until the target's logs grow, or stand still for a promotion in healthy clusters."""
+        """Wait up to RECOVERY_S until the target's logs grow. During a promotion they cannot, so wait for health."""
         before = self._watcher.total_end
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(RECOVERY_S):
@@ -261,6 +265,7 @@ class MirrorSteps:
             self._start_member(TARGET, members)
 
     async def _lose_source(self) -> None:
+        """Kill the source for good. A cut of the mirror's links may come first, so that the copy lags behind."""
         cluster, links = self._beds[SOURCE].cluster, self._beds[SOURCE].site.links
         of_mirror = [Link(ANY_HOST, node_id) for node_id in cluster.node_ids]
         async with self._site.starting:
@@ -319,7 +324,7 @@ class MirrorSteps:
             kind, error = ("info", "KILLED") if process.was_killed else ("fail", f"exit code {process.code}")
             output_tail = (process.messages + process.output).strip()[-TOLD_CHARS:]
             self._recorder.complete(op, "operator", kind, f, error=error, message=output_tail)
-            if self._watcher.stopped or self._is_overdue(began_s):
+            if self._watcher.stopped or self._is_overdue(began_s):  # `stopped`: the mirror has stopped a partition
                 raise _GivenUpError(f"`penstock mirror {arguments[0]}` has not succeeded: {output_tail}")
             is_interrupted = is_interrupted and not process.was_killed
             await asyncio.sleep(REPEAT_S)

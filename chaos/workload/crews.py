@@ -1,11 +1,12 @@
 """Runs the members of one consumer group (a "crew") in a chaos run. They join, leave, are killed or frozen, or stall.
 
+A `Slot` runs one member process at a time, a `Life` is one such process, and the `Nursery` forks them.
+
 One of these events happens at a time, drawn from the seed, about every `every_s`. A frozen static member may get a
 twin, as if an operator had believed it dead: another process with the same instance_id. When the frozen one is resumed,
-both exist for a while, and then it leaves. When the workload stops and nobody writes any more, all slots are filled,
-and the group must read and commit everything. The history records whether it did, or made no progress for
-DRAIN_BOUND_S. Then all members leave, and the coordinator is asked for the committed offsets. A slot runs one member
-process at a time, and a `Life` is one such process.
+both exist for a while, and then it leaves. When the workload stops and nobody writes any more (`common.settled`), all
+slots are filled, and the group must read and commit everything: it is "drained". The history records whether it did, or
+made no progress for DRAIN_BOUND_S. Then all members leave, and the coordinator is asked for the committed offsets.
 """
 
 import asyncio
@@ -40,7 +41,7 @@ class Crew(Process):
             (host, access) for host, access in hosts.items() if (access.kafka if options.kafka else access.bootstrap)
         ]
         self._slots = [Slot(common, *_host_of(usable_hosts, index), options) for index in range(options.count)]
-        if options.moves_to:
+        if options.moves_to:  # members copy records to this topic, so it must be read at the end of the run
             for partition in common.partitions((options.moves_to,)):
                 common.wrote(partition)
         self._nursery = Nursery(options.program)
@@ -157,11 +158,11 @@ class Pace:
         self._in_turns = in_turns
         self.unread: Unread | None = None
         self.waited_s = 0.0
-        """Longest time without progress of any partition; at the end, how long it took."""
+        """The time since the wait began. If the group has stalled: how long it has made no progress."""
         self.is_too_slow = False
         self._since = since
         self._moved: dict[tuple[str, int], tuple[int, float]] = {}
-        """The committed offset of each partition, and since when."""
+        """The committed offset of each partition, and the time at which it last changed."""
 
     def goes_on(self, unread: Unread | None, now: float) -> bool:
         """Update with what is unread, or None if unknown. Return False if the group is done, stalled or too slow."""
@@ -176,12 +177,12 @@ class Pace:
                 self._moved[topic, partition] = committed, since
         # If it is not known what is unread, a dummy partition without progress stands in.
         unfinished = {(topic, partition) for topic, partition, *_ in unread or []} or {("", 0)}
-        oldest = min(self._moved.get(one, (0, self._since))[1] for one in unfinished)
-        if self._in_turns:
-            oldest = max((since for _, since in self._moved.values()), default=oldest)
+        stuck_since = min(self._moved.get(one, (0, self._since))[1] for one in unfinished)
+        if self._in_turns:  # progress of any partition counts for all
+            stuck_since = max((since for _, since in self._moved.values()), default=stuck_since)
         self.is_too_slow = now - self._since >= DRAIN_PATIENCE_S
-        if now - oldest >= DRAIN_BOUND_S:
-            self.is_too_slow, self.waited_s = False, now - oldest
+        if now - stuck_since >= DRAIN_BOUND_S:
+            self.is_too_slow, self.waited_s = False, now - stuck_since
             return False
         return not self.is_too_slow
 

@@ -1,4 +1,8 @@
-"""Options of a chaos run's workload: how many clients, how fast, on which topics. A count of 0 leaves a part out."""
+"""Options of a chaos run's workload: how many clients, how fast, on which topics. A count of 0 leaves a part out.
+
+A "share" is a fraction from 0 to 1. To "trim" is Kafka's DeleteRecords. A "queue" is Kafka's share group: its records
+are "jobs", and its consumers "workers". A "host" is a simulated client machine, with proxies of its own.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -12,6 +16,7 @@ Compression = Literal["none", "gzip", "snappy", "lz4", "zstd"]
 
 ORDERS = "orders"
 LEDGER = "ledger"
+"""ORDERS is the senders' default topic, and LEDGER that of the appenders."""
 SIZED = "sized"
 """A topic with retention by size, which is altered during the run."""
 TRIMMED = "trimmed"
@@ -39,7 +44,7 @@ class Access:
 
 @dataclass(frozen=True, slots=True)
 class TopicPlan:
-    """A topic that is written to. `prepare` creates it, and only trimmers change it."""
+    """A topic that is written to. `Workload.prepare` creates it, and only trimmers change it."""
 
     name: str
     partitions: int
@@ -183,11 +188,13 @@ class Trimmers:
     count: int = 0
     topics: tuple[str, ...] = (TRIMMED,)
     retained: tuple[str, ...] = (SIZED,)
+    """The topics whose retention is altered. Those in `topics` are trimmed."""
     retention_bytes: tuple[int, int] = (96 * 1024, 384 * 1024)
     """The range from which the retention by size is drawn."""
     every_s: float = 0.7
     """The time between two changes."""
     alter_share: float = 0.2
+    """Share of the changes that alter a retention. The others are trims."""
     timeout_ms: int = 10_000
 
 
@@ -220,11 +227,12 @@ class Changers:
     replication: int = 2
     """Replicas of the topics that nobody writes to. Fewer than there are nodes, so that one can be down."""
     fresh_replication: int = 3
+    """Replicas of the "fresh" topics: new ones that a changer writes to and reads back."""
     most_topics: int = 4
     """Maximum of a changer's topics at a time that nobody writes to."""
     most_partitions: int = 6
     most_fresh: int = 12
-    """Maximum number of new topics that a changer writes to and reads back. They are kept."""
+    """Maximum number of a changer's fresh topics. They are kept."""
     timeout_ms: int = 10_000
 
 
@@ -246,7 +254,7 @@ class Remakers:
 
 
 UPSETS: Mapping[str, float] = {"leave": 3.0, "kill": 2.0, "freeze": 2.0, "stall": 1.0}
-"""What happens to members, with relative frequencies."""
+"""The disturbances of members, with relative frequencies. "freeze" is SIGSTOP; in a "stall" a handler takes long."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -280,7 +288,7 @@ class Members:
     rebalance_timeout_ms: int = 6_000
     max_poll_interval_ms: int = 5_000
     program: tuple[str, ...] = ()
-    """Used instead of `lives.PROGRAM`."""
+    """The command of the process that forks the members. Empty means `lives.PROGRAM`."""
     moves_to: str = ""
     """Topic to which members that commit by "transactions" copy all records."""
     kafka: tuple[Mapping[str, str], ...] = ()
@@ -296,7 +304,7 @@ class Workers:
     processes: int = 10
     per_process: int = 10
     clients: tuple[WorkerClient, ...] = ("stub",)
-    """The clients, which the processes take in turn."""
+    """The processes take these in turn. "stub" is plain gRPC, and "process" is `Consumer.process`."""
     queue: str = "work"
     topics: tuple[str, ...] = (JOBS,)
     dead_letter_topic: str = DEAD_JOBS

@@ -1,9 +1,10 @@
 """Runs a chaos run's queue workers in processes, and disturbs them: a process is killed, frozen, or told to leave.
 
-Each process (a `Life`) has several workers. About every `every_s`, one disturbance is drawn from the seed. A process
-that has ended is replaced at the next turn. When the workload stops and nobody writes any more, the workers must settle
-(acknowledge) every job. The history records whether they did, or the queue made no progress for DRAIN_BOUND_S. Then
-they leave, and the dead letters are read.
+A queue is Kafka's share group, and a job is one of its records. Each process (a `Life`, forked by the `Nursery`) has
+several workers. About every `every_s`, one disturbance is drawn from the seed. A process that has ended is replaced at
+the next turn. When the workload stops and nobody writes any more (`common.settled`), the workers must settle
+(acknowledge) every job, which "drains" the queue. The history records whether they did, or the queue made no progress
+for DRAIN_BOUND_S. Then they leave, and the dead letters are read. `QueueEnds` makes the calls about the queue itself.
 """
 
 import asyncio
@@ -38,6 +39,7 @@ class WorkerProcesses(Process):
         self._options = options
         self._prefix = f"{host}/{options.queue}-worker"
         self._first = index * options.per_process + 1
+        """The number of this process's first worker, among all workers of the queue."""
         self._ops: dict[tuple[str, int], int] = {}
         """The history's `op` of each call, by the worker and its number."""
 
@@ -69,7 +71,7 @@ class WorkerProcesses(Process):
         self.life = await nursery.birth(plan, partial(self._on_message, self.incarnation))
 
     def _on_message(self, incarnation: int, message: dict[str, Any]) -> None:
-        """Handle a message; see penstock.chaos.member.jobs."""
+        """Record a worker's message: a whole entry ("f"), the start ("fields") or "end" of a settle, or an error."""
         name = f"{self._prefix}{self._first + message.pop('worker')}.{incarnation}"
         if "f" in message:
             self.progress.read += len(message.get("jobs", ()))
@@ -153,12 +155,13 @@ class Pool(Process):
         life.thaw()
 
     async def _drain(self) -> None:
-        """Wait until the queue has no open job, or makes no progress. Record which."""
+        """Wait until the queue has no unsettled job, or makes no progress. Record which. A `Standing` is its state."""
         for life in self._lives():
             life.hurry()
         began = progress_at = self.recorder.now()
         last = Standing([], {}, is_drained=False)
         while not last.is_drained and self.recorder.now() - progress_at < DRAIN_BOUND_S:
+            # The workload waits DRAIN_PATIENCE_S for this task. Leaving and reading the letters must fit in too.
             if self.recorder.now() - began >= DRAIN_PATIENCE_S - LEAVE_PATIENCE_S - LETTERS_PATIENCE_S:
                 self.common.fault(f"queue {self._queue} is still worked off, but not in time: {last.counts}")
                 return
