@@ -8,7 +8,9 @@ which also defines their result types. `make blocking` generates the blocking Ad
 
 Terms: a node is a broker, and its store is its partition data on disk. Voters are the nodes of the controller quorum. A
 queue leases single records, its jobs, to workers, much like a Kafka share group. A job is settled when it is done or
-given up; one that is given up can be written to a dead-letter topic as a "dead letter".
+given up; one that is given up can be written to a dead-letter topic as a "dead letter". An "open" job is leased, put
+back, delayed or waiting for its key. The feature level is the cluster's version of the metadata, like Kafka's
+metadata.version. In `lambda c: c.topics.DeleteTopic`, `c` is a broker's connection, and the lambda picks the RPC.
 """
 
 import asyncio
@@ -274,7 +276,7 @@ class Admin:
         single partitions. An error that is raised came before any deletion.
         """
         session = self._caller.open_session()
-        with session.connections.cluster.unchanged():
+        with session.connections.cluster.unchanged():  # raises if the cluster was replaced during this read
             topic_metadata = await session.metadata.topic(topic, self._caller.timeout_ms)
         wanted = points_of(topic, len(topic_metadata.partitions), before, partitions)
         return list((await trim(session, wanted, self._caller.timeout_ms)).values())
@@ -337,6 +339,7 @@ class Admin:
         except PenstockError as error:
             if error.reason is not Reason.UNSUPPORTED:
                 raise
+        # The cluster is too old for this call, so the client decides, and nothing can be reserved.
         check = cluster.judged(await self.describe_cluster(), await self.health(), node_id)
         return replace(check, caveat=cluster.NOT_RESERVED) if reserve and not check.objections else check
 
@@ -400,6 +403,7 @@ class Admin:
                 read_bytes + step.read_bytes,
                 first_step or step,
             )
+            # Both counters count from the node's start. `repaired` is 0 until the last step, hence the `max`.
             repaired = max(0, step.repaired - first_step.repaired_before)
             check = StoreCheck(node_id, read_bytes, step.size_bytes, repaired, cluster.ranges_of(step.damaged))
             if not request.page_token:
@@ -417,10 +421,8 @@ class Admin:
         described = await self.describe_topic(topic)
         request = cluster_pb.GiveUpRecordsRequest(topic_id=described.topic_id, force=force, validate_only=validate_only)
         leader = next((one.leader for one in described.partitions if one.partition == partition), None)
-        node_id, request.partition = (
-            leader or described.partitions[0].replicas[0],
-            partition,
-        )  # any node says what is wrong
+        # If the partition has no leader or does not exist, any node can answer with the right error.
+        node_id, request.partition = leader or described.partitions[0].replicas[0], partition
         node = (node_id, await self._address_of(node_id))
         answer = await cluster.ask_node(self._caller, node, "GiveUpRecords", request, write=not validate_only)
         return cluster.ranges_of(answer.ranges)
@@ -433,7 +435,7 @@ class Admin:
         """Return the size of a node's store, also if it cannot be compacted now. Raises as `compact_store` does."""
         try:
             return await self.compact_store(node_id, validate_only=True)
-        except PenstockError as error:
+        except PenstockError as error:  # a node that refuses to compact still puts its sizes into the error
             try:
                 return StoreRoom(node_id, int(error.metadata["used_bytes"]), int(error.metadata["disk_bytes"]))
             except KeyError:
@@ -639,10 +641,10 @@ class Admin:
             return await groups.reset_offsets(
                 self._caller, group_id, point, names, partitions, validate_only=validate_only
             )
-        # The coordinator cannot count back from the end.
+        # The coordinator cannot count back from the end. So two dry runs find the logs' starts and ends.
         wanted = None if partitions is None else list(partitions)
-        find = partial(self.reset_offsets, group_id, topics=names, partitions=wanted, validate_only=True)
-        resets = groups.before_end(await find("earliest"), await find("latest"), point.offsets)
+        dry_run = partial(self.reset_offsets, group_id, topics=names, partitions=wanted, validate_only=True)
+        resets = groups.before_end(await dry_run("earliest"), await dry_run("latest"), point.offsets)
         return resets if validate_only else await groups.commit_resets(resets, partial(self.alter_offsets, group_id))
 
     # -- queues

@@ -1,4 +1,9 @@
-"""The requests of `Admin` about the cluster and its brokers, and the descriptions that it builds from the responses."""
+"""The requests of `Admin` about the cluster and its brokers, and the descriptions that it builds from the responses.
+
+A node is a broker, and its store is its partition data on disk. Voters are the nodes of the controller quorum. To
+"reserve" a downtime keeps other nodes from being allowed to go offline meanwhile. `caller.version` is the highest
+metadata version that the client has seen. UnknownCallError means that a node is too old to know an RPC.
+"""
 
 import asyncio
 from collections.abc import Iterable, Iterator
@@ -105,16 +110,17 @@ async def check_downtime(
 
     If the node that answers may be cut off, or is too old to make a reservation, ask all nodes and use the best answer.
     """
-    returns, timeout_ms = cluster_service_pb2.CheckDowntimeResponse, min(caller.timeout_ms, USAGE_TIMEOUT_MS)
+    response_type, timeout_ms = cluster_service_pb2.CheckDowntimeResponse, min(caller.timeout_ms, USAGE_TIMEOUT_MS)
     request.min_metadata_version, request.request_id = caller.version, caller.open_session().unique()
-    answer = await caller.read(lambda c: c.cluster.CheckDowntime, request, returns)
+    answer = await caller.read(lambda c: c.cluster.CheckDowntime, request, response_type)
+    # NOTHING_KNOWN is the objection of a node that knows no controller, and so may be cut off.
     if NOTHING_KNOWN not in answer.objections and not _is_too_old(request, answer):
         return answer
-    call_at = partial(caller.open_session().caller.once, lambda c: c.cluster.CheckDowntime, request, returns)
+    call_at = partial(caller.open_session().caller.once, lambda c: c.cluster.CheckDowntime, request, response_type)
     calls = [call_at(address_text(one.host, one.port), timeout_ms) for one in await list_brokers(caller)]
     answers = [
         answer,
-        *(one for one in await asyncio.gather(*calls, return_exceptions=True) if isinstance(one, returns)),
+        *(one for one in await asyncio.gather(*calls, return_exceptions=True) if isinstance(one, response_type)),
     ]
     # Prefer a node that is not cut off, then one that knows reservations, then the longest reservation.
     return max(
@@ -125,6 +131,7 @@ async def check_downtime(
 def _is_too_old(
     request: cluster_service_pb2.CheckDowntimeRequest, answer: cluster_service_pb2.CheckDowntimeResponse
 ) -> bool:
+    """Whether the node said yes but ignored `reserve`, as versions without reservations do."""
     return request.reserve and not answer.objections and not answer.HasField("reserved_ms")
 
 
@@ -141,11 +148,15 @@ def downtime_of(
 async def release_downtime(caller: AdminCaller, node_id: int, machine: str) -> bool:
     """See `Admin.release_downtime`. If the nodes that answer are too old for the call, ask each node in turn."""
     request = cluster_service_pb2.ReleaseDowntimeRequest(node_id=node_id, machine=machine)
-    returns = cluster_service_pb2.ReleaseDowntimeResponse
+    response_type = cluster_service_pb2.ReleaseDowntimeResponse
     try:
-        return (await caller.change(lambda c: c.cluster.ReleaseDowntime, request, returns, repeatable=True)).released
+        return (
+            await caller.change(lambda c: c.cluster.ReleaseDowntime, request, response_type, repeatable=True)
+        ).released
     except UnknownCallError:
-        call_at = partial(caller.open_session().caller.once, lambda c: c.cluster.ReleaseDowntime, request, returns)
+        call_at = partial(
+            caller.open_session().caller.once, lambda c: c.cluster.ReleaseDowntime, request, response_type
+        )
         for broker in await list_brokers(caller):
             with suppress(UnknownCallError, UnavailableError):
                 answer = await call_at(address_text(broker.host, broker.port), caller.timeout_ms)
@@ -217,9 +228,10 @@ async def usage_of(caller: AdminCaller, broker: BrokerDescription) -> BrokerUsag
             cluster_service_pb2.GetBrokerUsageResponse,
             (broker.node_id, address),
             min(caller.timeout_ms, USAGE_TIMEOUT_MS),
-            on_detour=address_errors.append,
+            on_detour=address_errors.append,  # gets the error of the node's own address, before another way is tried
         )
     except PenstockError as error:
+        # Behind one address for several nodes, the node that is reached should forward the call, and not refuse it.
         is_shared = session.connections.cluster.addresses.count(address) > 1
         if is_shared and error.metadata.get(WRONG_ADDRESSEE) == OTHER_NODE:
             text = f"the node that was reached at {address} is too old to pass calls on"
@@ -252,7 +264,7 @@ async def change_voters(caller: AdminCaller, node_id: int, *, voter: bool, valid
 
 
 def _broker(broker: cluster_service_pb2.Broker) -> BrokerDescription:
-    version, commit = NodeVersion.of(broker.version)  # an older node passes on what a newer one has registered
+    version, commit = NodeVersion.of(broker.version)  # an older node leaves the commit inside this text
     return BrokerDescription(
         node_id=broker.node_id,
         host=broker.host,

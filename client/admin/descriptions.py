@@ -64,10 +64,11 @@ class BrokerDescription:
     port: int
     rack: str
     node_epoch: int
+    """It rises each time the node registers, like Kafka's broker epoch."""
     fenced: bool
     """The node has stopped or does not answer, so it leads no partition."""
     durability: str
-    """ "commit", "interval" or "os"."""
+    """When the node syncs appends: "commit" (before each acknowledgement), "interval", or "os" (left to the system)."""
     voter: bool
     version: str
     store_state: str | None = None
@@ -100,7 +101,7 @@ class BrokerUsage:
     """How full the store is: "ok", "nearly-full" or "full". This and the following figures are None if the node is too
     old to report them."""
     store_used_bytes: int | None = None
-    """Space of all rows, including those that will be deleted."""
+    """The space of all data in the store, including what is about to be deleted."""
     store_capacity_bytes: int | None = None
     """The node refuses appends when `store_used_bytes` reaches this."""
     store_disk_bytes: int | None = None
@@ -131,6 +132,7 @@ class ClusterDescription:
     metadata_version: int
     controller: int | None
     feature_level: int
+    """The version of the metadata that the cluster uses, like Kafka's metadata.version."""
     brokers: tuple[BrokerDescription, ...]
     topics: tuple[TopicDescription, ...]
     voter_change: VoterChange | None = None
@@ -247,7 +249,7 @@ class LogDescription:
     dirty_bytes: int
     """The size of the batches from `cleaned_offset` on."""
     kept_for: str = ""
-    """A text that says what keeps records older than `finished_retention_ms`. Only the leader sets it."""
+    """Why records are kept that are older than the topic's `finished_retention_ms`. Only the leader sets it."""
     tier_bytes: int = 0
     """The partition's bytes in tiered storage. The other fields describe the disk alone; a record may be in both."""
 

@@ -1,6 +1,8 @@
 """Plans partition reassignments: to balance the nodes, to empty a node, or to change a replication factor.
 
 Pure: `Admin` reads the cluster and applies the plan. A partition's "spread" is how many machines and racks it is on.
+In `_Balance`, a partition is an index into `placed`, and a "gap" is the difference between two nodes' weights. Moving a
+replica narrows a gap by twice its weight.
 """
 
 from collections import Counter, defaultdict, deque
@@ -65,6 +67,7 @@ class BrokerLoads:
     racks: Mapping[int, str]
     """Each node's rack, by node id."""
     weights: Counter[int] = field(default_factory=Counter)
+    """The total weight of each node's replicas."""
     leaders: Counter[int] = field(default_factory=Counter)
     """How many partitions a node leads as the preferred leader."""
     topology: ClusterTopology = field(default_factory=ClusterTopology)
@@ -290,6 +293,7 @@ def balanced(
     else:
         load.topology = ClusterTopology(load.racks)
     if load.racks:
+        # The plan that regards only the totals. The two others replace it if they are about as good.
         best = _Balance(placed, load, tolerance)
         best.even_out_nodes()
         if best.placed != placed:
@@ -342,9 +346,10 @@ class _Balance:
         self._former = [one.replicas for one in placed]
         self._tolerance = tolerance
         self._load = BrokerLoads.of(load.racks, placed, load.topology)
-        self._had = self._load.weights.copy()
+        self._initial_weights = self._load.weights.copy()
         # The weight of the replicas that each node has to copy under this plan.
         self.received: Counter[int] = Counter()
+        # By topic: the indexes of its partitions, and in `_topics` the load that they alone put on the nodes.
         self._indexes: dict[str, list[int]] = {}
         for index, one in enumerate(placed):
             self._indexes.setdefault(one.name.topic, []).append(index)
@@ -419,7 +424,7 @@ class _Balance:
 
     def peak(self, node: int) -> int:
         """Return what the node's disk holds after the moves. The logs that it gives away stay until it restarts."""
-        return self._had[node] + self.received[node]
+        return self._initial_weights[node] + self.received[node]
 
     def deviation(self) -> float:
         """Return the largest difference between a node's load and the average."""
@@ -449,7 +454,11 @@ class _Balance:
     def _sweep(
         self, indexes: Sequence[int], load: BrokerLoads, least_gap: float, max_peak: float, *, is_exact: bool
     ) -> bool:
-        """Move replicas from fuller to emptier nodes, the fullest and emptiest first. Return whether any moved."""
+        """Move replicas from fuller to emptier nodes, the fullest and emptiest first. Return whether any moved.
+
+        Gaps up to `least_gap` stay, and no node's `peak` may exceed `max_peak`. With `is_exact`, no move takes a node
+        past the average. Without it, half of a gap moves, or else the lightest replica that narrows it.
+        """
         weights, average, has_moved = load.weights, load.average(), False
         nodes = sorted(load.racks, key=lambda node: (weights[node], self._load.weights[node], node))
         for source in reversed(nodes):
@@ -490,6 +499,7 @@ class _Balance:
         """
         gap = load.weights[source] - load.weights[target]
         topic_gaps: dict[str, int] = {}
+        # `harmless` will be those of the helpful moves that leave their topic at least as even.
         helpful, harmless = self._helpful([one for one in indexes if source in self.placed[one].replicas], gap), []
         for index in helpful:
             weight, topic = self.placed[index].weight, self.placed[index].name.topic
@@ -499,6 +509,7 @@ class _Balance:
                 harmless.append(index)
         average = load.average()
         excess = max(load.weights[source] - average, average - load.weights[target]) - self._tolerance * average
+        # `excess` is how far the worse node is beyond the tolerance. TOLERANCE serves as "a tenth" here.
         if harmless or not 0 < TOLERANCE * excess <= sum(self.placed[index].weight for index in helpful):
             return harmless
         return [self._closest(helpful, gap)]
@@ -512,6 +523,7 @@ class _Balance:
         return min(indexes, key=lambda index: abs(gap - 2 * self.placed[index].weight))
 
     def _fitting(self, offered: Iterable[int], room: float) -> list[int]:
+        """Return those of the offered partitions, in order, whose weights together fit into `room`."""
         chosen = []
         for index in offered:
             if self.placed[index].weight <= room:

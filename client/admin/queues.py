@@ -44,7 +44,7 @@ class QueueSettings:
     start_duration_ms: int | None
     """With "by_duration": the queue begins at the first record that is not older than this."""
     max_open: int
-    """While this many jobs are open, the queue begins no further ones."""
+    """While this many jobs are open, the queue turns no further records into jobs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,7 @@ class QueueCounts:
     put_back: int
     """The waiting jobs that were delivered before."""
     delayed: int
-    """The waiting jobs that are known not to be due yet."""
+    """The waiting jobs that the queue has read, and whose delay has not ended yet."""
     leased: int
     dying: int
     """Jobs that were given up, and whose dead letters are not written yet."""
@@ -154,7 +154,10 @@ class JobLease:
 
 
 class JobOutcome(NamedTuple):
-    """What `Admin.change_jobs` did to a job. Its former state is as in JobLease, or "dead", "finished" or "unread"."""
+    """What `Admin.change_jobs` did to a job.
+
+    `state` is its former state: as in JobLease, or "dead" (a dead letter), "finished", or "unread" by the queue.
+    """
 
     job: "QueueOffset"
     state: str
@@ -492,11 +495,13 @@ async def retry_jobs(caller: AdminCaller, name: str, max_jobs: int | None, *, va
     if validate_only:
         return RetriedJobs(answer.retried, answer.skipped, answer.more)
     if not answer.more:
+        # The dry run has seen all dead letters, so retry no more than that. A limit of 0 would mean all.
         job_limit = min(job_limit, max(1, answer.retried + answer.skipped))
     retried = skipped = 0
     while True:
         answer = await _operate(caller, "RetryJobs", pb.RetryJobsRequest(queue=name, max_jobs=job_limit - retried))
         retried, skipped = retried + answer.retried, skipped + answer.skipped
+        # Go on only while letters are left, the last call made progress, and the limit is not reached.
         if not (answer.more and (answer.retried or answer.skipped) and retried < job_limit):
             return RetriedJobs(retried, skipped, answer.more)
 
