@@ -34,8 +34,8 @@ class MachineLayout:
     """How many nodes a machine runs, how far apart their ids and ports are, and the memory and disk they share."""
 
     nodes: int
-    id_step: int
-    port_step: int
+    id_step: int  # from one node's id to the next
+    port_step: int  # from one node's ports to the next
     memory_bytes: int | None = None
     """The memory to divide. None means all of this machine's."""
     disk_bytes: int | None = None
@@ -86,6 +86,8 @@ def write(files: Sequence[NodeConfigFile], *, force: bool) -> None:
 def _check_first(path: Path, table: Mapping[str, Any], first_config: NodeConfig, layout: MachineLayout) -> None:
     if not first_config.machine:
         raise ConfigError(f'{path}: machine: is required: add machine = "NAME", with a name that no other machine has')
+    # With a step of 100, machine 1 has the ids 1, 101, 201 and machine 2 has 2, 102, 202. So a first id of 101 could
+    # clash. A step of 1 gives each machine a range of ids instead.
     if first_config.node_id > layout.id_step > 1:
         text = (
             f"is above --id-step {layout.id_step}, so another machine may get the same ids: use a greater step on all"
@@ -101,6 +103,7 @@ def _check_first(path: Path, table: Mapping[str, Any], first_config: NodeConfig,
 
 
 def _memory_limits(layout: MachineLayout) -> dict[str, int]:
+    """Return the sizes of a node's buffers: the defaults, scaled down to its share of the memory, in whole MiB."""
     total = layout.memory_bytes or os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     share = min(_share("memory", total, layout.nodes, MIN_MEMORY_BYTES), AMPLE_MEMORY_BYTES)
     mib = 1024**2
@@ -167,12 +170,13 @@ def _check_ports(tables: Sequence[Mapping[str, Any]]) -> None:
 
 
 def _check_voters(path: Path, first_config: NodeConfig, node_ids: Sequence[int]) -> None:
+    """Refuse several voters among this machine's nodes, and voters that share a host address."""
     hosts = Counter(address.host for address in first_config.voters.values() if not address.is_loopback)
     same_host = [node_id for node_id, address in first_config.voters.items() if hosts[address.host] > 1]
-    for together in ([node_id for node_id in node_ids if node_id in first_config.voters], same_host):
-        if len(together) > 1:
+    for colocated_voters in ([node_id for node_id in node_ids if node_id in first_config.voters], same_host):
+        if len(colocated_voters) > 1:
             raise ConfigError(
-                f"{path}: voters: {together} would share a machine: name one node of each machine at most"
+                f"{path}: voters: {colocated_voters} would share a machine: name one node of each machine at most"
             )
 
 

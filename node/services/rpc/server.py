@@ -1,6 +1,7 @@
 """The two gRPC servers of a node: their services and limits.
 
 Clients and other nodes have separate listeners, so each can have its own trust root, and neither can starve the other.
+A subscriber is a client's stream of the call Subscribe. `key` is the setting that an address is from, for errors.
 """
 
 import socket
@@ -96,6 +97,7 @@ def options_for_clients(limits: NodeLimits) -> ChannelOptions:
     streams = max(MAX_STREAMS_PER_CONNECTION, 2 * limits.subscribers)
     return (
         ("grpc.max_concurrent_streams", streams),
+        # The soft and the hard limit on calls that wait for the event loop.
         *zip(PENDING_CALLS, (streams, 3 * streams), strict=True),
         ("grpc.http2.ping_timeout_ms", limits.client_ping_timeout_ms),
         ("grpc.keepalive_timeout_ms", limits.client_tcp_timeout_ms),
@@ -104,6 +106,7 @@ def options_for_clients(limits: NodeLimits) -> ChannelOptions:
 
 def outermost_and(interceptors: Sequence[grpc.aio.ServerInterceptor]) -> Sequence[grpc.aio.ServerInterceptor]:
     """Return a server's whole chain: `UnreadRequests` if needed, the mapping of errors, and then `interceptors`."""
+    # A RequestReader reads the request itself, so UnreadRequests must keep gRPC from reading it earlier.
     reads_late = any(isinstance(one, RequestReader) for one in interceptors)
     return (*((UnreadRequests(),) if reads_late else ()), ErrorStatusInterceptor(), *interceptors)
 

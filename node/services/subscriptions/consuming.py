@@ -1,4 +1,4 @@
-"""Configures and starts the consumer that a node runs for each Subscribe stream.
+"""Configures and starts the consumer that a node runs for each subscriber (a client's Subscribe stream).
 
 It is the Python client's consumer, but it calls the other nodes at their peer (node-to-node) listeners.
 """
@@ -50,6 +50,7 @@ class PeerRelayChannel:
     """
 
     def __init__(self, present: Callable[[], grpc.aio.Channel | None]) -> None:
+        """`present` returns the current channel to the node, or None if the node's address is unknown."""
         self._present = present
 
     def unary_unary(self, method: str, **codec: Any) -> Callable[..., Any]:
@@ -65,7 +66,7 @@ class PeerRelayChannel:
         return self._calls("stream_stream", method, codec)
 
     def _calls(self, kind: str, method: str, codec: dict[str, Any]) -> Callable[..., Any]:
-        if method not in RELAYED:  # each consumer makes the stubs of all services, and they take memory
+        if method not in RELAYED:  # a consumer makes stubs for all methods; to save memory, the unused ones share one
             return _not_relayed
         path = path_at_peers(method)
         if method == JOIN:
@@ -145,8 +146,8 @@ def reading_for(
     settings = ConsumerRuntimeSettings(
         (_address_of(cluster.node_id),), config, _group(options, client_id, session_ms), topics
     )
-    consumer = ConsumerRuntime(settings, _dependencies(cluster), lambda: None)
-    consumer.session.metadata.want(topics)  # or it would watch nothing first, and then ask and watch again
+    consumer = ConsumerRuntime(settings, _dependencies(cluster), lambda: None)  # the callback allows every poll
+    consumer.session.metadata.want(topics)  # so that its first watch of the metadata has the topics already
     consumer.session.metadata.refresh_interval_ms = REFRESH_INTERVAL_MS
     return consumer
 
@@ -187,7 +188,7 @@ def _group(options: SubscribeOptions, client_id: str, session_ms: int) -> GroupC
 
 
 def _address_of(node_id: int, *_advertised: object) -> str:
-    """Return the consumer's name for a node. An advertised address is not unique: all nodes may share one."""
+    """Return a made-up "host:port" that encodes a node's id. Advertised addresses would not do: nodes may share one."""
     return f"{NODE_PREFIX}{node_id}:1"
 
 

@@ -18,27 +18,27 @@ DEFAULT_ACKNOWLEDGE_MS, MIN_ACKNOWLEDGE_MS, MAX_ACKNOWLEDGE_MS = 300_000, 1_000,
 MAX_STARTS = 10_000
 """The maximum number of partitions whose start offset a request may name."""
 _ONLY_IN_GROUPS = ("max_unacknowledged", "acknowledge_timeout", "auto_acknowledge")
-_PARTS = 4
-MAX_DIGITS = 19
+_PARTS = 4  # the fields of a SubscribeAckToken
+MAX_DIGITS = 19  # a token's numbers have fewer digits than this
 
 
 class SubscribeOptions(NamedTuple):
     """A checked SubscribeRequest, with the defaults filled in."""
 
     topics: tuple[str, ...]
-    pattern: str
+    pattern: str  # an RE2 pattern that selects further topics, or empty
     group: str
-    latest: bool
-    since_ms: int | None
+    latest: bool  # begin at the end of the partitions, not at their start
+    since_ms: int | None  # begin at the first record with this time or a later one
     offsets: Mapping[tuple[str, int], int]
     """The start offsets, by topic and partition."""
-    until_end: bool
+    until_end: bool  # end the stream after the records that exist now
     read_committed: bool
-    as_text: bool
-    max_records: int
-    max_unacknowledged: int
+    as_text: bool  # send keys and values that are UTF-8 as text
+    max_records: int  # in one response
+    max_unacknowledged: int  # the stream pauses while this many records are unacknowledged
     acknowledge_timeout_ms: int
-    auto_acknowledge: bool
+    auto_acknowledge: bool  # the node acknowledges each response before it sends it
     keepalive_interval_ms: int = 0
     """The interval of empty keep-alive responses, or 0 for none."""
 

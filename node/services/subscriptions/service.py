@@ -4,7 +4,8 @@ They check access, limit the number of streams, and forward an acknowledgement t
 
 Invariant: however a stream ends, its consumer is closed. Until then it counts towards the limit on streams.
 
-Only a few subscribers start, send or stop at a time. Thousands would block the event loop and delay heartbeats.
+A subscriber is one Subscribe stream. Only a few of them start, send or stop at a time: thousands at once would block
+the event loop and delay heartbeats.
 """
 
 import asyncio
@@ -49,9 +50,9 @@ SERVICE = "penstock.v1.ConsumerService"
 PATIENCE_S = 10.0
 """How long a stream goes on while its node has no contact with the controller."""
 FORWARD_S = 30.0
-"""The timeout of calls without a deadline."""
-CONNECT_S = 2.0
-CLOSE_S = 5.0
+"""The longest time for forwarding an acknowledgement."""
+CONNECT_S = 2.0  # the same, if the stream's node is fenced or removed
+CLOSE_S = 5.0  # how long a stopping node waits for all its consumers to close
 CHECK_S = 1.0
 """How often all streams are checked for whether they may go on."""
 AT_A_TIME = 64
@@ -75,7 +76,7 @@ class _SubscribeStreamSlot:
 
     group: str
     limit: asyncio.Timeout
-    """Ends the stream when this node stops."""
+    """A timeout without a deadline. `close` makes it expire, which ends the stream when this node stops."""
     subscription: SubscribeStreamHandler | None = None
     is_over: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when the stream's consumer is closed."""
@@ -92,7 +93,7 @@ class SubscriptionService:
         peers: PeerChannelPool,
         forwarder: Forwarder,
     ) -> None:
-        """`peers` has the channels for records, which the consumers use. They may make many calls at a time."""
+        """`peers` has the channels on which the consumers call other nodes. A channel may carry many calls at once."""
         self._config = config
         self._locator = locator
         self._quotas = quotas
@@ -121,7 +122,9 @@ class SubscriptionService:
         self._locator.check_serving()
         self._check_room()
         if (call := budgeted(context)) is not None:
-            call.counts_responses = False  # limits.subscribers bounds them, and they may be acknowledged already
+            # These responses are exempt from the node's memory budget, which ends calls when it is exceeded:
+            # limits.subscribers bounds them, and with auto_acknowledge an unsent one is acknowledged already.
+            call.counts_responses = False
         stream_id = secrets.token_hex(8)
         try:
             async with asyncio.timeout(None) as limit:
@@ -160,6 +163,7 @@ class SubscriptionService:
             raise PenstockError(Reason.OVERLOADED, text)
 
     def _check_later(self) -> None:
+        """Schedule the next check of all streams. Its empty context keeps it from inheriting this call's variables."""
         if self._streams and self._next_check is None:
             loop = asyncio.get_running_loop()
             self._next_check = loop.call_later(CHECK_S, self._check_streams, context=contextvars.Context())

@@ -1,6 +1,7 @@
 """One Subscribe stream: it runs its own consumer, and sends that consumer's records to the client.
 
 Memory is bounded: a consumer fetches only a little ahead, and nothing is read while the client takes no response.
+`reading` is that consumer. With the option `until_end`, the stream ends after the records that exist already.
 """
 
 import asyncio
@@ -33,7 +34,8 @@ LOOK_S = 1.0
 POLL_S = 0.5
 """How long to wait for records before a stream with `until_end` checks again whether it is at the end."""
 IDLE_POLL_S = 60.0
-"""The poll timeout of other streams, which `look` wakes if they must end. Many short polls would overload a node."""
+"""The poll timeout of other streams, since many short polls would overload a node. `SubscribeStreamHandler.look` wakes
+a stream that must end."""
 
 
 class SubscriberAckHandler:
@@ -47,13 +49,13 @@ class SubscriberAckHandler:
         self, group: ConsumerGroupReader, most_records: int, timeout_ms: int, now_ms: Callable[[], int]
     ) -> None:
         self._group = group
-        self._most = most_records
+        self._most = most_records  # the limit on unacknowledged records
         self._timeout_ms = timeout_ms
         self._now_ms = now_ms
         self._deliveries = UnacknowledgedDeliveryTracker()
         self._changed = asyncio.Event()
         self._is_over = False
-        group.drive(self)
+        group.drive(self)  # the group calls `drain` and `lost` in rebalances, and leaves committing to this object
 
     def sent(self, records: Sequence[Record]) -> int:
         """Note that a response with these records is sent. Return its number."""
@@ -69,18 +71,18 @@ class SubscriberAckHandler:
         Raises SUBSCRIPTION_ENDED, PARTITION_NOT_OWNED, and other errors of commits.
         """
         self._check_going_on()
-        lost = self._deliveries.acknowledge(number, all_before=all_before)
+        lost_partitions = self._deliveries.acknowledge(number, all_before=all_before)
         self._changed.set()
-        due = self._deliveries.due()
-        if due:
+        committable = self._deliveries.due()
+        if committable:
             try:
-                await self._group.commit(_points(due))
+                await self._group.commit(_points(committable))
             except CommitFailedError:
                 self._check_going_on()
-                raise _given_away(tuple(due)) from None
-            self._deliveries.committed(due)
-        if lost:
-            raise _given_away(lost)
+                raise _given_away(tuple(committable)) from None
+            self._deliveries.committed(committable)
+        if lost_partitions:
+            raise _given_away(lost_partitions)
 
     def end(self) -> None:
         """The stream is over: nothing more can be acknowledged."""
@@ -134,9 +136,9 @@ class SubscriberAckHandler:
         """Wait until these revoked partitions have no unacknowledged records. Return the offsets to commit."""
         while self._deliveries.has(partitions):
             await self._wait(None)
-        due = {key: end for key, end in self._deliveries.due().items() if TopicPartition(*key) in partitions}
-        self._deliveries.committed(due)
-        return _points(due)
+        committable = {key: end for key, end in self._deliveries.due().items() if TopicPartition(*key) in partitions}
+        self._deliveries.committed(committable)
+        return _points(committable)
 
     def lost(self, partitions: tuple[TopicPartition, ...]) -> None:
         """Forget partitions that the member has lost. With `drain`, this implements RevocationDrainer."""
@@ -199,7 +201,7 @@ class SubscribeStreamHandler:
         """Start the consumer. In a group, return when it has joined or failed to. Raises PenstockError."""
         await consuming.start(self._reading, self._options.offsets)
         if (group := self._reading.group) is not None:
-            with group.waiting():
+            with group.waiting():  # the wait counts as a poll
                 await self._reading.fetcher.wait(lambda: group.membership.joined)
 
     async def run(self) -> None:
@@ -242,7 +244,7 @@ class SubscribeStreamHandler:
     async def close(self) -> None:
         """End the consumer. It leaves its group."""
         try:
-            await self._reading.finish(told=True)
+            await self._reading.finish(told=True)  # `told` skips the call of a rebalance listener
         finally:
             await self._reading.close(leave=True)
 
@@ -256,6 +258,7 @@ class SubscribeStreamHandler:
                 await self._client.send(payload)
                 await self._pause(len(payload))
             return
+        # A list, not a generator: all parts are noted as sent before the first wait.
         for number, part in [(acknowledgements.sent(part), part) for part in divided(records)]:
             await self._client.turn()
             if self._options.auto_acknowledge:
@@ -280,7 +283,7 @@ class SubscribeStreamHandler:
             if self._reading.group is not None:
                 self._reading.group.ask()
             await asyncio.sleep(min(left_s, LOOK_S))
-            left_s = min(left_s - LOOK_S, self._client.pause_s(0))  # the limit may be raised
+            left_s = min(left_s - LOOK_S, self._client.pause_s(0))  # the quota may have been raised meanwhile
 
     # -- until_end
 
