@@ -4,6 +4,10 @@ An address may have been reused by another node, even one of another cluster. So
 the cluster and the node in its gRPC metadata, and any other node refuses it. Versions before 0.8 send no names, and
 serve whatever arrives. Once a cluster has its UUID, none of its nodes runs such a version: from then on it refuses
 calls without names, and makes its own at paths that those versions do not serve.
+
+The UUID tells clusters of the same name (`cluster_id`) apart. A node may know only a prefix of it: nothing yet, or just
+UPGRADED, which says that the cluster was founded without a UUID. The UUID is "complete" with its random part, and
+"late" if such an older cluster has got it since (`raft.cluster_uuid`). Each node's Raft journal has a random id, too.
 """
 
 import asyncio
@@ -96,7 +100,7 @@ def refusal(own: NodeAddressee, method: str, metadata: Iterable[tuple[str, str |
             return AddresseeMismatch(
                 f"this is {own}, which needs Penstock 0.8 or newer, but the caller has an older version"
             )
-        named = own._replace(cluster_uuid=UPGRADED)
+        named = own._replace(cluster_uuid=UPGRADED)  # a version before 0.8 calls; assume that it means this node
     else:
         try:
             message = raft_pb2.Addressee.FromString(header)
@@ -121,6 +125,7 @@ def _mismatch(own: NodeAddressee, named: NodeAddressee, method: str) -> Addresse
 def _is_namesake(own: NodeAddressee, named: NodeAddressee, method: str) -> bool:
     """Detect another cluster of the same name. Raft streams compare journal ids in their own two-way handshake."""
     if is_late(own.cluster_uuid) and named.cluster_uuid == UPGRADED and method != CONSENSUS_PATH:
+        # Every older cluster begins as UPGRADED, so only a journal id in common shows that the caller is of this one.
         return own.journal_ids.isdisjoint(named.journal_ids)
     return not may_be_same(named.cluster_uuid, own.cluster_uuid)
 
@@ -178,8 +183,8 @@ class IdentityCheckedPeerChannel:
         """Whether the channel leads to the wrong node. gRPC resolves the name again only if it cannot connect."""
         self._channel = channel
         self._addressee = addressee
-        self._streams: dict[Any, None] = {}
-        self._reading_ends: set[asyncio.Task[None]] = set()
+        self._streams: dict[Any, None] = {}  # the open streaming calls, as an ordered set
+        self._reading_ends: set[asyncio.Task[None]] = set()  # tasks that read the status of ended streams
         self.unary_unary = partial(self._method, "unary_unary")
         self.unary_stream = partial(self._method, "unary_stream")
         self.stream_stream = partial(self._method, "stream_stream")

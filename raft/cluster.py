@@ -10,6 +10,10 @@ unknown. The first error of journal, snapshot or apply stops the node for good (
 Safety must never depend on `is_leader`, which may be out of date by an election timeout. Commands contain a
 compare-and-set. A linearizable read calls `barrier` first.
 
+The journal is the node's Raft state on disk; it is outdated if the disk is an old copy. A round is one iteration of the
+consensus thread. A node registers with the controller, with a start id that is random for each start of its process.
+A twin is a second process that runs with the same node id (`raft.twins`).
+
 The numbered rules are those of docs/replication-rules.md.
 """
 
@@ -117,7 +121,7 @@ class _RaftStatus(NamedTuple):
     membership: VoterSet = VoterSet(())
     may_vote: bool = False
     outdated_voters: frozenset[int] = frozenset()
-    at_s: float = 0.0
+    at_s: float = 0.0  # the event loop's time at the end of the round
 
 
 class RaftNode:
@@ -135,11 +139,11 @@ class RaftNode:
         self.on_leadership = []
         self.on_gone = []
         self.on_fatal = []
-        self.claims = NodeIdClaims(config.registered_start)
+        self.claims = NodeIdClaims(config.registered_start)  # which process counts as each peer
         self._status = _RaftStatus()
         self._cluster_uuid = UNKNOWN
         self._logged_uuid = UNKNOWN  # the UUID in the log, applied or not; may be truncated
-        self._announced: tuple[int | None, int] = (None, 0)
+        self._announced: tuple[int | None, int] = (None, 0)  # leader and term, as last passed to `on_leadership`
         self._servicer = RaftServicer()
         self._rng = random.Random(config.seed)  # noqa: S311  jitter, not secrets
         self._events: deque[Event] = deque()
@@ -148,6 +152,7 @@ class RaftNode:
         self._running = False
         self._thread: threading.Thread | None = None
         self._waiting: dict[asyncio.Future[tuple[object, int]], CommandSubmission] = {}
+        # The future, result and FAIL_REASON of each command that this round has answered.
         self._answers: list[tuple[asyncio.Future[tuple[object, int]], object, int]] = []
 
     # --- status that may be read at any time ------------------------------------------------------------------------
@@ -300,7 +305,7 @@ class RaftNode:
     def _abandon_waiting(self, why: str) -> None:
         for future, submission in list(self._waiting.items()):
             if not future.done():
-                error = SubmitRefused(why) if submission.claim() else OutcomeUnknown(why)
+                error = SubmitRefused(why) if submission.claim() else OutcomeUnknown(why)  # see `_attempt`
                 future.set_exception(error)
 
     # --- the consensus thread ----------------------------------------------------------------------------------------
@@ -325,7 +330,7 @@ class RaftNode:
 
     def _build(self, journal: RaftJournal) -> RaftMachine:
         config = self.config
-        self._cluster_uuid = journal.cluster_uuid  # before the machine names the voters, which are then greeted
+        self._cluster_uuid = journal.cluster_uuid  # set first: a new machine at once sends it to the voters
         transport = self._transport
         transport.start_id, transport.address = config.start_id, config.address
         transport.claims, transport.on_replaced = self.claims, self._end_as_twin
@@ -358,6 +363,7 @@ class RaftNode:
     def _publish(self, machine: RaftMachine, journal: RaftJournal) -> None:
         journal.learn_uuid(self.config.applied_uuid())
         self._cluster_uuid = journal.cluster_uuid
+        # If the cluster was founded without a UUID, the command that gives it one may be in the log, not yet applied.
         pending = machine.unapplied_commands() if journal.cluster_uuid == UPGRADED else ()
         self._logged_uuid = next(filter(None, map(self.config.uuid_given_by, pending)), journal.cluster_uuid)
         leading = machine._isLeader()  # noqa: SLF001  the library's public name for it
@@ -527,7 +533,7 @@ class RaftNode:
             async with asyncio.timeout_at(deadline):
                 return await future
         except TimeoutError:
-            if submission.claim():
+            if submission.claim():  # the machine has not taken the command, and now it never will
                 raise SubmitRefused("there was no leader before the timeout") from None
             raise OutcomeUnknown("the command was sent, but there was no answer before the timeout") from None
         finally:

@@ -34,6 +34,7 @@ from penstock.raft.journal_records import (
 def _known_uuid(contents: JournalContents) -> str:
     if contents.cluster_uuid is not None:
         return contents.cluster_uuid
+    # No UUID is stored. A journal with real entries was then written by a version without UUIDs (`raft.cluster_uuid`).
     return UPGRADED if contents.entries and contents.entries[-1].index > FIRST_INDEX else UNKNOWN
 
 
@@ -45,6 +46,7 @@ class RaftJournal:
         contents = disk.load()
         self.identity = contents.identity
         self.membership = contents.membership
+        """The serialized voters with which the log began, or None before `found`."""
         self.snapshot = contents.snapshot
         self._entries = contents.entries
         self.cluster_uuid = _known_uuid(contents)
@@ -77,6 +79,7 @@ class RaftJournal:
             raise
 
     def _clamped(self, state: RaftHardState) -> RaftHardState:
+        """Return the state with its commit index moved between the snapshot and the end of the log."""
         low = self.snapshot.index if self.snapshot else FIRST_INDEX
         commit_index = max(low, min(state.commit_index, self.last_index))
         return state if commit_index == state.commit_index else state._replace(commit_index=commit_index)
@@ -196,7 +199,7 @@ class RaftJournal:
 
     def learn_uuid(self, applied: str) -> None:
         """Durably store the cluster's UUID from the applied metadata, unless the journal already knows as much."""
-        if self.cluster_uuid.startswith(applied):
+        if self.cluster_uuid.startswith(applied):  # a node that knows less of the UUID knows a prefix of it
             return
         if is_complete(self.cluster_uuid) and is_complete(applied):
             raise InvariantViolation(f"the journal is of cluster {self.cluster_uuid!r}, its metadata of {applied!r}")

@@ -99,8 +99,8 @@ class RaftJournalFile:
         self.file = path / DATA_FILE
         self._reserve = reserve
         self._allocated = reserve  # from the beginning of the file
-        self._retry_commit = 0
-        self._handle = _lock(path)
+        self._retry_commit = 0  # after a failure to extend the reserve: the commit at which to try again
+        self._handle = _lock(path)  # the lock file's descriptor
         try:
             self.lmdb = self._open(reserve)
         except BaseException:
@@ -307,7 +307,7 @@ def _lock(path: Path) -> int:
     return handle
 
 
-# ---- Stores the journal in an LMDB environment of its own.
+# ---- The journal's records: encoding, checking and writing them.
 #
 # Invariants: each commit is one fsynced transaction, and contains its own number. Every record has a CRC over its key
 # and content, which is checked when the journal is opened. LMDB has no page checksums. A damaged page can hide
@@ -321,7 +321,7 @@ _KEY = struct.Struct(">Q")
 _ENTRY = struct.Struct(">QI")  # term, CRC; followed by the command
 _CRC = struct.Struct(">I")
 _STATE = struct.Struct(">QQQ?")  # term, vote (0 for none), commit index, may vote
-_SNAPSHOT = struct.Struct(">QQ")  # index, term; followed by the frame
+_SNAPSHOT = struct.Struct(">QQ")  # index, term; followed by the snapshot's content
 
 
 def _crc(key: bytes, *parts: bytes) -> int:
@@ -534,7 +534,7 @@ class LmdbJournalDisk:
         return key, term + _CRC.pack(_crc(key, term, entry.command)) + entry.command
 
     def _delete(self, transaction: Any, batch: JournalWriteBatch) -> None:
-        """Delete entries.
+        """Delete the entries from `delete_from` on, and those below `delete_below`.
 
         The remaining ones must end where the batch continues; otherwise acknowledged entries are missing.
         """

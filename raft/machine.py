@@ -19,7 +19,8 @@ Invariants:
   machine raises, or a command has an unknown kind), `round` raises, and the caller must stop the node for good.
 
 A configuration is the set of voters. It identifies a voter's journal (its Raft state on disk) by a random id, since a
-node that has lost its disk has forgotten its votes.
+node that has lost its disk has forgotten its votes. An observer (the library's "readonly node") receives the log, but
+does not vote. A leader probes a follower that has refused entries: it tries earlier indexes until their logs match.
 
 A node whose journal was formatted to join an existing cluster (rule 27) may vote or be a candidate only if a
 configuration names this very journal. Three configurations count: a committed one (until it names another journal), one
@@ -301,17 +302,17 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
         self._submitted: deque[CommandSubmission] = deque()
         self._announced = 0  # the commit index that was last sent to the followers
         self._change_index = 0  # index of the last configuration change that this leader appended
-        self._floors: dict[PeerNode, int] = {}  # for followers that are probed: the next index to try; only decreases
+        self._floors: dict[PeerNode, int] = {}  # for each probed follower, the next index to try; only decreases
         self._snapshot_senders: dict[PeerNode, SnapshotSender] = {}
         self._sequences = itertools.count(1)  # numbers of messages about snapshots
         self._snapshot_delay = 0  # rounds for which a due snapshot has been prepared
         self._snapshot_receiver: SnapshotReceiver | None = None
         super().__init__(PeerNode(self._me), [], self._library_conf(settings), transport=outbox)
-        outbox.name_journal = self._name_journal
+        outbox.name_journal = self._name_journal  # a request for a vote carries the voter's journal id
         self._poller = _NoOpPoller()
         self.__commandsQueue = _RaftCommandQueue()
         # Library bug: request ids restart at 0, so answers to requests from before a restart are taken for new ones.
-        self.__commandsLocalCounter = rng.getrandbits(52)
+        self.__commandsLocalCounter = rng.getrandbits(52)  # so begin at a random id
         self.__raftLog = journal
         self.__raftCurrentTerm = journal.getCurrentTerm()
         self.__votedForNodeId = journal.getVotedForNodeId()
@@ -319,7 +320,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
             raise InvariantViolation(f"the log's last term {journal[-1].term} is above the journal's term")
         self.__raftCommitIndex = journal.getRaftCommitIndex()
         self.__raftLastApplied = FIRST_INDEX
-        self._configurations: list[tuple[int, VoterSet]] = []
+        self._configurations: list[tuple[int, VoterSet]] = []  # each with its log index; the last is in force
         self._restore()
 
     def __dir__(self) -> Iterable[str]:
@@ -728,7 +729,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
         also learn of its end a moment later than this node. The voters take turns, so that the first one usually wins.
         """
         now = clock()
-        turn = sum(other < self._me for other in self.__otherNodes & self.__connectedNodes)
+        turn = sum(other < self._me for other in self.__otherNodes & self.__connectedNodes)  # lower ids go first
         self._hurries_until = now + self._settings.election_timeout_s[1]
         self.__raftElectionDeadline = min(self.__raftElectionDeadline, now + REOPEN_S + TURN_S * turn)
 
@@ -781,6 +782,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
             "prevLogIdx": previous.index,
             "prevLogTerm": previous.term,
         }
+        # Tell a voter that its journal has acknowledged the previous entry: see `_stop_if_outdated`.
         if previous.index <= self.__raftMatchIndex[node] and node in self.__otherNodes:
             message["acknowledged_by"] = self._name_journal(node)
         if not self.__transport.send(node, message):
@@ -839,7 +841,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
             self.__raftMatchIndex[node] = match = max(match, next_index - 1)
             self.__raftNextIndex[node] = max(self.__raftNextIndex[node], match + 1)
             self._resume(node, match)
-        elif message["reset"]:
+        elif message["reset"]:  # a refusal that says where to continue; the default below is above any such index
             previous_floor = self._floors.get(node, self.__raftLog[-1].index + 2)
             floor = min(previous_floor, max(next_index, match + 1))
             self._floors[node] = self.__raftNextIndex[node] = floor
@@ -941,6 +943,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
                 raise OutdatedJournalError(f"it lacks entry {message['prevLogIdx']}, which it has acknowledged")
 
     def _append_fresh(self, entries: list[RaftLogEntry]) -> None:
+        """Append the entries that the log lacks. It is truncated first if an entry's term differs."""
         log = self.__raftLog
         first, end = log[0].index, log[-1].index
         matching = 0
@@ -1069,6 +1072,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
         Library bug: the check for another change in progress never takes effect. Tests: two_changes,
         change_before_no_op.
         """
+        # A change must wait until this leader's first entry (a no-op) and its previous change are applied.
         settled = self.__noopIDx is not None and self.__raftLastApplied >= max(self.__noopIDx, self._change_index)
         if not settled or not self._is_fit(change):
             return False
@@ -1078,6 +1082,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
         return True
 
     def _is_fit(self, change: VoterSetChange) -> bool:
+        """Whether a change removes another voter, or adds a connected observer that has caught up."""
         node_id = change.voter.node_id
         present = self.membership.voter(node_id) is not None
         if not change.adding:

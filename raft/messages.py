@@ -1,6 +1,8 @@
 """Converts Raft messages between the dictionaries of `raft.machine` and the protobuf that is sent to peers. Pure.
 
 Some kinds of message are those of the Raft library pysyncobj, and some are ours. Unlike pysyncobj, this never pickles.
+The library's names: `next_node_idx` answers AppendEntries, and `apply_command` forwards a command to the leader. The
+fields are explained in proto/penstock/internal/v1/raft.proto.
 """
 
 from collections.abc import Callable
@@ -124,7 +126,7 @@ def _decode_chunk(record: Any) -> Message:
 
 
 def _decode_append_answer(record: Any) -> Message:
-    reset = not record.success and record.next_index > 0
+    reset = not record.success and record.next_index > 0  # the leader must continue from `next_index`
     answer = {"next_node_idx": record.next_index, "success": record.success, "reset": reset}
     if record.is_outdated:
         answer["is_outdated"] = True

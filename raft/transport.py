@@ -14,6 +14,9 @@ But an observer learns the voters and their addresses only from the leader. So t
 that has lost contact.
 
 Addresses are only hints. Each known address is tried for a voter, and the greeting shows which node is there.
+
+An observer is a node that receives the log but does not vote. The cluster's UUID tells clusters of the same name apart.
+A cluster that was founded without one has the placeholder UPGRADED, and later a "late" UUID (`raft.cluster_uuid`).
 """
 
 import asyncio
@@ -171,8 +174,8 @@ class PeerHandshake:
     hello: raft_pb2.RaftHello  # the peer's greeting
     own_uuid: str  # as far as this node knew it when the stream was opened
     is_member: bool = False  # the peer has proved its membership, which holds while the stream lasts
-    claim: NodeIdClaim | None = None  # the claim of the peer's process, once it is admitted
-    question: int = 0  # the peer's last liveness question (see `raft.twins`)
+    claim: NodeIdClaim | None = None  # the hold of the peer's process on its node id, once it is admitted
+    question: int = 0  # the peer's last challenge, which this node echoes to prove that it lives (`raft.twins`)
 
 
 @dataclass(eq=False)
@@ -202,9 +205,9 @@ class OutboundPeerStream:
         self.address = address
         self.channel: grpc.aio.Channel | None = None  # while the stream is open
         self._misses = 0  # attempts since the last greeting
-        self._outage = Outage()
+        self._outage = Outage()  # decides which failures to connect are worth a line in the log
         self._transport = transport
-        self._hint = asyncio.Event()
+        self._hint = asyncio.Event()  # set by `redial`, to end the pause between two attempts
         self._closing = False
         self._task = asyncio.get_running_loop().create_task(self._keep(), name=f"raft link to node {peer}")
 
@@ -329,7 +332,7 @@ class RaftTransport:
         self.start_id, self.address = b"", ""  # this process's, for its greetings
         self.on_replaced: Callable[[str], None] = lambda _: None  # a peer says that another process is this node
         self.on_gone: Callable[[int], None] = lambda _: None  # called when no stream with a peer is left
-        self.newer_addresses: Callable[[int], Iterable[str]] = lambda _: ()  # tried before the remembered one
+        self.newer_addresses: Callable[[int], Iterable[str]] = lambda _: ()  # tried before the address in Raft's log
         self.cluster_uuid: Callable[[], str] = lambda: UNKNOWN  # as far as this node knows it
         self.logged_uuid: Callable[[], str] = lambda: UNKNOWN  # as its log has it, applied or not
         self.journal_ids: Callable[[], frozenset[bytes]] = frozenset  # the cluster's, as far as known here
@@ -378,6 +381,7 @@ class RaftTransport:
             self._dial_only(self._voters)
 
     def _dial_only(self, voters: dict[int, str]) -> None:
+        """Keep outbound streams to the other voters and the lost nodes, and close all others."""
         if self._stopped:
             return
         self._voters = voters
@@ -446,6 +450,7 @@ class RaftTransport:
             raise HandshakeError(f"the peer belongs to cluster {hello.cluster_id!r}, but this node to {cluster!r}")
         if hello.to_node != node:
             raise HandshakeError(f"the peer wants to reach node {hello.to_node}, but this is node {node}")
+        # `peer` is None for an inbound stream, which any other node may open.
         if hello.from_node in (0, node) or hello.from_node != (peer or hello.from_node):
             raise HandshakeError(f"the peer is node {hello.from_node}, which is not expected here")
         self._check_cluster(greeting)
@@ -485,7 +490,7 @@ class RaftTransport:
             raise HandshakeError("the peer wants to lead, but its log lacks the cluster's UUID")
 
     def batch_fields(self, greeting: PeerHandshake) -> dict[str, Any]:
-        """Return what to send on a stream now, beside the messages."""
+        """Return what to send beside the messages: a UUID that is new since the greeting, a challenge, and an echo."""
         logged_uuid, question = self.logged_uuid(), greeting.claim and greeting.claim.question
         uuid_to_send = logged_uuid if logged_uuid != greeting.own_uuid and is_late(logged_uuid) else UNKNOWN
         return {"logged_uuid": uuid_to_send, "question": question, "answer": greeting.question}

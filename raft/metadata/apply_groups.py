@@ -23,6 +23,9 @@ The invariants of groups are checked here, so that even a faulty coordinator can
    removed in the same change (static members).
 4. Member ids are unique, and so are instance ids.
 
+`draft` is the next metadata image, `index` the command's Raft index. A change "puts" a member to add or replace it. A
+share is a member's partitions (in a record, those of one topic); it has nothing to do with Kafka's share groups.
+
 The numbered rules are those of docs/replication-rules.md.
 """
 

@@ -1,7 +1,12 @@
 """The part of the metadata state machine that applies committed commands about nodes (brokers). Pure.
 
 They register (rules 9, 26, 27), fence, drain and remove nodes, and change the Raft voters. A node_epoch is Kafka's
-broker epoch, and the ELR are a partition's eligible leader replicas (KIP-966).
+broker epoch, and the ELR are a partition's eligible leader replicas (KIP-966). `draft` is the next metadata image, and
+`index` the command's Raft index.
+
+A node's store holds its partitions, and its journal its Raft state; each gets a random id when it is formatted. Each
+start of the node writes a random start id to the store. A registration lists those since the last answered one, so an
+old copy of the store lacks the start id that the metadata has.
 
 The numbered rules are those of docs/replication-rules.md.
 """
@@ -56,7 +61,7 @@ def register_node(draft: MetadataImageBuilder, command: pb.RegisterNode, index: 
     if draft.feature_level >= MACHINE_LEVEL:
         if len(registration.machine) > MAX_TEXT:
             raise malformed(f"the machine has more than {MAX_TEXT} characters")
-        node = replace(node, machine=registration.machine)  # any is accepted: a refused node keeps data and vote
+        node = replace(node, machine=registration.machine)  # any is accepted: refusing would take away a replica
     if draft.feature_level >= LISTENERS_LEVEL:
         node = replace(node, listeners=_listeners(registration))
     if previous is not None:
@@ -64,13 +69,13 @@ def register_node(draft: MetadataImageBuilder, command: pb.RegisterNode, index: 
         # new, even an older one that was put back: it lacks the last one's votes and entries (rule 27).
         may_vote = node.may_vote and node.journal_id == previous.journal_id
         node = replace(node, voter=node.voter or previous.voter, may_vote=may_vote)
-    keeps = previous is not None and keeps_places(previous, registration)
+    stays_in_isrs = previous is not None and keeps_places(previous, registration)
     draft.put_node(node)
     for topic, info in draft.each_partition():
-        changed = _after_registration(topic, info, node, keeps=keeps)
+        changed = _after_registration(topic, info, node, keeps=stays_in_isrs)
         if changed is not info:
             draft.put_partition(topic.topic_id, changed)
-    return pb.MetadataResult(kept_places=keeps)
+    return pb.MetadataResult(kept_places=stays_in_isrs)
 
 
 def keeps_places(known: NodeInfo, registration: pb.Registration) -> bool:
@@ -79,6 +84,7 @@ def keeps_places(known: NodeInfo, registration: pb.Registration) -> bool:
         return False
     if known.start_id == registration.start_ids[-1]:
         return True  # the same process registers again
+    # The node has restarted. It has lost nothing if it synced each append, or synced everything before each stop.
     return known.durability == common.DURABILITY_COMMIT or registration.clean
 
 
@@ -256,7 +262,7 @@ def note_store_state(draft: MetadataImageBuilder, command: pb.NoteStoreState, in
     return pb.MetadataResult()
 
 
-# ---- Applies commands about voters: what operators want, and what the Raft configuration says.
+# ---- Voters: `change_voters` records an operator's request, and `admit_voter` what the Raft configuration then says.
 #
 # The controller changes the Raft configuration in between (`voter_changes.py`). Invariants: one change is in progress
 # at a time. A node counts as removed only when the Raft configuration without it is committed.

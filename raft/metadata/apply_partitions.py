@@ -1,7 +1,8 @@
 """Applies changes of partitions: ISR (rules 5, 7), leaders (rule 26), replicas, reassignments. Pure.
 
 This is a part of the metadata state machine. The ELR are a partition's eligible leader replicas (KIP-966). Each change
-in a command is compared with the current partition_epoch, and applied or refused separately.
+in a command is compared with the current partition_epoch, and applied or refused separately. `draft` is the next
+metadata image. A node_epoch is Kafka's broker epoch. A machine is a host, which may run several nodes.
 
 The numbered rules are those of docs/replication-rules.md.
 """
@@ -70,6 +71,7 @@ def _alter_isr(draft: MetadataImageBuilder, change: pb.IsrChange) -> PartitionIn
     if len(isr) != len(change.isr) or not isr <= set(info.replicas) or info.leader not in isr:
         text = f"{sorted(isr)} cannot be the ISR of replicas {info.replicas} with leader {info.leader}"
         raise CommandRefused(pb.REFUSAL_INVALID, text)
+    # `lost` has the removed members that have lost records. They must not enter the ELR.
     if not set(change.lost) <= set(info.isr) - isr:
         raise CommandRefused(pb.REFUSAL_INVALID, f"lost members {list(change.lost)} are not among the removed ones")
     node_epochs = {member.node_id: member.node_epoch for member in change.node_epochs}
@@ -115,7 +117,7 @@ def _elect(draft: MetadataImageBuilder, election: pb.Election) -> PartitionInfo:
     if len(isr) != len(election.isr) or not isr <= new_leader_ids.union(info.isr):
         text = f"ISR {sorted(isr)} contains nodes other than the leader and the members of {info.isr}"
         raise CommandRefused(pb.REFUSAL_INVALID, text)
-    if not new_leader_ids:
+    if not new_leader_ids:  # the partition is left without a leader
         resigned = with_isr(info, isr, min_insync)
         if resigned.leader == NO_LEADER:
             return resigned
@@ -123,7 +125,7 @@ def _elect(draft: MetadataImageBuilder, election: pb.Election) -> PartitionInfo:
     leader = _candidate(draft, topic, info, election)
     elected = with_isr(replace(info, leader=NO_LEADER), isr, min_insync)
     if leader.node_id not in {*info.isr, *info.elr}:
-        elected = replace(elected, elr=())  # their records may differ from the new leader's
+        elected = replace(elected, elr=())  # an unclean election: the ELR's logs may differ from the new leader's
     return replace(led_by(elected, leader), partition_epoch=info.partition_epoch + 1)
 
 
@@ -195,12 +197,12 @@ def _reassign(draft: MetadataImageBuilder, change: pb.Reassignment) -> Partition
     topic, info = known_partition(draft, change.topic_id, change.partition)
     compare_epoch(info, change.partition_epoch)
     target = tuple(change.target)
-    if not target:
+    if not target:  # an empty target cancels the reassignment
         target = _original(info)
     else:
         _check_target(draft, topic, target)
         _check_machines(draft, info, target)
-    if target == info.settled:
+    if target == info.settled:  # the partition has these replicas, or is moving to them already
         return info
     must_stay = {*info.isr, *info.elr, *target}
     joining = tuple(node_id for node_id in target if node_id not in info.replicas)
@@ -221,7 +223,7 @@ def _reassign(draft: MetadataImageBuilder, change: pb.Reassignment) -> Partition
 def _colocated(
     draft: MetadataImageBuilder, info: PartitionInfo, adding: tuple[int, ...]
 ) -> tuple[tuple[int, int], ...]:
-    """Pair each added replica with a replica on the same machine, if any. Existing pairs stay. See PartitionInfo."""
+    """Pair each added replica with one on the same machine, if any: both count as one copy. Existing pairs stay."""
     counts_as = {node_id: other for node_id, other in info.colocated if node_id in adding}
     staying = [node_id for node_id in info.original + adding if node_id in info.replicas]
     by_machine = {draft.nodes[node_id].machine: counts_as.get(node_id, node_id) for node_id in staying}
@@ -239,6 +241,7 @@ def _check_machines(draft: MetadataImageBuilder, info: PartitionInfo, target: tu
     if not shared:
         return
     kept = [node_id for node_id in target if node_id in info.original]
+    # Each new replica must bring a machine of its own, and the number of machines must not fall.
     needed = max(topology.machine_count(kept) + len(target) - len(kept), topology.machine_count(info.original))
     if topology.machine_count(target) < needed:
         text = f"{shared}: name one node of each machine at most; `penstock broker list` shows the machines"

@@ -7,7 +7,11 @@ Everything may be repeated: a schema that the subject has already keeps its id a
 deleted.
 
 A mirror can copy another cluster's registry, the source, into this one. This one is then locked against other new
-versions until the mirror releases it.
+versions until the mirror releases it. `copied` versions are those that a mirror has added.
+
+`draft` is the next metadata image, and `index` the command's Raft index, which becomes the epoch of what it changes. A
+schema's fingerprint is the hash of its content, and its `places` are the subjects' versions that have it. "Rules" are
+the compatibility level and the mode. An id or version of 0 in a command means the next free one.
 """
 
 from dataclasses import replace
@@ -99,6 +103,7 @@ def _check_current(registry: SchemaRegistryImage, subject: SubjectInfo, command:
 
 
 def _id_for(registry: SchemaRegistryImage, command: pb.RegisterSchema, known_id: int) -> int:
+    """Return the id that the schema has (`known_id`, or 0), else the requested one, else the next free one."""
     requested_id = command.schema_id
     if known_id or not requested_id:
         if requested_id not in {0, known_id}:
@@ -172,9 +177,9 @@ def _without_replaced(
 def _with_replaced(
     registry: SchemaRegistryImage, name: str, version: SubjectVersionInfo, index: int
 ) -> SchemaRegistryImage:
-    """Keep a replaced version's schema under a second version, and point all references to that.
+    """Keep a replaced version's schema in an archive subject (`replaced_subject`), and point all references there.
 
-    It is a deleted version whose number is the schema's id, so every copy of the registry chooses the same.
+    It is kept as a deleted version whose number is the schema's id, so every copy of the registry chooses the same.
     """
     target = SubjectAndVersion(replaced_subject(name), version.schema_id)
     archive_subject = registry.subjects.get(target.subject) or SubjectInfo(target.subject, subject_epoch=0)
@@ -232,6 +237,7 @@ def delete_schemas(draft: MetadataImageBuilder, command: pb.DeleteSchemas, index
     registry = draft.schemas
     subject = registry.subjects.get(command.subject)
     named = set(zip(command.versions, command.schema_ids, strict=True))
+    # `version[:2]` is (number, schema id).
     present = [version for version in subject.versions if version[:2] in named] if subject is not None else []
     affected = {version.version for version in present if command.permanent or not version.deleted}
     if subject is None or not affected:
@@ -326,6 +332,8 @@ def after_mirror_change(registry: SchemaRegistryImage, change: pb.SchemaMirrorCh
     locked, epoch, last_id = before = registry.locked, registry.release_epoch, registry.last_schema_id
     if not change.release:
         last_id = max(last_id, min(change.last_schema_id, MAX_SCHEMA_ID))
+        # `epoch` is 0 if the registry was never released. After a release, only a source with a higher epoch locks it,
+        # or `lock_again`.
         if change.lock and (not epoch or change.release_epoch > epoch):
             locked, epoch = True, change.release_epoch
         locked = locked or change.lock_again

@@ -1,6 +1,7 @@
 """The part of the metadata state machine that creates, alters and deletes topics, and adds partitions. Pure.
 
 Checks only what the state's invariants need. The controller checks what users may request before it proposes a command.
+`draft` is the next metadata image, and `index` the command's Raft index.
 
 The numbered rules are those of docs/replication-rules.md.
 """
@@ -77,7 +78,7 @@ def _placed(
         raise malformed(f"no partitions, or more than {MAX_PARTITIONS_PER_TOPIC}")
     topology = ClusterTopology.of(draft.nodes.values())
     for info in partitions:
-        if shared := topology.shared_machines_text(info.replicas):
+        if shared := topology.shared_machines_text(info.replicas):  # two replicas are on the same host
             raise stale(f"{shared} by now")
     return partitions
 
@@ -143,7 +144,8 @@ def add_partitions(draft: MetadataImageBuilder, command: pb.AddPartitions, index
     partition_count = len(topic.partitions)
     if command.present_partitions != partition_count:
         raise stale(f"topic {topic.name!r} now has {partition_count} partitions")
-    if command.config_epoch and command.config_epoch != topic.config_epoch:  # another mirror may own it (rule 63)
+    if command.config_epoch and command.config_epoch != topic.config_epoch:
+        # A mirror sends the epoch: after a change of the settings, the topic may belong to another mirror (rule 63).
         raise stale(f"the settings of topic {topic.name!r} have changed since")
     added = _placed(draft, command.partitions, partition_count)
     draft.put_topic(replace(topic, partitions=topic.partitions + added))

@@ -30,7 +30,7 @@ GROUP_LEVEL = 4
 
 TRANSACTION_LEVEL = 5
 """First feature level with transactions. It has no command of its own: the creation of __transactions needs it, so that
-every node of the cluster knows markers."""
+every node of the cluster can read transaction markers."""
 
 KAFKA_LEVEL = 6
 """First feature level with Kafka's batches. It has no command: a leader asks for it before it appends the first one."""
@@ -60,10 +60,10 @@ NO_CLEANUP_LEVEL = 12
 """First feature level with the cleanup policy NONE."""
 
 ASSIGNMENT_LEVEL = 12
-"""First feature level at which every controller follows the assignments of added partitions. It has no command."""
+"""First feature level at which controllers obey the replicas that a client names for new partitions. No command."""
 
 MACHINE_LEVEL = 12
-"""First feature level at which a cluster keeps the machines of its nodes. A node that names one raises the level."""
+"""First feature level at which a cluster stores each node's machine (host). A node that names one raises the level."""
 
 QUEUE_LEVEL = 13
 """First feature level with queues, and with the internal topic __queues."""
@@ -78,10 +78,10 @@ LISTENERS_LEVEL = 16
 """First feature level at which a cluster keeps its nodes' named listeners. A node that has one raises the level."""
 
 THROTTLE_LEVEL = 16
-"""First feature level with a throttle of copies for the whole cluster."""
+"""First feature level with a cluster-wide throttle for copying partitions to new replicas."""
 
 RESTART_LEVEL = 16
-"""Nodes that support this level keep the reservation of a restart, whatever the level of their cluster (ADR 72)."""
+"""Nodes that support this level store which nodes may restart now, whatever the level of their cluster (ADR 72)."""
 
 TIER_LEVEL = 17
 """First feature level with tiered topics."""

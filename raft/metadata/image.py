@@ -4,7 +4,7 @@ Invariants (kept by `raft.metadata.state`, checked by its tests): the leader is 
 (eligible leader replicas, KIP-966) are disjoint subsets of the replicas. No ISR contains a fenced node. The target of a
 reassignment is a subset of the replicas, and empty if nothing is being reassigned. The partition_epoch rises with every
 change of a partition, and the leader_epoch with every change of its leadership. An image never changes;
-`raft.metadata.draft` builds the next one.
+`raft.metadata.draft` builds the next one. A field that is described as "v1.X" holds a value of that enum of the API.
 
 The numbered rules are those of docs/replication-rules.md.
 """
@@ -76,9 +76,9 @@ class NodeInfo:
     node_id: int
     node_epoch: int
     """Raft index of the registration. Each registration gets a new one."""
-    store_id: bytes
+    store_id: bytes  # random; chosen when the node's store of partitions was formatted
     start_id: bytes
-    """Identifies the process that registered (rule 27)."""
+    """A random id of the process that registered, new for each start (rule 27)."""
     client_address: Address
     peer_address: Address
     rack: str = ""
@@ -94,7 +94,7 @@ class NodeInfo:
     """Highest feature level that its software supports."""
     voter: bool = False
     """Whether the Raft configuration contains it as a voter."""
-    journal_id: bytes = b""
+    journal_id: bytes = b""  # random; chosen when the node's Raft journal was formatted
     may_vote: bool = False
     """Whether its Raft journal was formatted for a new cluster, or joined and was admitted. A voter with a new journal
     is removed and re-added (rule 27).
@@ -233,12 +233,12 @@ class ConsumerGroupMetadata:
 class PendingVoterChange(NamedTuple):
     """An operator's request to add or remove a voter, which the Raft configuration does not show yet."""
 
-    node_id: int
-    voter: bool
+    node_id: int  # the node that is to change
+    voter: bool  # True to add it, False to remove it
 
 
 class RestartReservation(NamedTuple):
-    """The nodes that were told that they may go offline (rule 83)."""
+    """The nodes that the controller has allowed to go offline now, in a rolling restart (rule 83)."""
 
     raft_index: int
     """The Raft index of the command, so that a renewal counts as a change."""
@@ -261,7 +261,7 @@ class MetadataImage:
 
     version: int = 0
     cluster_id: str = ""
-    feature_level: int = 0
+    feature_level: int = 0  # like Kafka's metadata.version
     nodes: Mapping[int, NodeInfo] = field(default_factory=dict)
     topics: Mapping[bytes, TopicInfo] = field(default_factory=dict)
     topic_ids: Mapping[str, bytes] = field(default_factory=dict)
@@ -284,7 +284,7 @@ class MetadataImage:
     restart: RestartReservation | None = None
     """The restart reservation. A node that ran an older version may lack it, so commands never read it (ADR 72)."""
     copy_bytes_per_second: int | None = None
-    """The cluster-wide copy throttle. It overrides the setting in each node's file. 0 means no limit."""
+    """The throttle for copying partitions to new replicas. It overrides each node's own setting. 0 means no limit."""
     tiers: Mapping[bytes, Mapping[int, TierPointer]] = field(default_factory=dict)
     """Pointers to tiered storage, by topic id and partition. If they were in `TopicInfo`, each change would make nodes
     check all partitions of the topic."""

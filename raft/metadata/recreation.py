@@ -1,7 +1,8 @@
 """Builds the metadata commands that recreate this cluster's users, ACLs, quotas and schemas in another one. Pure.
 
 Backups store these commands, which is safe because a command never changes its meaning. Topics, groups and nodes are
-not included. What the other cluster has already stays as it is: `fitted` leaves that out.
+not included. What the other cluster has already stays as it is: `fitted` leaves that out. A registry's or a
+subject's "rules" are its compatibility level and its mode.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -81,6 +82,7 @@ def _schema_commands(registry: SchemaRegistryImage) -> Iterator[pb.MetadataComma
             yield pb.MetadataCommand(configure_schemas=rule)
     yield from _version_commands(registry, subjects)
     last_id = registry.last_schema_id
+    # The schema with the highest id was deleted. Use up that id with a placeholder, which is deleted again.
     if last_id not in registry.schemas and last_id:
         yield _registration(RESERVED, _placeholder(last_id), 1)
         for permanent in (False, True):
@@ -124,7 +126,7 @@ def _placeholder(schema_id: int) -> pb.StoredSchema:
     text = b'"null"'
     return pb.StoredSchema(
         schema_id=schema_id,
-        type=1,
+        type=1,  # SCHEMA_TYPE_AVRO
         fingerprint=sha256(RESERVED.encode()).digest(),
         text=compress(text, COMPRESSION_ZSTD),
         text_bytes=len(text),

@@ -2,9 +2,11 @@
 
 Invariants (kept by `apply_schemas`): a schema (type, text and references) has one id, whatever subjects have it. An id
 is never used for another schema, and neither is a version of a subject as long as the subject exists. A schema exists
-while a version has it, deleted or not. What a schema refers to exists. Mirrors make two exceptions, to match their
-source. A mirror may add a second id for a schema, which gets its own fingerprint (`fingerprint_for_id`). It may also
-give a version another schema; the former one then moves to another subject (`replaced_subject`).
+while a version has it, deleted or not. What a schema refers to exists. "Rules" are compatibility level and mode.
+
+A mirror copies another cluster's registry, its source, into this one. To match the source it makes two exceptions to
+the invariants. It may add a second id for a schema, which gets its own fingerprint (`fingerprint_for_id`). It may
+also give a version another schema; the former one then moves to another subject (`replaced_subject`).
 
 The numbered rules are those of docs/replication-rules.md.
 """

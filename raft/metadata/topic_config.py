@@ -3,6 +3,9 @@
 A field that is absent in a request keeps its current value, or gets the default when the topic is created. Invariant: a
 TopicConfig returned by `initial` or `altered` is within its limits. Names, defaults and limits are those of the table
 in penstock.protocol.topic_settings.
+
+Two settings mark a topic that is filled from elsewhere: `restoring` from a backup, and `mirror` from another cluster,
+until the topic is promoted to an ordinary one. A "foreign" setting is one of Kafka's that is only stored and shown.
 """
 
 import difflib
@@ -44,6 +47,7 @@ class TopicConfig(TopicConfigFields):
     @property
     def foreign(self) -> dict[str, str]:
         """The settings from Kafka clients that have no effect here."""
+        # Mirrors keep notes of their own in `explicit`, under the prefixes MIRROR_ENTRIES.
         kept = (one for one in self.explicit if "=" in one and not one.startswith(MIRROR_ENTRIES))
         return dict(sorted(one.split("=", 1) for one in kept))
 
@@ -69,7 +73,7 @@ class TopicConfig(TopicConfigFields):
 
     @property
     def is_tiered(self) -> bool:
-        """Whether the topic uses tiered storage, which backups fill. A mirrored topic does so only once promoted."""
+        """Whether the topic reads old records from its backups (tiered storage). Not while it is mirrored."""
         return self.remote_storage and not self.mirror
 
     @property
@@ -147,7 +151,7 @@ def _is_set(asked: pb.TopicConfig, name: str) -> bool:
 
 
 def _changed(base: TopicConfig, asked: pb.TopicConfig, replication_factor: int) -> TopicConfig:
-    foreign = {one for one in asked.explicit if "=" in one[1:]}
+    foreign = {one for one in asked.explicit if "=" in one[1:]}  # `name=value`, with a name that is not empty
     kept = _without(base.explicit, {one.partition("=")[0] for one in foreign})
     config = replace(base, **_values(asked), explicit=kept | foreign | (_SETTINGS.keys() & set(asked.explicit)))
     _check(config, replication_factor)
