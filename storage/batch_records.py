@@ -16,7 +16,7 @@ from penstock.protocol.payload import kafka_records, record_batch_of
 from penstock.storage.types import APPEND_TIME, LogBatch
 from penstock.v1 import common_pb2, record_pb2
 
-_SIGN = 1 << 63
+_SIGN = 1 << 63  # timestamps are signed 64-bit numbers, from -_SIGN to below _SIGN
 
 
 class KafkaRecordContent(NamedTuple):
@@ -29,7 +29,7 @@ class KafkaRecordContent(NamedTuple):
 
 
 class RetainedRecord(NamedTuple):
-    """A record that stays in the log, or may stay."""
+    """A decoded record. Variables call it a survivor, although compaction may still remove it."""
 
     offset: int
     time_ms: int
@@ -118,7 +118,7 @@ def _record_set_contents(batch: LogBatch) -> BatchRecords:
     data = decompress(message.records, message.compression, message.records_size)
     if _is_dense(batch):
         columns = columns_of(data, header.record_count, header.base_timestamp_ms)
-        if columns is not None:
+        if columns is not None:  # the fast decoder has read all keys at once; it declines irregular batches
             return BatchRecords(batch, columns.keys or [], data)
     return BatchRecords(batch, None, data)
 
@@ -134,6 +134,7 @@ def _kafka_contents(batch: LogBatch) -> BatchRecords:
 
 
 def _is_dense(batch: LogBatch) -> bool:
+    """Whether every offset of the batch still has a record."""
     return batch.header.record_count == batch.last_offset - batch.base_offset + 1
 
 

@@ -2,14 +2,15 @@
 
 The index is in the state store, the store's LMDB database. A block is in a segment file, in the state store itself
 (inline), or in the legacy file of an older format. `data` is the data id, which prefixes a log's keys (see `layout`). A
-block's weight is its size, and its heads are the metadata of its batches (see `blocks`).
+block's weight is its size, and its heads are the metadata of its batches (see `blocks`). A block is live while it is
+in the index. Deleted blocks keep their space until the segment is rewritten: its live blocks are moved to another one.
 
 Invariants: the blocks of a log do not overlap, and cover its stored offsets from its first batch on. A segment has a
 row as long as a block is in it; the file may be removed when that row's deletion is committed. The inline blocks of a
 log and its part of the legacy file have such a row too, under INLINE and LEGACY.
 
-An inline block is split into rows of at most a page. A larger row would need adjacent pages, and LMDB's search for
-those takes time that is quadratic in the number of free pages.
+An inline block is split into pieces: rows of at most a page. A larger row would need adjacent pages, and LMDB's search
+for those takes time that is quadratic in the number of free pages.
 """
 
 import struct
@@ -34,7 +35,7 @@ PIECE_BYTES = 4096 - 16 - layout.CRC_BYTES
 """The size of a piece, which fills a page together with LMDB's header and the CRC."""
 NEVER = 2**63 - 1
 SOON_MS = 20_000
-"""A segment whose deleted records pass the threshold is rewritten after this time. Often the rest is gone by then."""
+"""A segment with many deleted records (see below) is rewritten after this time. Often the rest is deleted by then."""
 LEFT_SHARE = 8
 LEFT_BYTES = 1024 * 1024
 """A segment is rewritten soon when more than 1/LEFT_SHARE of it is deleted records. At the start of a log, the deleted
@@ -161,7 +162,7 @@ class BlockIndexWriter:
 
     def insert(self, data: int, blocks: Iterable[EncodedBlock]) -> None:
         """Add blocks to the index, in order. Inline blocks are stored too; the others are in their segment already."""
-        end, so_far_ms = None, NO_MAXIMUM
+        end, so_far_ms = None, NO_MAXIMUM  # the previous block's end, and the latest timestamp up to there
         for block, heads, payloads in blocks:
             if block.base != end:
                 before = block_before(self._rows, data, block.base)
@@ -177,6 +178,7 @@ class BlockIndexWriter:
         """Add a row to the index, as it is."""
         self._rows.put("blocks", layout.offset_key(data, block.base), pack_block(block))
         file_bytes, written, live, start, due_ms = self.segment(data, block.segment)
+        # INLINE and LEGACY are no files to which blocks are appended, so there `written` is just the peak of `live`.
         written = max(written, live + block.weight) if block.segment < FIRST_SEGMENT else written + block.weight
         start = min(start, block.base) if live else block.base
         self.changed[data, block.segment] = SegmentRow(file_bytes, written, live + block.weight, start, due_ms)
@@ -265,9 +267,9 @@ class SegmentTable:
         self.legacy: dict[int, None] = {}
         """Data ids with batches in the legacy file."""
         self.legacy_changed: set[int] = set()
-        """The data ids whose ranges in the legacy file `LegacySpaceReclaimer` has yet to learn."""
+        """Data ids whose blocks in the legacy file have changed since `LegacySpaceReclaimer` was last told."""
         self.unnamed: list[SegmentKey] = []
-        """The segments whose files are to be removed. The data id is 0 if it is not known."""
+        """Segments that no row refers to, so that their files are to be removed. The data id is 0 if unknown."""
 
     def update(self, changed: Mapping[SegmentKey, SegmentRow]) -> None:
         """Apply the rows that a commit has changed. A segment without live blocks is removed."""

@@ -9,6 +9,8 @@ the payloads:
 
 A block's row in the index (`BlockIndexEntry`) has the CRC of the heads, and each head has the CRC of its payload. So a
 block that is damaged, or another one in its place, is noticed. A block is never changed.
+
+Undo data restores a producer's state after a truncation. A log's data id is the prefix of its keys.
 """
 
 import struct
@@ -48,15 +50,15 @@ class BlockIndexEntry(NamedTuple):
     base: int
     end: int
     segment: int = INLINE
-    number: int = 0  # within the segment
+    number: int = 0  # the block's sequence number within its segment
     heads_bytes: int = 0
     payload_bytes: int = 0
     heads_crc: int = 0
-    size_bytes: int = 0  # as the log's size counts them
+    size_bytes: int = 0  # what its batches add to the log's size: payloads, and a fixed size for each head
     record_count: int = 0
     max_time_ms: int = NO_MAXIMUM
     max_so_far_ms: int = NO_MAXIMUM  # no record of this block or of an earlier one is later
-    tombstones_since_ms: int = NO_TIME  # the earliest such time among its batches (see BatchHead)
+    tombstones_since_ms: int = NO_TIME  # since when its oldest tombstones wait for removal (see BatchHead)
 
     @property
     def weight(self) -> int:
@@ -79,7 +81,7 @@ def pack_block(block: BlockIndexEntry) -> bytes:
 
 
 def unpack_block(key: bytes, body: bytes) -> BlockIndexEntry:
-    """Read a row of `blocks`."""
+    """Read a row of the index, the key space `blocks`."""
     return BlockIndexEntry._make((OFFSET_KEY.unpack(key)[1], *_BLOCK.unpack(body)))
 
 

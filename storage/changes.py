@@ -2,7 +2,9 @@
 
 Each function takes the log's row (`LogRow`, its stored state) and returns the new one. A batch's head is its metadata,
 and its undo data restores its producer's earlier state. A seed is a leader's epochs and producers at its log start,
-from which a replica starts anew.
+from which a replica starts anew. A memtable has a log's changes that are only in the write-ahead journal. `local` is a
+log's permanent id, and `data` the prefix of its keys, which a reset replaces. A batch's position is the size of all
+batches before it. `cuts` counts the truncations of committed records, and the repairs.
 
 Invariants: the batches cover [log start, log end) without gaps. Epochs never fall. The first offset is the base of a
 batch (or the log end), so that a replica that is filled from there can append what it gets; the log start lies in that
@@ -81,8 +83,8 @@ def append_batches(
     end = batches[-1].last_offset + 1 if batches else state.log_end_offset
     size = state.size_bytes + position - row.end_position
     # This is the hot path, and _replace is slow.
-    start, _, high_watermark, _, acted, _, first, _, cleaned, tombstones = state
-    state = LogState(start, end, high_watermark, epoch, acted, size, first, record_count, cleaned, tombstones)
+    start, _, high_watermark, _, acted_epoch, _, first, _, cleaned, tombstones = state
+    state = LogState(start, end, high_watermark, epoch, acted_epoch, size, first, record_count, cleaned, tombstones)
     return LogRow(row.key, data, state, position, rewritten_end, row.cuts, transactions), rows
 
 
@@ -156,6 +158,7 @@ def truncate(stored: StateStoreTransaction, producers: ProducerStateTable, row: 
 def _undo(producers: ProducerStateTable, row: LogRow, base_offset: int, head: BatchHead) -> None:
     """Restore the producer's state before its newest batch."""
     if base_offset < row.state.high_watermark:
+        # Committed batches are not undone one by one: `truncate` trims the producers' states instead.
         return
     state = producers.get(row.data, head.header.producer_id)
     before = state_before(row.key, state, base_offset, head)
@@ -248,11 +251,12 @@ def checkpoint(row: LogRow, asked: int) -> LogRow:
 
 # ---- the fast path
 #
-# Appends that continue a log in its epoch, by known producers: nearly all writes. Compiled code makes their rows.
+# Nearly all writes are "usual" appends: they continue a log in its epoch, by known producers. C code makes their rows.
 #
 # It declines all other appends, and is not used if nothing was compiled (setup.py). `append_batches` does the same for
 # every append, and is the reference: tests/storage/test_usual_appends.py compares the resulting stores.
 
+# The types and the CRC function for the C code.
 _TOOLS = (LogRow, LogState, ProducerState, ProducerBatch, google_crc32c.extend)
 
 
@@ -276,7 +280,7 @@ def perform_usual(row: LogRow, write: Append, producers: ProducerStateTable) -> 
     prepared = prepare_append(row, write.leader_epoch, write.batches, producers.changed, producers.cache, _TOOLS)
     if prepared is None:
         return None
-    producers.changed |= prepared[2]
+    producers.changed |= prepared[2]  # `prepared` has the three values that `decline` lists
     return prepared[0], prepared[1]
 
 
@@ -284,9 +288,9 @@ def perform_usual(row: LogRow, write: Append, producers: ProducerStateTable) -> 
 #
 # A large seed's producers arrive in portions. These are stored apart from the log until a reset adopts all (rule 14).
 #
-# Invariant: until then, their data id is marked as garbage on disk, but not in memory. So no sweep touches them,
-# nothing reads them, and the next start deletes them. A reset takes them only if each portion of this very seed was
-# stored.
+# Invariant: until then, their data id is marked as garbage on disk, but not in memory. So no sweep (the background
+# deletion) touches them, nothing reads them, and the next start deletes them. A reset takes them only if each portion
+# of this very seed was stored.
 
 
 def check_staged(found: StagedReplicaSeed | None, write: StageSeed | ResetLog) -> None:

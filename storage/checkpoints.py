@@ -2,7 +2,9 @@
 
 A memtable is the in-memory copy of a log's batches in the journal. A block is a run of consecutive batches. The state
 store is the LMDB database with the index of blocks; blocks that it holds itself are inline. A move is one log's part of
-a checkpoint, and its weight is its approximate cost in bytes.
+a checkpoint, and its weight is its approximate cost in bytes. A group is one group commit in the journal. A log's row
+is its stored state, its data id (`data`) the prefix of its keys, and `local` its permanent id. A log is trimmed when
+its start moves. The legacy file has the batches from before a migration of the store's format.
 
 A checkpoint covers some of the logs. Other threads write their segments while commits go on. Then one commit of the
 state store names the new blocks, and only then are the journal's groups freed and files removed. That commit detects if
@@ -93,11 +95,11 @@ class SegmentWrite(NamedTuple):
 
     local: int
     row: LogRow  # as it is stored after the move
-    memtable: Memtable | None  # a copy
+    memtable: Memtable | None  # a copy of the log's memtable; None if only stored blocks are moved
     source: int | None  # the segment, or INLINE or LEGACY, from which stored blocks are moved
     target: ActiveSegment | None  # None if everything goes inline
     source_bytes: int = MOVE_BYTES  # if the source is a segment, what it still holds
-    is_cached: bool = True  # see Log
+    is_cached: bool = True  # whether the written blocks stay in the page cache
 
 
 class SegmentWriteResult(NamedTuple):
@@ -121,6 +123,7 @@ def perform_move(move: SegmentWrite, snapshots: LogSnapshotSource, segments: Seg
         replaced, stored = _read(move, snapshots)
         blocks = encode(chain(stored, pending))
         legacy_end = blocks[-1].block.end if blocks and move.source == LEGACY else 0
+        # Blocks that turn out to be less than half of a segment's minimum go inline instead.
         if move.target is None or 2 * sum(each.block.weight for each in blocks) < SEGMENT_FROM_BYTES:
             return SegmentWriteResult(replaced, legacy_end, blocks, None)
         try:
@@ -129,7 +132,7 @@ def perform_move(move: SegmentWrite, snapshots: LogSnapshotSource, segments: Seg
             raise DamagedBlockError(move.row.key, 0, 0, move.target.segment, error.what) from error
         return SegmentWriteResult(replaced, legacy_end, *appended)
     except DamagedBlockError as error:
-        damage = DamagedBlockError(error.key, error.start, error.end, error.segment, error.what)  # holds no transaction
+        damage = DamagedBlockError(error.key, error.start, error.end, error.segment, error.what)  # drops the traceback
         return SegmentWriteResult([], 0, encode(pending), None, is_refused=True, damage=damage)
     except (CommitFailedError, DamagedStoreError):
         raise
@@ -200,7 +203,7 @@ class LegacyMigrationScheduler:
 
     def __init__(self, environment: StoreEnvironment, table: SegmentTable, room: DiskSpaceGuard) -> None:
         self._environment, self._table, self._room = environment, table, room
-        self._releasing: Future[bool] | None = None
+        self._releasing: Future[bool] | None = None  # the job that punches holes in the file
         self._changed: set[int] = set()
         """The data ids that the last `_step` was given."""
         self._failed_ms: int | None = None
@@ -238,11 +241,12 @@ class LegacyMigrationScheduler:
         return self._releasing is not None
 
     def _step(self, space: LegacySpaceReclaimer, changed: set[int]) -> bool:
-        """Runs on any thread. A commit that a reader sees is durable."""
+        """Punch holes where the index has no batches any more. Any thread may: a commit that it sees is durable."""
         environment = self._environment
         try:
             with environment.reading(), environment.begin() as txn:
                 rows = ChecksummedRows(txn, environment.db)
+                # The offset ranges (base, end) that the index still has in the legacy file.
                 named = {data: [block[:2] for block in blocks_in(rows, data, LEGACY)] for data in sorted(changed)}
         except lmdb.ReadersFullError:
             return False
@@ -278,9 +282,8 @@ class LegacyMigrationScheduler:
         disk_space = self._room
         disk_space.update()
         remaining_bytes, two_portions_bytes = self._table.legacy_bytes(), 2 * MOVE_BYTES
-        if (
-            remaining_bytes <= two_portions_bytes and remaining_bytes + two_portions_bytes <= disk_space.figures.free
-        ):  # the reserve takes it, and then the file goes
+        if remaining_bytes <= two_portions_bytes and remaining_bytes + two_portions_bytes <= disk_space.figures.free:
+            # The last portions may use the space that is otherwise left free: the whole file is deleted afterwards.
             return True
         needed = two_portions_bytes if space.can_punch else remaining_bytes + two_portions_bytes
         return disk_space.figures.used + needed <= RESUME_SHARE * disk_space.figures.capacity
@@ -305,7 +308,7 @@ CHECKPOINT_BYTES = 8 * 1024 * 1024
 REMOVAL_SHARE = 32
 """One job removes 1/REMOVAL_SHARE of the waiting files, so that they do not pile up during pauses."""
 _MAX_MOVE_WEIGHT = MOVE_BYTES
-"""The most that the stored blocks of one move count for in a checkpoint. It stays where tests make moves smaller."""
+"""The most that the stored blocks of one move count for in a checkpoint, even if tests lower MOVE_BYTES."""
 _SEGMENT_WEIGHT = 256 * 1024  # the weight of a segment's syncs
 
 
@@ -322,9 +325,10 @@ class Checkpointer:
 
     def __init__(self, store: InMemoryStoreState, next_segment: int) -> None:
         self.release_ms = 0
+        """How often trimmed logs are "released": checkpointed, so that their old blocks can be deleted."""
         self.is_paused = False
         """A segment could not be written. Memtables go inline, and nothing else is moved, until `resume`."""
-        self._shortage = ""
+        self._shortage = ""  # what was lacking for the last segment write that failed
         self.rewrites_all = False
         """Segments with deleted records are rewritten before they are due."""
         self.has_rested = False
@@ -337,14 +341,15 @@ class Checkpointer:
         self._running: list[_SegmentWriteInFlight] = []
         self._jobs: list[Future[list[tuple[_SegmentWriteInFlight, SegmentWriteResult]]]] = []
         self._removing: Future[None] | None = None
-        self._removals = DutyCycle()
-        self._releasing: dict[int, None] = {}
+        self._removals = DutyCycle()  # the pauses between jobs that remove files
+        self._releasing: dict[int, None] = {}  # data ids of the trimmed logs that wait for their checkpoint
         self._released_ms = 0
-        self._due: list[tuple[int, int]] = []
+        self._due: list[tuple[int, int]] = []  # data id and segment of the segments to rewrite, the next one last
         self._damaged: dict[tuple[int, int], tuple[int, int]] = {}
-        """Sources with damage, by data id and segment. They wait until their log's cuts or first offset change."""
+        """Damaged segments by data id and segment, with their log's (cuts, first offset) at that time. They are not
+        moved until a repair, a truncation or a trim changes that pair."""
         self._legacy = LegacyMigrationScheduler(store.environment, store.segments, store.room)
-        self._looked_ms: int | None = None
+        self._looked_ms: int | None = None  # when the segments to rewrite were last looked for
         self._executor: Executor | None = None
         self._wake: Callable[[], None] = lambda: None
 
@@ -450,6 +455,7 @@ class Checkpointer:
     def _begin(self, *, is_urgent: bool) -> None:
         store, moves = self._store, dict[int, SegmentWrite]()
         fullness = max(2 * store.journal.used / store.journal.capacity, store.pending_batches / MAX_BATCHES)
+        # `fullness` is 1 at half the journal or MAX_BATCHES. A paced checkpoint is limited by how much was appended.
         is_paced = self._executor is not None and not is_urgent and fullness < UNPACED_FROM
         pacing_share = min(1, (UNPACED_FROM - fullness) / (UNPACED_FROM - 1))
         limit = (
@@ -532,9 +538,8 @@ class Checkpointer:
         if self._looked_ms is None or abs(now_ms - self._looked_ms) >= self.release_ms:
             self._looked_ms = now_ms
             self._due = self._due or self._due_at(now_ms)
-        count = (
-            CHECKPOINT_LOGS if disk_space.growth > 2 * CHECKPOINT_BYTES else 1
-        )  # each must find the room that it saw
+        # With little room take only one, because each rewrite checks the free space without counting the others.
+        count = CHECKPOINT_LOGS if disk_space.growth > 2 * CHECKPOINT_BYTES else 1
         yield from (key for key in reversed(self._due[-count:]) if key in table.due)
 
     def _due_at(self, now_ms: int) -> list[tuple[int, int]]:
@@ -577,7 +582,8 @@ class Checkpointer:
     def _rewrite(self, move: SegmentWrite, source: int) -> SegmentWrite | None:
         """Find room for all that a segment still holds, because only then is its space returned.
 
-        That may take the reserve for a moment, and on a full disk a part of the ballast.
+        That may use the space that is otherwise left free, for a moment. On a full disk the blocks go inline, into a
+        part of the state store's preallocated space (the ballast).
         """
         if self._store.environment.free_bytes() > move.source_bytes * OVERHEAD + 2 * SLACK_BYTES:
             return move._replace(target=self._target(move.row, source))
@@ -587,7 +593,7 @@ class Checkpointer:
         return None
 
     def _target(self, row: layout.LogRow, source: int) -> ActiveSegment:
-        """Take the log's open segment. It is given back when its move has been committed."""
+        """Take the log's open segment out of `_targets`, or begin a new one. `_tidy` puts it back after the commit."""
         limit = min(max(row.state.size_bytes // SEGMENT_SHARE, SEGMENT_BYTES[0]), SEGMENT_BYTES[1])
         if source != INLINE and self._targets.get((row.data, False), (None,))[0] == source:
             del self._targets[row.data, False]
@@ -632,6 +638,7 @@ class Checkpointer:
     def _is_valid(
         self, state: StateStoreTransaction, running: _SegmentWriteInFlight, moved: SegmentWriteResult
     ) -> bool:
+        """Whether a move's log, memtable, target segment and source blocks are still those that it began with."""
         store, move, data = self._store, running.move, running.move.row.data
         if data not in store.locals or (
             move.memtable is not None and store.memtables.get(data) is not running.memtable

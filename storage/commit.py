@@ -11,6 +11,9 @@ updated only with what is durable. After a disk failure, nothing is tried again:
     other damage                DamagedStoreError: the process must end
     the disk                    CommitFailedError: the process must end
     anything else (a bug)       its halves are tried separately, until only the write that causes it has failed
+
+Checkpoints move batches from the journal into blocks in segment files. A sweep is a step of the background work between
+two commits. `store.room` keeps track of the disk space; its ballast is space that is preallocated for deleting.
 """
 
 import logging
@@ -58,7 +61,7 @@ class Committer:
         self._store = store
         self._failed: frozenset[int] = frozenset()  # local ids of logs to which a write has failed in the current call
         self._sweep_failed = False  # so that the failure is logged once
-        self._sweeps = DutyCycle()
+        self._sweeps = DutyCycle()  # the pauses between steps of deleting, in favour of appends
 
     def use_threads(self, executor: Executor | None, wake: Callable[[], None] = lambda: None) -> None:
         """Let an executor write and remove segments, or with None, do that in `sweep` again.
@@ -79,7 +82,8 @@ class Committer:
         self._failed = frozenset()
         checkpoints = self._store.checkpoints
         for write in writes:
-            # Such a write would invalidate each running checkpoint, so its batches would never reach a segment.
+            # A compaction or repair invalidates a running checkpoint of its log. A series of them would keep the log's
+            # batches from ever reaching a segment, so the checkpoint is finished first.
             if (type(write) is Compact or type(write) is Repair) and checkpoints.is_moving(write.log.local):
                 self._unless_full(checkpoints.finish)
         return self._commit(writes)
@@ -151,7 +155,7 @@ class Committer:
         """Try both halves in order. A write that was tried alone has failed."""
         if len(writes) == 1:
             log = log_of(writes[0])
-            if log is not None and not isinstance(writes[0], Compact | Repair):  # no write relies on those
+            if log is not None and not isinstance(writes[0], Compact | Repair):  # later writes do not need these
                 self._failed |= {log.local}
             return [Outcome(writes[0], log, error)]
         middle = len(writes) // 2
@@ -201,7 +205,7 @@ class Committer:
                 _log.error("cannot write a checkpoint or delete dropped data now, will retry: %s", error)
             self._sweep_failed = True
             return False
-        self._sweep_failed &= not more
+        self._sweep_failed &= not more  # after progress, the next failure is logged again
         return more
 
     def _delete(self) -> bool:

@@ -21,7 +21,9 @@ So a replica that is filled from this log ends with the producer's latest epoch.
 
 Batches of different leader epochs are never merged, so epochs keep their bounds. Nor are Kafka batches merged with
 others. A batch that the log remembers for an idempotent producer keeps its offsets and its producer fields. So a
-replica that is filled from this log knows the producer too.
+replica that is filled from this log knows the producer too. Such a batch is called pinned.
+
+A row is a batch as it is stored. A step replaces a range of batches. A log's data id (`data`) prefixes its keys.
 
 The numbered rules are those of docs/replication-rules.md.
 """
@@ -156,14 +158,14 @@ class StoredBatchRow(NamedTuple):
     """A batch as it was read from the store."""
 
     batch: LogBatch
-    position: int
-    tombstones_since_ms: int
+    position: int  # the size of the log's earlier batches
+    tombstones_since_ms: int  # when a compaction first found its tombstones to be the latest, or NO_TIME
     pinned: bool
     """Whether the batch is among its producer's latest, which the log remembers to detect duplicates."""
     aborted: bool = False
     """Whether the batch is part of an aborted transaction."""
     undo: bytes = b""
-    """The undo data, if the batch is a marker."""
+    """For a transaction marker: the data that restores its producer's state after a truncation."""
 
 
 class CompactionStep(NamedTuple):
@@ -173,7 +175,7 @@ class CompactionStep(NamedTuple):
     end: int
     replaced: tuple[tuple[int, int], ...]  # base offset and payload CRC
     rows: tuple[tuple[int, bytes], ...]  # base offset and row
-    tombstones_below: int
+    tombstones_below: int  # the tombstones and markers that this step removes are below this offset
 
     @property
     def size(self) -> int:
@@ -254,7 +256,8 @@ class BatchRewriter:
         self._policy = policy
         self._merge = _BatchMerge()
         self._transactional: dict[int, bool] = {}
-        """The producers with a transactional batch or a marker so far, each with whether such a batch stays unchanged.
+        """The producers of which this pass has seen a transactional batch or a marker. Their next marker must stay. The
+        value is True if a batch is unreadable and so is never rewritten: then the marker does not even begin to age.
         """
         self.due_ms: int | None = None
         """Wall time at which the first of the remaining tombstones and markers may be removed. None if none of them is
@@ -336,6 +339,7 @@ class BatchRewriter:
     # ---- which records are kept
 
     def _judge(self, row: StoredBatchRow, contents: BatchRecords) -> _FilterResult:
+        """Decide which records stay. If all keys are known, a batch that stays or goes as a whole is not decoded."""
         batch = row.batch
         if contents.keys is None:
             keys = [record.key for record in contents.survivors() if record.key is not None]
@@ -393,11 +397,13 @@ class BatchRewriter:
         if merge.latest_ms is not None and batch.header.record_count:
             times.append((merge.latest_ms, batch.header.max_timestamp_ms))
         is_by_append = batch.timestamp_type == APPEND_TIME
+        # With the timestamp type "append time", the records' own times do not count.
         return all(one // period_ms == other // period_ms for one, other in times[: 1 if is_by_append else 2])
 
     def _join(
         self, row: StoredBatchRow, survivors: list[RetainedRecord], dropped_below: int
     ) -> Iterator[CompactionStep]:
+        """Add a batch to the current merge. Yield the merge first if the batch does not fit into it."""
         size = sum(survivor.size for survivor in survivors)
         merge = self._merge
         is_full = bool(merge.survivors) and (
@@ -492,8 +498,8 @@ def _keys_of(batch: LogBatch) -> tuple[list[bytes], "range | list[int]"]:
 #
 # One compaction of one log, from reading it to the writes for the store. Pure, except for its source.
 #
-# Runs in a process of its own (storage.compactor) or in a simulator. It reads in small portions, so that no pages
-# stay pinned. If the log changes meanwhile, that is noticed with the next portion or when a write is performed
+# Runs in a process of its own (storage.compactor) or in a simulator. It reads in small portions, so that LMDB can
+# reuse pages. If the log changes meanwhile, that is noticed with the next portion or when a write is performed
 # (storage.changes). It may be interrupted at any time: finished writes remain valid, and the next compaction
 # starts from the beginning.
 
@@ -526,8 +532,8 @@ class CompactionParameters(NamedTuple):
 
     now_ms: int
     delete_retention_ms: int
-    min_lag_ms: int
-    passed_offset: int
+    min_lag_ms: int  # younger batches are not compacted
+    passed_offset: int  # every replica has the records below this offset
     max_key_bytes: int
     salt: bytes = b""
     """The salt for the digests of keys. Clients must not know it."""
@@ -539,8 +545,8 @@ class CompactionSummary(NamedTuple):
     """The end of the steps. Once they are written, the log is compacted up to `cleaned_offset`."""
 
     cleaned_offset: int
-    records: int
-    keys: int
+    records: int  # the number of records that were read
+    keys: int  # the number of keys in the offset map
     due_ms: int | None
     """Wall time at which the next tombstone may be removed."""
     is_partial: bool = False

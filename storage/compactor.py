@@ -3,7 +3,7 @@
 It is a process and not a thread, because it parses every record and would block the node meanwhile. It reads the node's
 state store (an LMDB database) in short transactions, and its segment files. It returns the compacted batches on stdout,
 and the node writes them. The process has a low priority, and ends with the node that started it, whose pid is its
-argument.
+argument. Each message on the pipes is a protobuf after its length; those to the node are called frames.
 """
 
 import contextlib
@@ -77,7 +77,7 @@ class ReadOnlyEnvironment:
         return contextlib.nullcontext()
 
     def legacy(self) -> LegacyStoreFile:
-        """Return the legacy file. Raises SegmentGoneError."""
+        """Return the file with the batches from before a migration of the format. Raises SegmentGoneError."""
         try:
             self._legacy = self._legacy or LegacyStoreFile(self._path / LEGACY_FILE)
         except (FileNotFoundError, DamagedStoreError) as error:
@@ -115,6 +115,7 @@ def frames(request: pb.CompactionRequest) -> Iterator[pb.CompactionFrame]:
 
 
 def _joined(items: Iterable[CompactionStep | CompactionSummary]) -> Iterator[CompactionStep | CompactionSummary]:
+    """Combine adjacent steps into larger ones, for which the store writes less."""
     pending: CompactionStep | CompactionSummary | None = None
     for item in items:
         joined_step = (
@@ -141,7 +142,7 @@ def task_of(request: pb.CompactionRequest) -> CompactionParameters:
 
 
 def frame_of(item: CompactionStep | CompactionSummary, content: tuple[int, int]) -> pb.CompactionFrame:
-    """Encode a step, or the end."""
+    """Encode a step, or the end. `content` (data id, truncations) lets the node detect that the log has changed."""
     data, cuts = content
     if isinstance(item, CompactionSummary):
         end = pb.CompactionEnd(

@@ -13,6 +13,8 @@ when the files may not grow any more, batches are kept in the state store instea
     OK            usage is a tenth below the watermark
     NEARLY_FULL   usage reaches the watermark
     FULL          an append does not fit, or others used the space   usage is below RESUME_SHARE
+
+The watermark is a share of the capacity (`store_watermark_percent`), not a partition's high watermark.
 """
 
 import logging
@@ -85,7 +87,7 @@ class DiskSpaceGuard:
     """The check of what is in use against the capacity. Any thread may read `state` and `figures`."""
 
     segment_refusal = ""
-    """Why segments cannot be written, once that has lasted. Any thread may read it."""
+    """Why writes of segments keep failing (see REFUSED_SECONDS), or "" if they do not. Any thread may read it."""
 
     def __init__(self, environment: "StoreEnvironment", usage: Callable[[], StoreSizes]) -> None:
         self.state = DiskSpaceState.OK
@@ -93,22 +95,23 @@ class DiskSpaceGuard:
         self._usage = usage
         self._watermark = environment.options.nearly_full_share
         self._refresh_bytes = min(REFRESH_BYTES, environment.ballast.size_bytes // 4) or REFRESH_BYTES
-        self._disk = self._free = self._files = self._journal = 0
+        self._disk = self._free = self._files = self._journal = 0  # bytes, as in DiskSpaceStats and StoreSizes
         self.growth = 0
         """How many bytes the files may still grow by."""
         self._is_cramped = False
         """The file system has no more than the reserve."""
         self._capacity = self._measure()
-        self._unmeasured = 0
-        self._needed = 0
-        self._uncounted = RECOUNT_BYTES
-        self._refusals: deque[str] = deque(maxlen=REFUSED_SECONDS[1])
+        self._unmeasured = 0  # bytes appended since the free space was read
+        self._needed = 0  # bytes in use, plus those appended since they were counted
+        self._uncounted = RECOUNT_BYTES  # bytes appended since that count; the first append causes a count
+        self._refusals: deque[str] = deque(maxlen=REFUSED_SECONDS[1])  # a cause or "" for each second
         self._ran_out = False
         """A commit failed for lack of space, and the ballast is still missing.
 
         The state stays FULL until the ballast is allocated again or much was deleted."""
 
     def _measure(self) -> int:
+        """Read the free space, set `growth`, and return the capacity."""
         environment, options = self._environment, self._environment.options
         self._free = environment.free_bytes()
         disk = environment.disk_bytes() + self._files + environment.legacy_spare_bytes
@@ -153,7 +156,7 @@ class DiskSpaceGuard:
         return fits
 
     def can_spare(self, size_bytes: int) -> bool:
-        """Whether the state store can take this much now, and still has room for all memtables and for deleting."""
+        """Whether the state store can take this much now, and still has room for the journal's batches and deleting."""
         environment, usage = self._environment, self._usage()
         unused = environment.disk_bytes() - usage.state + environment.free_bytes()
         return unused - (usage.pending + size_bytes) * OVERHEAD >= environment.ballast.kept_bytes
@@ -171,6 +174,7 @@ class DiskSpaceGuard:
             raise StoreFullError(f"the store has no room for the copied batches; {self._remedy()}")
 
     def _is_easy(self) -> bool:
+        """Whether there is so clearly room that an append needs no new measurement."""
         return (
             self.state is not DiskSpaceState.FULL and self._needed <= self._capacity and self._environment.has_ballast
         )

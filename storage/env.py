@@ -3,6 +3,9 @@
 The state store has the index and all state, the write-ahead journal the latest appends, the segments the older batches,
 and the legacy file those from before a migration. All disk access goes through a `StoreEnvironment`.
 
+Two kinds of space are set aside: the reserve is left free on the file system, and the ballast (see below) is allocated
+in advance. The map is LMDB's memory map of the state store, and a key space is one of its named databases.
+
 Invariants: only one process uses the store at a time. Commits of the state store are synchronous at every durability
 level. Its map is never writable, because a full disk would then cause a SIGBUS. A file that is unformatted, foreign,
 too new, cut short or older than its last commit is refused and not changed.
@@ -86,7 +89,7 @@ class DiskBallast:
         self.size_bytes = deleting_bytes and deleting_bytes + int(journal_bytes * JOURNAL_SHARE)
         self.kept_bytes = deleting_bytes // 4
         """The part that is reserved for deleting. The rest may hold batches for a while, if that frees a segment."""
-        self._least_bytes = self.size_bytes - deleting_bytes // 2
+        self._least_bytes = self.size_bytes - deleting_bytes // 2  # when less than this is left, more is allocated
         self._length = file.stat().st_size
         self._allocated = 0
         """The blocks are allocated from the pages in use up to this position. 0: not known yet."""
@@ -151,7 +154,7 @@ MAP_BYTES = 1 << 30
 SMALLEST_JOURNAL_BYTES = 64 * 1024
 _META_BYTES = 2 * 4096
 _IDENTITY = (b"format", b"cluster_id", b"node_id", b"store_id")
-_STATE_NOTE, _JOURNAL_NOTE = range(2)  # slots in the lock file
+_STATE_NOTE, _JOURNAL_NOTE = range(2)  # where the lock file notes the last commit, and the last synced group
 
 
 @dataclass(frozen=True, slots=True)
@@ -222,7 +225,8 @@ class StoreEnvironment:
         self.journal_file = StoreJournalFile(self.path / JOURNAL_FILE, direct=self.options.durability == "commit")
         closing.callback(self.journal_file.close)
         self.reserve_bytes = small_share(self.path, self.options.reserve_bytes)
-        journal_file_bytes = (self.path / JOURNAL_FILE).stat().st_size  # under other settings; it never shrinks
+        journal_file_bytes = (self.path / JOURNAL_FILE).stat().st_size  # it may have grown under a higher limit
+        # The journal takes at most a sixteenth of the file system or of the limit, but its file never shrinks.
         self.journal_bytes = max(
             self._share(2 * self.options.journal_bytes) // 2, SMALLEST_JOURNAL_BYTES, journal_file_bytes
         )
@@ -237,7 +241,7 @@ class StoreEnvironment:
         try:
             old = OldFormatStore(file)
         except DamagedStoreError:
-            if (self.path / JOURNAL_FILE).exists():  # a later format, which may be one of LMDB too
+            if (self.path / JOURNAL_FILE).exists():  # format 6 or later, perhaps in a newer format of LMDB
                 return
             raise
         if old.format in FORMATS:
@@ -408,6 +412,7 @@ class StoreEnvironment:
 
     def drop_legacy(self) -> Callable[[], None]:
         """Stop using the legacy file. Return a slow function that deletes it. Reads in progress can still finish."""
+        # Keeps the file open until `remove` runs: closing it after the unlink frees its space, which is the slow part.
         held = [self._legacy]
         self._legacy, self.legacy_space, self._unneeded_bytes = None, None, 0
 

@@ -60,8 +60,8 @@ class JournalCursor(NamedTuple):
 
     position: int = 0  # where the first group that is needed begins, unless it begins at 0
     previous: int = 0  # number of the group before that one
-    last: int = 0  # the highest group number assigned; rows of logs may name it
-    synced: int = 0
+    last: int = 0  # the highest group number assigned; a log's stored state may refer to it, so it is not reused
+    synced: int = 0  # the groups up to this number are known to be durable
 
     def pack(self) -> bytes:
         """Return the content of its row."""
@@ -97,7 +97,7 @@ class WriteAheadJournal:
         self._salt = salt
         self._groups: deque[_JournalGroup] = deque()
         self._length = 0
-        self._end = 0
+        self._end = 0  # the position after the chain's last group
         self._previous = 0  # number of the last group in the chain; below `last` if unsynced groups were lost
 
     def recover(self, cursor: JournalCursor, noted: int) -> list[tuple[int, memoryview]]:
@@ -110,9 +110,10 @@ class WriteAheadJournal:
         self.capacity = max(self.capacity, self._length)
         self._end, self._previous = cursor.position, cursor.previous
         bodies = list(self._follow(content))
+        # Strays are later groups that the chain does not reach. An intact one tells up to where groups had been synced.
         strays = [position for position in range(0, self._length, ALIGN) if self._is_stray(content, position)]
-        witnesses = [intact[2] for position in strays if (intact := self._read(content, position)) is not None]
-        if max(noted, cursor.synced, *witnesses) > self._previous:
+        synced_by_strays = [intact[2] for position in strays if (intact := self._read(content, position)) is not None]
+        if max(noted, cursor.synced, *synced_by_strays) > self._previous:
             raise damaged(f"the group after number {self._previous} is missing in the journal")
         for position in strays:  # erased, so that none is mistaken for a later group with the same number
             self._file.write(position, bytes(ALIGN))
@@ -161,6 +162,7 @@ class WriteAheadJournal:
         return 0 if (size <= start if start is not None else self._reaches(size)) else None
 
     def _reaches(self, end: int) -> bool:
+        """Return whether the file extends to `end`, after growing it if the capacity and the disk allow that."""
         if self._length < end <= self.capacity:
             length = min(end + min(max(self._length, GROWTH_BYTES[0]), GROWTH_BYTES[1]), self.capacity)
             if self._file.grow(length, end):
@@ -174,7 +176,7 @@ class WriteAheadJournal:
         if position is None:
             raise OverflowError(f"the journal has no room for {size} bytes")
         checked = [_NUMBERS.pack(number, self._previous, self.synced, length), *parts]
-        if length <= len(parts) * ALIGN:  # the calls for a part cost as much as copying a page
+        if length <= len(parts) * ALIGN:  # join small parts: the calls for each cost as much as copying a page
             checked = [b"".join(checked)]
         crc = 0
         for part in checked:

@@ -11,13 +11,15 @@ log a new data id. So it is fast, and the old data is deleted in the background.
     epochs         p, leader_epoch -> start offset, the epoch before it
     producers      p, producer_id -> ProducerState
     known          p, producer_id -> nothing       the keys of `producers` once more
-    expiry         time, p, producer_id -> nothing       each producer is here, with its last time or an earlier one
+    expiry         time, p, producer_id -> nothing       finds idle producers; time <= that of their last write
     aborted        p, producer_id, offset of the marker -> first offset       one for each stored marker of an abort
     aborted_known  p, producer_id, offset of the marker -> nothing       the keys of `aborted` once more
     aborts         p, offset of the marker, producer_id -> nothing       and again, in the order of trimming
     garbage        p -> offset       what p has below it is to be deleted; GARBAGE_ALL: all of p
 A batch is a row too, in the journal and in memory: p, base_offset -> BatchHead + undo data + payload. Blocks are made
 of such rows. The head is the batch's metadata. The undo data restores the producer's earlier state after a truncation.
+A block is a run of batches; it is in a segment file, or inline in the state store. A group is one group commit in the
+write-ahead journal. A start id is a random id of one start of the node. A marker ends a transaction.
 
 LMDB has no page checksums, so every row begins with a CRC-32C over its key and content (`seal`). In a batch it covers
 the head and the undo data. The head contains a separate CRC of the payload, because many lookups need only the head.
@@ -64,7 +66,7 @@ EXPIRY_KEY = struct.Struct(">QIQ")
 MARKER_KEY = struct.Struct(">IQQ")
 U64 = struct.Struct(">Q")
 
-_SIGN = 1 << 63
+_SIGN = 1 << 63  # added to signed numbers in keys, so that they sort in numeric order
 _CRC = struct.Struct(">I")
 CRC_BYTES = _CRC.size
 MAX_SMALL_ROW = 256 * 1024
@@ -80,15 +82,16 @@ SUMS = struct.Struct(">16xq4xqBqxI12xq18xI")
 count, max timestamp, length of the payload.
 """
 _LENGTHS = struct.Struct(">IB")
-# Topic id, index, data id; log start, log end, high watermark, last and acted epoch, size, first offset, record count,
-# cleaned offset, tombstones below; end position, rewritten end, cuts.
+# Topic id, partition index, data id; the ten fields of LogState; LogRow's end_position, rewritten_end and cuts.
 _LOG = struct.Struct(">16sIIqqqiiQqQqqQqI")
 _EPOCH = struct.Struct(">Qi")
-_PRODUCER = struct.Struct(">iqB")
+_PRODUCER = struct.Struct(">iqB")  # epoch, time of the last write, number of remembered batches
 _PRODUCER_BATCH = struct.Struct(">iiqq")
 _PRODUCERS = tuple(struct.Struct(">iqB" + "iiqq" * count) for count in range(REMEMBERED_BATCHES + 1))
 _OPEN = struct.Struct(">qhq")  # producer id, epoch, first offset: after the fields of the log's row
-_WHOLE, _TIME, _DROPPED, _MARKER = range(4)  # first byte of the undo data: what follows
+# The first byte of the undo data says what follows: the producer's whole earlier state, only its time, its time and the
+# remembered batch that was dropped, or what `pack_marker_undo` writes.
+_WHOLE, _TIME, _DROPPED, _MARKER = range(4)
 _WHOLE_KIND = bytes([_WHOLE])
 _UNDO_TIME = struct.Struct(">Bq")
 _UNDO_DROPPED = struct.Struct(">Bqiiqq")
@@ -228,7 +231,9 @@ def row_length(buffer: memoryview, at: int) -> int:
 def head_of(row: bytes) -> BatchHead:
     """Read the head of a batch's row that is known to be intact. Its payload may be missing."""
     fields = _BATCH.unpack_from(row, CRC_BYTES)
+    # The last two fields are the lengths of payload and undo data.
     undo = row[BATCH_ROW_BYTES : BATCH_ROW_BYTES + fields[-1]]
+    # `new` is a fast constructor.
     return new(BatchHead, (*fields[:7], new(BatchHeader, fields[7:-2]), fields[-2], undo))
 
 
@@ -303,6 +308,7 @@ def unpack_epoch(body: bytes) -> tuple[int, int]:
 def pack_producer(state: ProducerState) -> bytes:
     """Return the content of a row of `producers`."""
     epoch, batches, timestamp_ms = state
+    # `sum` concatenates the tuples: the fields of _PRODUCER, then those of each batch.
     return _PRODUCERS[len(batches)].pack(*sum(batches, (epoch, timestamp_ms, len(batches))))
 
 

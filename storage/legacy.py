@@ -4,6 +4,9 @@ That legacy file stays until none of its batches is needed. These key spaces are
     batches   p, base_offset -> the batch's row, as in `layout`
     times     p, running maximum timestamp, base_offset -> nothing    sparse: one in 64 KiB
 
+The state store is the LMDB database of the new format. It "names" a batch of the legacy file while its index of blocks
+refers to it. A head is a batch's metadata, a node is a row of an LMDB page, and a run is a range of adjacent pages.
+
 Batches that the state store no longer refers to are turned into holes in the file (`LegacySpaceReclaimer`), even while
 a reader with an older snapshot is reading them. So a batch that cannot be read raises UnreadableBatchError, and
 `check_gone` (in `snapshots`) finds out whether that is damage.
@@ -49,7 +52,7 @@ LEGACY_FILE = "legacy.mdb"
 BATCHES, TIMES = b"batches", b"times"
 _TIME_KEY = struct.Struct(">IQQ")
 _SIGN = 1 << 63
-_LONGEST_HEAD = BATCH_ROW_BYTES + 255
+_LONGEST_HEAD = BATCH_ROW_BYTES + 255  # a head ends with up to 255 bytes of undo data
 
 
 class LegacyStoreFile:
@@ -87,6 +90,7 @@ class LegacyStoreFile:
     def _walk(
         self, data: int, start: int, end: int, read: Callable[[LmdbLeafNode], tuple[T, BatchHead]]
     ) -> Iterator[tuple[T, BatchHead]]:
+        """Yield what `read` makes of each batch of [start, end). Checks that they follow each other without gaps."""
         tree, expected = self.pages.trees[BATCHES], start
         if start >= end:
             return
@@ -146,6 +150,7 @@ def read_head(pages: LmdbPageReader, node: LmdbLeafNode) -> BatchHead:
     start = pages.value(node, _LONGEST_HEAD)
     if len(start) < BATCH_ROW_BYTES or layout.row_length(memoryview(start), 0) != node.size:
         raise damaged(f"the row with key {node.key.hex()} of {pages.path} is not a batch")
+    # The last byte of the fixed part is the length of the undo data.
     head = start[: BATCH_ROW_BYTES + start[BATCH_ROW_BYTES - 1]]
     layout.unseal(node.key, head)
     return layout.head_of(head)
@@ -330,9 +335,9 @@ class LegacySpaceReclaimer:
 
     def __init__(self, pages: LmdbPageReader) -> None:
         self._pages = pages
-        self._named: list[Keys] = []  # in order
-        self._walks: deque[Iterator[UnusedPages]] = deque()
-        self._found: list[UnusedPages] = []
+        self._named: list[Keys] = []  # the key ranges of the batches that are still needed, in order
+        self._walks: deque[Iterator[UnusedPages]] = deque()  # unfinished searches for unused pages
+        self._found: list[UnusedPages] = []  # what they have found, and is not punched yet
         self._is_first = True  # until what was unused at the start has gone
         self._has_warned = False
         reason = why_no_holes(pages.path)
@@ -383,6 +388,7 @@ class LegacySpaceReclaimer:
         return True
 
     def _rename(self, data: int, new: list[Keys]) -> None:
+        """Replace a log's named key ranges with `new`, and queue a search for each part that is no longer named."""
         first, beyond = (bisect_left(self._named, layout.LOCAL.pack(at), key=itemgetter(0)) for at in (data, data + 1))
         old_ranges, self._named[first:beyond] = self._named[first:beyond], new
         for start, end in old_ranges:
@@ -443,7 +449,7 @@ class _UnusedPageFinder:
         except DamagedStoreError as error:
             self._warn(str(error))
             is_unused = False
-        yield height, (number, int(is_unused))
+        yield height, (number, int(is_unused))  # an empty run if the page stays; it still counts for STEP_RUNS
 
     def _branch(self, number: int, height: int, keys: Keys, wanted: Keys) -> Iterator[UnusedPages]:
         separators, children = self._pages.branch(number)

@@ -4,6 +4,9 @@ The store reads its segments and its legacy file this way. Unlike LMDB, this rea
 pages and values are, and survives any content: what does not fit LMDB 0.9's format for 64 bits (mdb.c: MDB_meta,
 MDB_db, MDB_page, MDB_node) is a DamagedStoreError. It reads only key spaces without duplicates and with keys in byte
 order. The caller must check each row's CRC.
+
+A key space is one of LMDB's named databases, a B-tree. A node is an entry of a page. A value that is too large for its
+leaf is on adjacent overflow pages. Of the two meta pages at the file's start, the one of the later commit counts.
 """
 
 import errno
@@ -21,16 +24,16 @@ from penstock.storage.layout import damaged
 
 # Magic and version; page size; the tree of free pages and the tree of key spaces; last page, number of the commit.
 _META = struct.Struct("=16xII16xI44x48xQQ")
-_TREES_AT = (40, 88)
+_TREES_AT = (40, 88)  # where those two trees are described in a meta page
 _TREE = struct.Struct("=6xHQQQQQ")
 _FLAGS, _USUAL_FLAGS = struct.Struct("=4xH"), (8, 0)  # of those two trees; only the first has numbers as keys
 _PAGE = struct.Struct("=Q2xHHH")  # number, flags, end of the nodes' positions, start of the nodes
 _NODE = struct.Struct("=IHH")  # size of the value, flags, size of the key. In a branch, the first two are the child
 _NUMBER = struct.Struct("=Q")
-_LMDB = (0xBEEFC0DE, 1)
+_LMDB = (0xBEEFC0DE, 1)  # magic and version
 _PAGE_SIZES = frozenset(1 << bits for bits in range(9, 17))
 _BRANCH, _LEAF = 1, 2
-_BIG_DATA = 1
+_BIG_DATA = 1  # a node's flag: its value is on overflow pages
 _META_PAGES = 2
 _MAX_DEPTH = 32
 CACHED_BRANCHES = 256
@@ -85,7 +88,7 @@ class LmdbPageReader:
             weakref.finalize(self, os.close, self._descriptor)
         self._branches: dict[int, LmdbBranchPage] = {}
         first_meta = self._meta(0)
-        second_meta = self._meta(_META.unpack(first_meta)[2])
+        second_meta = self._meta(_META.unpack(first_meta)[2])  # it begins at the page size
         meta = second_meta if _META.unpack(second_meta)[-1] > _META.unpack(first_meta)[-1] else first_meta
         _, _, page_bytes, last_page, commit = _META.unpack(meta)
         self.commit: int = commit
@@ -242,7 +245,7 @@ class LmdbPageReader:
         """Read the pages that LMDB relies on to add a last row. It would spread their damage, or abort the process."""
         if self._flags != _USUAL_FLAGS:
             raise damaged(f"{self.path} has key spaces of another kind")
-        self.floor(self.main, b"\xff" * 512)
+        self.floor(self.main, b"\xff" * 512)  # above every key, so this walks to the last leaf
         list(self._free_lists())
 
     def free_runs(self) -> Iterator[PageRange]:

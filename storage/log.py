@@ -1,6 +1,8 @@
 """Reads one partition's log, from any thread. Each call, or step of a search, is one short LMDB read transaction.
 
-A batch's head is its metadata, a block is a run of batches that are stored together, and a cut is a truncation.
+A batch's head is its metadata, a block is a run of batches that are stored together, and a cut is a truncation. A
+snapshot is a consistent view of the log: its row (its stored state), its blocks, and its memtable (the changes that are
+only in the write-ahead journal). A seed is what a new replica needs of the epochs and producers before the log's start.
 
 Everything that is read is checked: row checksums, and that each batch begins where the one before ended. If something
 is wrong, the caller gets a DamagedStoreError, never wrong data. If it is only a batch or a block, that is a
@@ -71,7 +73,7 @@ class Log:
     def __init__(self, snapshots: LogSnapshotSource, key: PartitionKey, local: int, state: LogState) -> None:
         self._snapshots = snapshots
         self.key = key
-        self.local = local
+        self.local = local  # the log's id within this store
         self.state = state
         self.is_cached = True
         """Whether new blocks stay in the page cache. Any thread may set it. A follower without readers clears it."""
@@ -150,6 +152,7 @@ class Log:
                     stopped_at = summary.base_offset
                     return summary
 
+                # A first pass over whole blocks only finds the block at which `look` stops.
                 look(size_bytes, map(noted, snapshot.batches.summaries(first, end, merged_below=end)))
             return look(size_bytes, snapshot.batches.summaries(first, end, merged_below=stopped_at))
 
@@ -194,6 +197,7 @@ class Log:
             )
             for _, head in snapshot.batches.heads(state.high_watermark, state.log_end_offset):
                 if head.header.control:
+                    # An uncommitted marker: its transaction's start.
                     stable = min(stable, unpack_marker_undo(head.undo)[1])
             return stable
 
@@ -223,11 +227,12 @@ class Log:
     def transaction_end(self, producer_id: int) -> TransactionEnd | None:
         """Return how a producer's last transaction ended, or None if it is open or that cannot be found out quickly.
 
-        The marker's row says what it has ended, and the producer's row when it was written.
+        The producer's state has the time of its last marker, by which the marker is found. The marker's undo data has
+        the producer's state before it.
         """
         with self._snapshot() as snapshot:
             state = snapshot.producer(producer_id)
-            if state is None or state.batches:
+            if state is None or state.batches:  # a marker empties `batches`, so the producer has written since
                 return None
             since_ms = state.timestamp_ms
             heads = snapshot.batches.heads(snapshot.batches.skip_before(since_ms), snapshot.state.log_end_offset)
@@ -301,7 +306,8 @@ class Log:
             states, next_id = _producers(snapshot, first_id, limit)
             for producer_id, state in states:
                 before = tuple(batch for batch in state.batches if batch.last_offset < start)
-                # A state that is newer than the row may have a transaction that the row does not show yet.
+                # A producer that is or may be transactional is sent even without earlier batches, since its epoch
+                # fences older ones. A state that is newer than the row may have a transaction that the row lacks.
                 is_fence = not state.batches or producer_id in snapshot.row.open or state.batches[-1].last_offset >= end
                 if before or is_fence:
                     producers.append((producer_id, ProducerState(state.producer_epoch, before, state.timestamp_ms)))
@@ -362,7 +368,7 @@ class Log:
     def _size_from(self, snapshot: LogSnapshot, start: int) -> int:
         """Return the size of the batches from the one that contains `start` on."""
         row = snapshot.row
-        exact = max(start, row.rewritten_end)
+        exact = max(start, row.rewritten_end)  # from here on, sizes follow from the batches' byte positions
         size = sum(each.size_bytes for each in snapshot.batches.summaries(start, exact, merged_below=exact))
         for _, head in snapshot.batches.heads(exact, exact + 1):
             size += row.end_position - head.position
@@ -410,7 +416,8 @@ def _producers(
     states: dict[int, ProducerState | None] = dict(stored)
     last_id = max(states) if len(states) == wanted else math.inf
     pending = snapshot.memtable.producers if snapshot.memtable else {}
-    states.update({each: pending[each] for each in list(pending) if first_id <= each <= last_id})  # the writer adds
+    # `list` copies the ids, because the writer's thread may add some meanwhile.
+    states.update({each: pending[each] for each in list(pending) if first_id <= each <= last_id})
     ids = sorted(states)
     portion = [(producer_id, state) for producer_id in ids[:limit] if (state := states[producer_id]) is not None]
     return portion, ids[limit] if limit is not None and len(ids) > limit else None

@@ -1,7 +1,8 @@
 """The store's part of a repair: finding damaged batches, reading a range for another replica, and replacing one.
 
 A repair replaces damaged batches with copies from other replicas. INLINE and LEGACY stand for the batches that are in
-the LMDB database or in an older format's file, not in a segment.
+the LMDB database or in an older format's file, not in a segment. `row` is a log's stored state, and `data` the id that
+prefixes its keys. The store lists each aborted transaction (an "abort") under the offset of its marker.
 
 Any thread may call the functions that take a log. They report the damage that they meet, as every read does.
 
@@ -61,7 +62,7 @@ class LogRange(NamedTuple):
 
 def read_range(log: Log, start: int, end: int, max_bytes: int = RANGE_BYTES) -> LogRange:
     """Read the batches of [start, end) that the log has, up to a size or to the first that is damaged."""
-    read: list[LogRange] = []
+    read: list[LogRange] = []  # one item, so that the batches read so far survive an exception in `look`
 
     def look(snapshot: LogSnapshot) -> None:
         state, bytes_left = snapshot.state, max_bytes
@@ -98,6 +99,7 @@ def aborts_in(rows: ChecksummedRows, data: int, start: int, end: int) -> Iterato
 
 def is_of_epochs(batch: LogBatch, epochs: Sequence[EpochStart]) -> bool:
     """Whether a log with these epochs has the batch's records. A leader writes each offset once (rule 73)."""
+    # `batch[:2]` is its base offset and its last offset.
     indexes = (bisect_right(epochs, at, key=lambda epoch: epoch.start_offset) for at in batch[:2])
     return all(index and epochs[index - 1].leader_epoch == batch.leader_epoch for index in indexes)
 
@@ -129,11 +131,13 @@ def replace_batches(stored: StateStoreTransaction, row: LogRow, write: Repair) -
         cleaned_offset=min(state.cleaned_offset, max(write.cleaned_offset, write.start)),
         tombstones_below=max(state.tombstones_below, write.tombstones_below),
     )
-    # The positions of the new batches mean nothing, and a compaction that is under way has read other batches.
+    # The new batches have no valid byte positions, so `rewritten_end` must lie after them. A higher `cuts` makes a
+    # running compaction fail, since it has read the old batches.
     return row._replace(state=state, rewritten_end=max(row.rewritten_end, write.end), cuts=row.cuts + 1)
 
 
 def _check(rows: ChecksummedRows, batches: LogBatchReader, row: LogRow, write: Repair) -> None:
+    """Check that the log is unchanged, and that the new batches fit its epochs and batch bounds without gaps."""
     state, offset = row.state, write.start
     epochs = [
         EpochStart(layout.EPOCH_KEY.unpack(key)[1], layout.unpack_epoch(layout.unseal(key, body))[0])
@@ -157,6 +161,7 @@ def _sums_after(batches: LogBatchReader, row: LogRow, write: Repair) -> tuple[in
     count = sum(each.batch.header.record_count for each in write.batches)
 
     def sums(*ranges: tuple[int, int]) -> tuple[int, int]:
+        # `each[2:4]` is a summary's size_bytes and record_count.
         sizes_and_counts = [
             each[2:4] for start, end in ranges for each in batches.summaries(start, end, merged_below=end)
         ]
@@ -165,6 +170,8 @@ def _sums_after(batches: LogBatchReader, row: LogRow, write: Repair) -> tuple[in
     with suppress(DamagedBlockError, SegmentGoneError):
         replaced_sums = sums((write.start, write.end))
         return state.size_bytes + size - replaced_sums[0], state.record_count + count - replaced_sums[1]
+    # The old batches cannot be read. Unless compaction has been at work, the copies are equal and the sums stay.
+    # Otherwise add up the rest of the log.
     is_dense = (count, state.record_count) == (write.end - write.start, state.log_end_offset - state.first_offset)
     if not is_dense or state.cleaned_offset > state.first_offset:
         with suppress(DamagedBlockError, SegmentGoneError):  # the repair of that block counts again

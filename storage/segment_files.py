@@ -48,7 +48,7 @@ class SegmentFiles:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._turns: WeakValueDictionary[int, threading.Lock] = WeakValueDictionary()
+        self._turns: WeakValueDictionary[int, threading.Lock] = WeakValueDictionary()  # a lock for each segment in use
         self._turns_lock = threading.Lock()
 
     def file(self, segment: int) -> Path:
@@ -91,6 +91,7 @@ class SegmentFiles:
         try:
             if self._free_bytes() < size:
                 raise SegmentRefusedError(f"the file system of {self.path} is full")
+            # The last argument is the size of LMDB's map, with room for each block's partly filled pages.
             self._append(segment, length, blocks, length + size + 4 * _LARGEST_PAGE * len(blocks))
             if not length:
                 sync_directory(self.path)
@@ -127,7 +128,8 @@ class SegmentFiles:
                 _system.sync_data(descriptor)
             pages, first = LmdbPageReader(self.file(segment), descriptor), 2 * blocks[0].block.number
             keys = [_KEY.pack(first + each) for each in range(2 * len(blocks))]
-            if [node.key for node in pages.nodes(pages.main, keys[0])] != keys:  # the journal still has their batches
+            # Read the keys back now, while the batches can still be had from where they came.
+            if [node.key for node in pages.nodes(pages.main, keys[0])] != keys:
                 raise damaged(f"{self.file(segment)} does not have the blocks that were added")
 
     def _uncache(self, segment: int, position: int) -> None:
@@ -173,7 +175,8 @@ class SegmentFiles:
     def _check(self, segment: int, file_bytes: int, length: int) -> None:
         """Check what LMDB relies on. It would read beyond the end, or call a damaged size a lack of memory.
 
-        After a crash, the last commit may be one that does not count, and the file may lack its last free pages.
+        After a crash, the file's last commit may be one that the store never recorded, and the file may lack that
+        commit's last free pages. So it may be up to SLACK_BYTES shorter than its pages.
         """
         file = self.file(segment)
         if file_bytes < length:
@@ -201,6 +204,7 @@ def is_shortage(error: Exception) -> bool:
 
 
 def _needed(environment: Any) -> int:
+    """Return the length that the file needs to hold LMDB's last page."""
     return int((environment.info()["last_pgno"] + 1) * environment.stat()["psize"])
 
 

@@ -1,7 +1,9 @@
 """A reader's consistent view of a log: its row, its memtable, and the matching read transaction of the state store.
 
 The row is the log's state, and the memtable has its latest batches. The state store is the LMDB database that indexes
-the older ones, in blocks. A head is a batch's metadata, and `data` is the id that prefixes a log's keys.
+the older ones, in blocks. A head is a batch's metadata, and `data` is the id that prefixes a log's keys. A block is in
+a segment file, INLINE in the state store, or in the LEGACY file of an older format. The state store "names" a segment
+or a batch while its index refers to it. `local` is a log's permanent id in this store.
 
 A group commit to the journal first adds to the memtable, and then replaces the row. Readers take the row first.
 
@@ -305,6 +307,7 @@ class LogSnapshot(NamedTuple):
             return stored
         aborts = () if self.memtable is None else self.memtable.aborts.get(producer_id, ())
         end = self.state.log_end_offset
+        # The producer's next abort marker decides: the batch is aborted if that transaction began at or before it.
         return next((first <= base_offset for marker, first in aborts if base_offset <= marker < end), False)
 
 
@@ -361,7 +364,7 @@ class LiveLogSnapshotSource(LogSnapshotSource):
         self.memtables: dict[int, Memtable] = {}
         """The memtables by data id. A log that has nothing in the journal has none."""
         self._published = threading.Condition()
-        self._publications = 0
+        self._publications = 0  # the number of commits that `rows` and `memtables` have followed
         self._unpublished = 0  # number of the commit of the state store that is under way
 
     @contextmanager
@@ -383,6 +386,7 @@ class LiveLogSnapshotSource(LogSnapshotSource):
             memtable = None if row is None else self.memtables.get(row.data)
             txn = self.environment.begin()
             unpublished = self._unpublished
+            # Row and transaction match if the transaction does not show the commit under way, and none ended meanwhile.
             if (not unpublished or txn.id() < unpublished) and publications == self._publications:
                 return txn, row, memtable
             txn.abort()

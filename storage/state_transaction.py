@@ -1,7 +1,8 @@
 """One write transaction of the state store, with what it changes in the store's memory when it is committed.
 
 The state store is the LMDB database with each log's state (its row) and the index of its blocks of batches. Blocks that
-it holds itself are inline. A memtable has the batches that are only in the write-ahead journal so far.
+it holds itself are inline. A memtable has the batches that are only in the write-ahead journal so far. A data id
+(`data`) is the prefix of a log's keys, and garbage is what the background work has yet to delete under it.
 
 Every commit records the position of the oldest journal group that a memtable still needs. Only after that are the
 earlier groups freed.
@@ -72,7 +73,7 @@ class StateStoreTransaction:
         return CommitFailedError(f"the disk failed a commit to {environment.path}: {error}")
 
     def _has_panicked(self) -> bool:
-        """Whether LMDB failed in the write of a meta page, so that the commit may be durable. Only `begin` tells."""
+        """Whether LMDB failed in the write of a meta page, so that the commit may be durable. Then `begin` fails."""
         try:
             self._store.environment.begin(write=True).abort()
         except lmdb.Error:
@@ -152,6 +153,7 @@ class StateStoreTransaction:
                     touched.setdefault(block, []).extend((start, end))
         batches, kept = self.batches(row), list[BatchRow]()
         for block, bounds in touched.items():
+            # `bounds` alternates the starts and ends of the replaced ranges. The gaps around them are kept.
             starts, ends = [row.state.first_offset, *bounds[1::2]], [*bounds[::2], block.end]
             for start, end in zip(starts, ends, strict=True):
                 kept += batches.rows_of(block, start, end, checked=False)

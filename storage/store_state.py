@@ -2,6 +2,8 @@
 
 A log's row is its state, and its memtable has the batches that are only in the write-ahead journal so far. Its local id
 never changes. Its data id prefixes the keys of its data, and changes when the log is reset (see `layout`).
+The state store is the LMDB database. A group is one group commit in the journal, and a sweep is a step of background
+work. A start id is a random id of one start of the node, by which the controller recognizes an old copy of the store.
 
 The numbered rules are those of docs/replication-rules.md.
 """
@@ -39,13 +41,14 @@ class InMemoryStoreState:
         self.memtables = self.snapshots.memtables
         self.pending_bytes = self.pending_batches = 0  # in all memtables
         self.appended = 0  # bytes added to memtables since the start, with ROW_WEIGHT for each batch
-        self.oldest_pending_ms = layout.GARBAGE_ALL  # no producer in a memtable has an earlier time
+        self.oldest_pending_ms = layout.GARBAGE_ALL  # at most the earliest last write of a producer in a memtable
         self.segments = SegmentTable()
         self.locals: dict[int, int] = {}  # data id -> local id
         self.garbage: dict[int, int] = {}  # data id -> offset below which its blocks are to be deleted
-        self.staged: StagedSeeds = {}
+        self.staged: StagedSeeds = {}  # local id -> producers that a leader has sent for a coming reset of the log
+        # By data id and producer id, the most recently changed last.
         self.producer_cache: OrderedDict[tuple[int, int], ProducerState | None] = OrderedDict()
-        self.expiring_ms: int | None = None  # sweeps go on to forget the producers that are idle since before this
+        self.expiring_ms: int | None = None  # if set, sweeps still have producers to expire that are idle since then
         self._logs: dict[PartitionKey, Log] = {}
         self._rows = self.snapshots.rows
         self.room = DiskSpaceGuard(environment, self.usage)

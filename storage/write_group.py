@@ -2,7 +2,9 @@
 
 A log's row is its state, and its memtable has the batches that are only in the write-ahead journal. The state store is
 the LMDB database. A group works on copies of the rows and producers that it touches, and hands them to the store when
-they are durable. How a write changes its log is defined in `changes`.
+they are durable. How a write changes its log is defined in `changes`. To publish is to update the store's memory. A
+log has a permanent local id, and a data id that prefixes its keys. A seed is the leader's epochs and producers, with
+which a log is reset. A start id is a random id of one start of the node.
 
 Appends, and writes that change only a log's row, become records for the journal. Every other write is performed in the
 state store, and its whole log is stored with it: the memtable, the row, and the group's other writes to that log. The
@@ -90,18 +92,18 @@ class WriteGroup:
         self._store = store
         self._state = state
         self._producers = ProducerStateTable(state, store.producer_cache, store.memtables)
-        self._former = store.rows()
-        self._logs: dict[int, LogRow] = {}  # by local id, as are the next four
+        self._former = store.rows()  # the rows before this group, by local id
+        self._logs: dict[int, LogRow] = {}  # the rows that this group has changed; by local id, as are the next four
         self._batches: dict[int, list[BatchRow]] = {}
         self._added: dict[int, Memtable] = {}  # new epochs and aborts
-        self._trimmed: set[int] = set()
+        self._trimmed: set[int] = set()  # logs whose first batch has moved
         self._stored: dict[
             int, LogRow | None
         ] = {}  # logs that go to the state store, and the rows that they have there
-        self._records: list[tuple[int, bytes, Sequence[BatchRow]]] = []
+        self._records: list[tuple[int, bytes, Sequence[BatchRow]]] = []  # local id, journal record, its batches
         self._dropped: dict[Log, None] = {}
         self._created: dict[PartitionKey, Log] = {}
-        self._starts: list[bytes] | None = None
+        self._starts: list[bytes] | None = None  # the start ids, if this group changes them
         self._next_id = store.next_id
         self._expiring_ms = store.expiring_ms
         self._has_expired = False
@@ -222,7 +224,7 @@ class WriteGroup:
         return row
 
     def _acting_row(self, log: Log, leader_epoch: int) -> LogRow:
-        """Return the log's row, for a write that acts in a leader epoch (rule 26)."""
+        """Return the log's row, with the write's leader epoch. Refuses an epoch below an earlier one (rule 26)."""
         row = self._row(log)
         acted = row.state.acted_epoch
         if leader_epoch == acted:
@@ -356,6 +358,7 @@ class WriteGroup:
         row = self._row(write.log)
         self._to_state_store(write.log.local)
         row = repair.replace_batches(self._state, row, write)
+        # Damage may have kept an earlier move of the log start from dropping batches. Repeat that move now.
         untrimmed = row._replace(state=row.state._replace(log_start_offset=row.state.first_offset))
         self._logs[write.log.local] = self._started_at(self._state.batches(row), untrimmed, row.state.log_start_offset)
         return write.log
@@ -398,7 +401,7 @@ class WriteGroup:
         local_by_data = {row.data: local for local, row in self._logs.items()}
         staged = {seed.data for seed in self._staged.values()}
         for data, producer_id in dict.fromkeys([*expired_entries, *self._pending_producers(before_ms)]):
-            if data in staged:  # it is listed with its last time
+            if data in staged:  # a staged producer never writes, so its time in `expiry` is exact
                 write_producer(rows, data, producer_id, None)
                 continue
             local = local_by_data.get(data) or self._store.locals.get(data)
@@ -406,7 +409,7 @@ class WriteGroup:
             state = self._producers.get(data, producer_id) if row is not None and row.data == data else None
             if local is None or row is None or state is None or self._state.garbage.get(data) == GARBAGE_ALL:
                 continue
-            if state.timestamp_ms >= before_ms or producer_id in row.open:
+            if state.timestamp_ms >= before_ms or producer_id in row.open:  # still active: list it again
                 rows.put("expiry", layout.expiry_key(max(state.timestamp_ms, before_ms), data, producer_id), b"")
                 continue
             memtable = self._store.memtables.get(data)

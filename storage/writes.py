@@ -1,7 +1,8 @@
 """The writes that a store performs in order and commits in groups, their outcomes, and their form in the journal.
 
 The journal is the store's write-ahead log. A seed is a leader's epochs and producers at its log start, from which a
-replica starts anew. A cut is a truncation, and a start id is the random id of one start of the node.
+replica starts anew. A cut is a truncation, and a start id is the random id of one start of the node. The state
+store is the LMDB database. A row is a batch as it is stored, and a log's data id changes when the log is reset.
 
 The numbered rules are those of docs/replication-rules.md.
 """
@@ -52,7 +53,7 @@ class ResetLog:
     log: Log
     leader_epoch: int
     seed: ReplicaSeed
-    seed_id: Hashable = None
+    seed_id: Hashable = None  # the id under which StageSeed writes have stored further producers, if any
     portions: int = 0
     """The number of StageSeed writes with further producers of this seed. Fails unless all of them were stored."""
 
@@ -108,7 +109,7 @@ class Compact:
     cleaned_offset: int = 0
     """The offset up to which the log is compacted after this write, or 0 if the compaction has not finished."""
     parts: "tuple[Compact, ...]" = ()
-    """See `of`. Between them are batches that stay, so `rows` have gaps then."""
+    """The steps that `of` has combined into this write. Batches between them stay, so `rows` may then have gaps."""
 
     @classmethod
     def of(cls, steps: Sequence["Compact"]) -> "Compact":
@@ -140,8 +141,8 @@ class CopiedBatch(NamedTuple):
     """A batch with the other fields of its row."""
 
     batch: LogBatch
-    undo: bytes = b""
-    tombstones_since_ms: int = layout.NO_TIME
+    undo: bytes = b""  # restores the producer's earlier state after a truncation
+    tombstones_since_ms: int = layout.NO_TIME  # since when its tombstones wait to be removed by compaction
 
 
 @dataclass(frozen=True, slots=True)
@@ -223,7 +224,7 @@ class ForgetStarts:
 
 @dataclass(frozen=True, slots=True)
 class ExpireProducers:
-    """Forget the producers that have been idle since `before_ms` (wall time). If they are many, sweeps forget the rest.
+    """Forget the producers that have been idle since `before_ms` (wall time). Many take several background steps.
 
     A producer with an open transaction stays.
     """
