@@ -1,8 +1,10 @@
 """A partition leader's side of transactions, during one leadership. It does the IO for the logic in transactions.py.
 
-It registers transactions with their coordinators, and has commit and abort markers appended. Two things wait here: the
-results of batches, for a coordinator's answer, and requests to end a transaction, for their marker. Each is answered
-once: when its wait is over, at its deadline, or when the leadership ends. Loop thread only.
+It registers transactions with their coordinators, and has commit and abort markers appended. To *register* is to tell
+the coordinator that this partition is in the transaction, which Kafka's clients do with AddPartitionsToTxn. The answer
+gives the transaction's `standing`. Two things wait here: the results of batches, for that answer, and requests to end a
+transaction, for their marker. Each is answered once: when its wait is over, at its deadline, or when the leadership
+ends. Loop thread only.
 Rule numbers refer to docs/replication-rules.md.
 """
 
@@ -31,8 +33,8 @@ from penstock.storage import OpenTransaction, PartitionKey
 
 END_TIMEOUT_MS = 30_000
 """How long a request to end a transaction waits for its marker. Coordinators repeat it."""
-WAITING_ENDS = 10_000
-OPEN_TRANSACTIONS = 10_000
+WAITING_ENDS = 10_000  # per partition: the most requests to end a transaction that may wait
+OPEN_TRANSACTIONS = 10_000  # per partition: the most transactions that may be open
 
 Ended = Callable[[PenstockError | None], None]
 
@@ -93,8 +95,11 @@ class PartitionTransactionManager:
         self._registrar = registrar
         self._transactions = PartitionTransactionTracker(found, leader.now_ms())
         self._held: dict[PartitionTransaction, OffsetWaitQueue[PendingAppend]] = {}
-        """Results of committed batches whose transactions may not know of this partition yet (rule 33)."""
-        self._ends: OffsetWaitQueue[Ended] = OffsetWaitQueue()
+        """Results of committed batches whose coordinator may not know of this partition yet (rule 33).
+
+        They wait for no offset, so all have the threshold 0, and `reached(0)` takes them all.
+        """
+        self._ends: OffsetWaitQueue[Ended] = OffsetWaitQueue()  # requests to end, waiting for the high watermark
         self._is_closed = False
         self.held = 0
         """Number of results that are held back."""
@@ -139,7 +144,7 @@ class PartitionTransactionManager:
         return self._transactions.find(producer_id)
 
     def on_batch(self, header: BatchHeader, base_offset: int, *, is_named: bool) -> PartitionTransaction:
-        """A transactional batch was appended. `is_named`: see AppendRequest."""
+        """A transactional batch was appended. `is_named`: the producer will name this partition at the end."""
         self.is_used = True
         open_txn = self._transactions.on_batch(header, base_offset, self._leader.now_ms(), is_named=is_named)
         if open_txn.standing is TransactionRegistrationStatus.UNKNOWN:
@@ -148,7 +153,8 @@ class PartitionTransactionManager:
 
     def lets_pass(self, item: PendingAppend, local: PartitionTransaction) -> bool:
         """Return whether a committed batch may be acknowledged. If not, it was answered or is held back (rule 33)."""
-        # `local` is the batch's open transaction in this partition, and `standing` is its registration status.
+        # `local` is the batch's open transaction in this partition. If the producer names the partition when it
+        # ends the transaction (`is_named`), the result need not wait for the registration.
         if local.standing is TransactionRegistrationStatus.UNKNOWN and not local.is_named:
             self._held.setdefault(local, OffsetWaitQueue()).add_waiter(0, item.deadline_ms, item)
             self.held += 1
@@ -287,5 +293,5 @@ class PartitionTransactionManager:
         for waiting in held:
             for item in waiting.reached(0):
                 item.done(error)
-        for done in self._ends.drain(-1)[1]:
+        for done in self._ends.drain(-1)[1]:  # all of them: offset -1 satisfies none
             done(error)

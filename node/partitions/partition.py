@@ -2,6 +2,10 @@
 
 Owns the appends that wait for an acknowledgement. The replica core implements the protocol, and the replica shell
 performs its effects. Runs in the loop thread only, without an await between a check and the action that relies on it.
+
+The *durable end* is the offset up to which this replica has the log on disk. `core.acted_epoch` is the latest leader
+epoch that it has durably recorded, so on a leader it is its own. To *trim* is Kafka's DeleteRecords. `new` builds a
+named tuple, only faster.
 Rule numbers refer to docs/replication-rules.md.
 """
 
@@ -120,14 +124,14 @@ class Partition:
         self._local: OffsetWaitQueue[PendingAppend] = OffsetWaitQueue()
         self._participant = PartitionTransactionManager(self, dependencies.registrar)
         """The transaction manager of the current leadership. Outside a leadership it has no transactions."""
-        self._own = frozenset({dependencies.node_id})
+        self._own = frozenset({dependencies.node_id})  # without acks ALL, only this node's durability is reported
         self._trims = 0
         """Number of trims in progress."""
         self.finished_limit, self.kept_for = 0, ""
-        """For deleting records that all queues have finished (rule 82): this round's offset limit, and the reason why
-        the last round stopped."""
+        """Kept for the task that deletes records which all queues have finished (rule 82): the offset limit of its
+        current round, and the reason why its last round stopped."""
         self.has_new_gap = False
-        """Records could not be repaired, or were given up here (rule 77). The partition's coordinator resets this."""
+        """Damaged records could not be repaired, or were given up (rule 77). A coordinator on this log resets it."""
         self.is_waiting = False
         """Whether something waited for an answer when `expire` was called last."""
         self.count_in(NodeCounters())
@@ -199,7 +203,7 @@ class Partition:
 
     @property
     def announced_start(self) -> int:
-        """The local log start as it will be once the change that this leader has announced is complete."""
+        """The local log start as it will be once the move that this leader has told its followers is complete."""
         leader = None if self.shell.core is None else self.shell.core.leader
         return self.local_start if leader is None else max(self.local_start, leader.announced_start)
 
@@ -212,7 +216,7 @@ class Partition:
     def is_all_committed(self) -> bool:
         """Whether this leader takes appends, and all that it has taken is committed (rule 64).
 
-        One that has resigned may have sent more to its followers than it has itself.
+        A leader that has resigned may have sent more to its followers than it has itself.
         """
         core = self.shell.core
         return core is not None and core.append_refusal() is None and self.high_watermark >= self.log_end_offset
@@ -229,11 +233,11 @@ class Partition:
         return 0 if self.shell.core is None else self.shell.core.passed_offset
 
     def begin_removal(self, tombstones_below: int) -> bool:
-        """See ReplicaCore.begin_removal."""
+        """Return whether compaction may remove the tombstones below this offset now (rule 19)."""
         return self.shell.core is not None and self.shell.core.begin_removal(tombstones_below)
 
     def end_removal(self) -> None:
-        """See ReplicaCore.end_removal."""
+        """Note that the write which `begin_removal` has allowed is over."""
         if self.shell.core is not None:
             self.shell.core.end_removal()
 
@@ -259,7 +263,7 @@ class Partition:
     async def read(self, request: PartitionReadRequest) -> list[LogBatch]:
         """Return committed batches, from the one that contains `offset` on, or [] if there are none yet.
 
-        Batches that the reader does not get are empty (see `transactions.visible`). Recent batches come from the tail
+        Markers, and aborted batches under read_committed, are returned empty. Recent batches come from the tail
         cache, older ones are read from the store in a thread. Raises OFFSET_BELOW_START, OFFSET_ABOVE_END, DIVERGED,
         NOT_LEADER, STALE_LEADER_EPOCH; for damaged batches LEADER_NOT_AVAILABLE or RECORDS_LOST. A follower raises only
         NOT_LEADER.
@@ -278,7 +282,7 @@ class Partition:
             aborted_offsets = (
                 self._participant.aborts.among(cached_batches) if is_committed(request.isolation) else frozenset()
             )
-            if aborted_offsets is not None:
+            if aborted_offsets is not None:  # None: only the store knows which of them were aborted
                 return visible(cached_batches, aborted_offsets)
         return await self._read_stored(request, end)
 
@@ -368,11 +372,12 @@ class Partition:
         return TimestampAndOffset(end, None, self.leader_epoch)
 
     def epoch_for_position(self, offset: int, leader_epoch: int) -> int:
-        """Return the last epoch for a consumer that starts at an offset which the leader of this epoch has given."""
+        """Return the `last_fetched_epoch` for a consumer that starts at an offset which it got in `leader_epoch`."""
         self._check_leading(leader_epoch)
         log = self.shell.leading().log
         if self.log_start_offset <= offset < log.log_start_offset:
-            return max(0, log.epochs.epoch_below(offset + 1))  # rule 104: if it is forgotten, no batch has a lower one
+            # The offset is in the tier. If its epoch is forgotten, 0 is safe: no batch has a lower one (rule 104).
+            return max(0, log.epochs.epoch_below(offset + 1))
         epoch = log.epochs.epoch_for_position(offset, log.high_watermark)
         return leader_epoch if epoch == NO_EPOCH else epoch
 
@@ -514,7 +519,7 @@ class Partition:
             text = f"partition {self.name}: transactional batches need acks ALL"
             raise PenstockError(Reason.INVALID_ARGUMENT, text)
         verdict = self._producers.check(header, continues=continues)
-        if type(verdict) is DuplicateBatch:  # rule 14: before expected_offset
+        if type(verdict) is DuplicateBatch:  # rule 14: a retry succeeds even if `expected_offset` is past
             self._answer_duplicate(request, verdict, done)
             return
         self._check_open(core)
@@ -526,7 +531,7 @@ class Partition:
         base, last, epoch, _, _, _, _ = self._append(core, header, payload, now_ms, timestamp_type)
         open_txn = self._participant.on_batch(header, base, is_named=is_named) if header.transactional else None
         item = new(PendingAppend, (base, epoch, now_ms, acks, False, done, perf_counter(), open_txn, deadline_ms))
-        # With acks NONE too: until `done`, the caller counts the batch's memory and slows its client down.
+        # Even a batch with acks NONE waits: until `done`, the caller counts its memory and slows its client down.
         (self._in_sync if acks == ACKS_ALL else self._local).add_waiter(last + 1, deadline_ms, item)
 
     def _append(
@@ -666,7 +671,7 @@ class Partition:
         return None if open_txn is None else open_txn.transaction
 
     def registered_transaction(self, producer_id: int) -> TransactionKey | None:
-        """Like `open_transaction`, if its coordinator knows this partition. The next begins once it ends here."""
+        """Like `open_transaction`, but None unless the transaction's coordinator knows of this partition."""
         open_txn = self._participant.open_of(producer_id)
         return (
             None
@@ -679,7 +684,7 @@ class Partition:
         return self._producers.last_end(producer_id)
 
     def append_marker(self, transaction: TransactionKey, *, committed: bool) -> int:
-        """See LeaderPartition."""
+        """Append a commit or abort marker, and return its offset. Raises PenstockError if no append is possible."""
         core, now_ms = self.shell.leading(), wall_ms()
         self._check_open(core)
         batch = marker(*transaction, committed=committed, now_ms=now_ms)
@@ -687,7 +692,7 @@ class Partition:
         return self._append(core, header_of(batch), batch.SerializeToString(), now_ms, created).base_offset
 
     def producer_epoch(self, producer_id: int) -> int | None:
-        """See LeaderPartition."""
+        """Return the epoch of a producer, as the log has it."""
         return self._producers.epoch_of(producer_id)
 
     def now_ms(self) -> int:
@@ -695,7 +700,7 @@ class Partition:
         return self._dependencies.now_ms()
 
     def answer(self, items: list[PendingAppend]) -> None:
-        """See LeaderPartition."""
+        """Answer batches that were held back for their transaction's registration."""
         self._succeed(items)
 
     # ---- deadlines
@@ -723,8 +728,8 @@ class Partition:
     def move_start(self, log_start_offset: int) -> None:
         """As leader, move the log start, at most to the high watermark.
 
-        Unless the store is full, this does nothing while a follower is sent the state at the log start
-        (RetentionPause).
+        Unless the store is full, this does nothing while a follower that starts anew is sent the state at the log
+        start, because that state is valid for one log start only (RetentionPause).
         """
         if self._dependencies.store_is_full() or not self.shell.retention_pause.holds():
             self.shell.move_start(log_start_offset)

@@ -1,5 +1,8 @@
 """All replicas on this node. Creates and ends them as the metadata says, and passes outcomes, time and streams to them.
 
+A node's *registration* with the controller is numbered by its `node_epoch`, like Kafka's broker epoch. A replica's
+*shell* does the IO for its state machine. An *outcome* is the store's report of a write that is durable or has failed.
+
 Owns the lifecycle of the partitions. Invariants: a replica acts only on metadata that includes this node's current
 registration (rule 26). Data is deleted only when the removal of its topic's id has been applied, or at a registration
 after the partition has moved to other nodes; logs of unknown topics are kept and listed as *strays* (rule 28). Runs in
@@ -70,11 +73,11 @@ CREATED_AT_ONCE = 50
 """The number of replicas created in one step of the event loop."""
 TOLD_AT_ONCE = 500
 """The number of partitions that are told in one step that a follower is gone."""
-PROBES = 3
+PROBES = 3  # how often a follower's address is tried after its stream has ended
 PROBE_PAUSE_MS = 100
 BEGUN_AT_ONCE = 50
 """WriteOutcomeDispatcher passes on at most this many outcomes at once that make a replica read its log."""
-_COSTLY = (ActIn, CreateLog)
+_COSTLY = (ActIn, CreateLog)  # those writes. ActIn records the leader epoch in which a new role begins
 
 
 class ReplicaLogStore(Protocol):
@@ -111,7 +114,7 @@ class ReplicaManagerDependencies:
     """Opens a new channel to a node's peer address, which the caller closes. Returns None if that is unknown."""
     refuses: Callable[[int], Awaitable[bool]]
     """Whether a node's peer address refuses a connection right now."""
-    alter: Alter
+    alter: Alter  # sends ISR changes and resignations to the controller
     connection_refused: Callable[[int], None]
     """Called when a leader's address refuses connections. May be called often."""
     fatal: Callable[[BaseException], None]
@@ -152,10 +155,10 @@ class ReplicaManager:
         """How leaders reach the coordinators of transactions. The broker sets it when it has them."""
         self.until_repaired: Callable[[DamagedBlockError], Awaitable[None]] = _unrepaired
         self.on_damage: Callable[[DamagedBlockError], None] = lambda _: None
-        """See ReplicaDependencies. The broker sets both when it has the repairer."""
+        """These two report a damaged block; the first also waits for its repair. The broker sets them."""
         self.searches = asyncio.Semaphore(SEARCHES)
         self.counters = NodeCounters()
-        self.source = ReplicationServer(self)
+        self.source = ReplicationServer(self)  # the leader's side of replication streams
         self._store = store
         self._dependencies = dependencies
         self._fetcher = ReplicaFetcherManager(self, dependencies.rng)
@@ -176,9 +179,9 @@ class ReplicaManager:
         self._image: MetadataImage | None = None
         self._durabilities: dict[frozenset[int], int] = {}
         """Answers of `durability_of`, which hold for this image."""
-        self._acted: dict[bytes, TopicInfo] = {}
+        self._acted: dict[bytes, TopicInfo] = {}  # by topic id, the metadata that the replicas have acted on
         self._cold_reads = asyncio.Semaphore(COLD_READS)
-        self._probes: dict[int, asyncio.Task[None]] = {}
+        self._probes: dict[int, asyncio.Task[None]] = {}  # see `follower_disconnected`
 
     # ---- for the broker and the API
 
@@ -242,18 +245,18 @@ class ReplicaManager:
         node = image.nodes.get(self.node_id)
         if node_epoch is None or node is None or node.node_epoch != node_epoch:
             return  # rule 26: the metadata must include the command that gave this node its node_epoch
-        is_new = node_epoch != self.node_epoch
-        if is_new:
+        is_new_registration = node_epoch != self.node_epoch
+        if is_new_registration:
             self.node_epoch = node_epoch
             self._acted.clear()
             self._to_create.clear()
-            self._fetcher.restart()  # rule 7
+            self._fetcher.restart()  # rule 7: streams belong to one registration
         for topic_id, topic in image.topics.items():
             if self._acted.get(topic_id) is not topic:
                 self._acted[topic_id] = topic
                 self._act_on(topic, node_epoch)
         self._create_some(node_epoch)
-        if is_new:
+        if is_new_registration:
             self._drop_moved(image)
 
     def _act_on(self, topic: TopicInfo, node_epoch: int) -> None:
@@ -501,7 +504,7 @@ class ReplicaManager:
         self._dependencies.fatal(error)
 
     async def read_cold(self, log: Log, start: int, end: int, max_bytes: int) -> list[LogBatch]:
-        """Read a log without blocking the event loop. If more than a block is damaged, the node ends."""
+        """Read a log from the store in a thread. Damage that is not confined to blocks of batches ends the node."""
         return await self._read(partial(_before_damage, log.read, start, end, max_bytes))
 
     async def read_for_follower(self, follower: int, log: Log, start: int, max_bytes: int) -> list[LogBatch]:
@@ -544,7 +547,7 @@ class ReplicaManager:
     def follower_connected(self, node_id: int) -> None:
         """A follower opened a stream.
 
-        Cancel a running probe: its result would be about the previous process, and would stay.
+        Cancel a running probe: it would mark the new process as unreachable because the previous one was.
         """
         probe = self._probes.pop(node_id, None)
         if probe is not None:
@@ -589,6 +592,7 @@ def _view_of(topic: TopicInfo, info: PartitionInfo) -> LeaderAndIsr:
         info.replicas,
         frozenset(info.isr),
         info.leader_node_epoch,
+        # While a replica moves within a machine, both ends count as one copy, so the ISR must be larger by that much.
         topic.config.min_insync_replicas + len(info.isr) - info.copies(info.isr),
         frozenset(info.elr),
     )

@@ -1,7 +1,8 @@
 """Applies retention to all logs that this node leads. Runs in the loop thread only.
 
 Settings are read from the metadata every time, so a change takes effect at once. The cleaner remembers for each log
-at which time or log size its first batch must be deleted, so that most checks cost almost nothing.
+at which time or log size its first batch must be deleted, so that most checks cost almost nothing. A *tier*
+is a partition's records in tiered storage; `local_start` is the first offset on the disks.
 Rule numbers refer to docs/replication-rules.md.
 """
 
@@ -22,13 +23,12 @@ LOG = logging.getLogger("penstock.node.partitions.cleanup.cleaner")
 AT_ONCE = 4_096
 """The log start moves by at most this many batches. The rest follows at the next check."""
 LOGS_AT_ONCE = 16
-"""The most logs that one call of the worker thread reads. A call reads one log for every LOGS_AT_ONCE logs that are
-due."""
+"""The most logs that one call of the worker thread reads. It reads one, plus one for each LOGS_AT_ONCE that are due."""
 AGAIN_MS = 1_000
 """The shortest pause before the next check of a log. If its start has not moved by then, that is requested again."""
 PAUSE_FOR_EACH_MS = 50
 LONGEST_PAUSE_MS = 20_000
-"""The pause grows with the logs that are pausing, so that many logs get fewer checks, each of which deletes more."""
+"""The pause is PAUSE_FOR_EACH_MS for each log that is pausing, up to this. So many logs get fewer, larger deletions."""
 LOOK_MS = 60_000
 """Pause before the next check of a log for which no due time or size could be determined."""
 
@@ -40,7 +40,7 @@ class _NextRetentionCheck:
     retention: RetentionPolicy
     due_ms: int | None = 0
     """Wall time at which the first batch must be deleted."""
-    due_bytes: int | None = 0
+    due_bytes: int | None = 0  # the log size at which it must be deleted. For both, 0 means now, and None never
     offsets: tuple[int, int] = (0, 0)
     """The log's first and cleaned offset for which the due time and size hold. A trim or compaction may change them."""
     again_ms: int = 0
@@ -54,7 +54,7 @@ class _DueRetentionCheck(NamedTuple):
 
     partition: Partition
     log: Log
-    known: _NextRetentionCheck
+    known: _NextRetentionCheck  # the log's schedule, which `_apply` updates
     now_ms: int
     wall_ms: int | None
 
@@ -94,13 +94,13 @@ class RetentionScope(NamedTuple):
     policy: Callable[[TopicConfig], RetentionPolicy]
     limit: Callable[[Partition], int | None]
     """Returns the offset below which batches may be deleted, or None if all committed ones may."""
-    move: Callable[[Partition, int], None]
+    move: Callable[[Partition, int], None]  # deletes the partition's records below an offset
 
 
 def topic_retention(expire: Callable[[Partition, int], None]) -> RetentionScope:
     """Return the retention of topics. `expire` deletes records of a partition with tiered storage (rule 94).
 
-    While a tier has older records than the log, the log's first batch is not the next one to go.
+    While a tier has older records than the log, the log's first batch is not the next to go, so the limit is 0.
     """
     return RetentionScope(
         retention_of,
@@ -110,7 +110,7 @@ def topic_retention(expire: Callable[[Partition, int], None]) -> RetentionScope:
 
 
 def local_retention() -> RetentionScope:
-    """Return the local retention, which stops at the end of the tier (rule 93)."""
+    """Return the local retention, which deletes only records that the tier has saved (rule 93)."""
 
     def saved_end(partition: Partition) -> int:
         return partition.tier.saved_end() if partition.tier is not None and partition.is_leader else 0
@@ -146,7 +146,7 @@ class RetentionCleaner:
         self._known: dict[PartitionKey, _NextRetentionCheck] = {}
         self._due: dict[PartitionKey, _DueRetentionCheck] = {}
         self._worker: asyncio.Task[None] | None = None
-        self._pausing = 0
+        self._pausing = 0  # how many logs wait for their `again_ms`
 
     async def close(self) -> None:
         """Cancel what is in progress."""
@@ -182,6 +182,7 @@ class RetentionCleaner:
         self._limited = {topic_id: retention for topic_id, retention in policies.items() if not retention.is_unlimited}
 
     def _look(self, partition: Partition, next_check: _NextRetentionCheck, now_ms: int, wall_ms: int | None) -> None:
+        """Queue the log for the worker if its first batch may be due for deletion. Reads no disk."""
         key, log = partition.key, partition.shell.log
         if log is None or key in self._due:
             return
@@ -247,7 +248,8 @@ def _apply(due: _DueRetentionCheck, choice: RetentionDecision, move: Callable[[P
     next_check, start = due.known, choice.log_start_offset
     if start is not None and start > due.partition.local_start:
         move(due.partition, start)
-        next_check.offsets = (start, max(start, next_check.offsets[1]))  # as the move leaves them
+        next_check.offsets = (start, max(start, next_check.offsets[1]))  # what the log will report after the move
+        # `whole`: all batches that were read are deleted, so more may be due at once.
         next_check.again_ms = 0 if choice.whole else next_check.again_ms
     if choice.due_ms is not None or choice.due_bytes is not None:
         next_check.due_ms, next_check.due_bytes = choice.due_ms, choice.due_bytes

@@ -3,9 +3,12 @@
 A round looks at all logs once and compacts those that are due. One process serves all rounds that follow each other.
 
 Every replica compacts its own log, whether it leads or follows. Replicas may differ in how far they are compacted, but
-never in the content of a record. Writes are submitted in small groups with pauses between them, so that appends are
-hardly delayed. Runs in the loop thread only. A compaction may be interrupted at any time (the node stops, the log is
-reset); the next one starts from the beginning. Rule numbers refer to docs/replication-rules.md.
+never in the content of a record. A tombstone is removed only when every replica has *passed* it, that is, copied it
+(rule 19). The plan consists of *steps*, each of which rewrites one range of offsets.
+
+Steps are written in small groups with pauses between them, so that appends are hardly delayed. Runs in the loop thread
+only. A compaction may be interrupted at any time (the node stops, the log is reset); the next one starts from the
+beginning. Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -55,14 +58,14 @@ MAX_REST_S = 1.0
 
 
 class PlannedCompactionWrite(NamedTuple):
-    """One write of a compaction, in order. The other fields are set with the last one: see CompactionSummary."""
+    """One write of a compaction, in order. The fields after `last` sum up the compaction, and are set only with it."""
 
     write: Compact
     last: bool = False
-    records: int = 0
-    keys: int = 0
-    due_ms: int | None = None
-    is_partial: bool = False
+    records: int = 0  # how many records were read
+    keys: int = 0  # how many keys they had
+    due_ms: int | None = None  # the wall time at which the next tombstone may be removed
+    is_partial: bool = False  # it ended early, because the memory for keys was used up
 
 
 class CompactionPlanner(Protocol):
@@ -179,6 +182,7 @@ def _planned(log: Log, frame: pb.CompactionFrame) -> PlannedCompactionWrite:
         end = frame.end
         # This write replaces no batch. It is placed at its own offset, which is in the log whatever was trimmed since.
         at = end.cleaned_offset
+        # `data_id` and `cuts` show the store whether the log was reset or truncated since the plan was made.
         write = Compact(log, (end.data_id, end.cuts), at, at, (), (), cleaned_offset=at)
         due_ms = end.due_ms if end.HasField("due_ms") else None
         return PlannedCompactionWrite(write, True, end.records_read, end.keys, due_ms, end.partial)  # noqa: FBT003  a NamedTuple
@@ -214,7 +218,7 @@ class CompactionLimits:
     key_bytes: int
     """Memory for the keys of one compaction."""
     internal_bytes: int = 0
-    """See CompactionCandidate.least_dirty_bytes, for internal topics."""
+    """With fewer uncompacted bytes than this, a log of an internal topic is compacted only to remove tombstones."""
 
 
 @dataclass(slots=True)
@@ -309,7 +313,7 @@ class LogCompactor:
 
     async def _compact_and_record(self, partition: Partition, log: Log, config: TopicConfig, now_ms: int) -> None:
         """Compact one log, and note the result."""
-        cleaned, replaced = log.state.cleaned_offset, self._replaced
+        cleaned_before, replaced_before = log.state.cleaned_offset, self._replaced
         result = _CompactionResult()
         passed = partition.passed_offset
         try:
@@ -321,8 +325,8 @@ class LogCompactor:
         except StorageError as error:
             LOG.warning("partition %s: compaction stopped early: %s", partition.name, error)
         finally:
-            has_progressed = (cleaned, replaced) != (log.state.cleaned_offset, self._replaced)
-            passed = min(passed, partition.passed_offset)  # lower now, if it stopped because of a replica
+            has_progressed = (cleaned_before, replaced_before) != (log.state.cleaned_offset, self._replaced)
+            passed = min(passed, partition.passed_offset)  # it falls if a new replica has appeared
             now_s = asyncio.get_running_loop().time()
             self._past[partition.key] = _LastCompaction(
                 now_s, not has_progressed, result.due_ms, passed, result.is_partial
@@ -401,7 +405,7 @@ class LogCompactor:
         )
         began_s, before = asyncio.get_running_loop().time(), log.state
         group: list[Compact] = []
-        size, end = 0, None
+        size, summary = 0, None
         await self._writes.commit(Flush(log))  # the planning process does not see the journal
         async with contextlib.aclosing(self._planner.plan(log, task)) as planned:
             async for item in planned:
@@ -410,12 +414,11 @@ class LogCompactor:
                 is_wide = item.write.end - group[0].start >= GROUP_OFFSETS
                 if item.last or is_wide or size >= GROUP_BYTES or len(group) >= GROUP_WRITES:
                     if not await self._write_what_is_left(partition, log, group):
-                        return _CompactionResult(
-                            task.now_ms
-                        )  # tombstones are due, and go when every replica has passed them
+                        # Tombstones are due now, and are removed once every replica has passed them.
+                        return _CompactionResult(task.now_ms)
                     group, size = [], 0
-                end = item if item.last else None
-        if end is None:
+                summary = item if item.last else None
+        if summary is None:
             return _CompactionResult()
         after = log.state
         LOG.info(
@@ -427,9 +430,9 @@ class LogCompactor:
             before.record_count,
             after.size_bytes,
             before.size_bytes,
-            end.keys,
+            summary.keys,
         )
-        return _CompactionResult(end.due_ms, end.is_partial)
+        return _CompactionResult(summary.due_ms, summary.is_partial)
 
     async def _write_what_is_left(self, partition: Partition, log: Log, group: Sequence[Compact]) -> bool:
         """Like `_write`, but only for the steps from the log's first batch on.

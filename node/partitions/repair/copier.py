@@ -1,6 +1,8 @@
 """Puts a damaged range of one log together from whichever replicas have its parts, and writes it. Loop thread only.
 
-Nothing of the log is replaced before the whole range is there (rule 75).
+Nothing of the log is replaced before the whole range is there (rule 75). Replicas are compacted independently, and a
+log's *stage* says how far. Batches that could bring a deleted key back are not taken (sources.py). If their node is
+*ahead*, having removed tombstones that this log needs, the log *takes over* all its earlier batches from it too.
 Rule numbers refer to docs/replication-rules.md.
 """
 
@@ -47,11 +49,11 @@ class NoCopyError(Exception):
 class _Draft:
     """The batches that were found so far, and the log as it would be with them."""
 
-    own: LogRange
-    log: RepairedLog
+    own: LogRange  # an empty read of this log, for its state when the draft began
+    log: RepairedLog  # its compaction stage with `batches`
     batches: list[CopiedBatch] = field(default_factory=list)
     high_watermark: int = 0
-    size: int = 0
+    size: int = 0  # the payload bytes of `batches`
 
 
 class RangeCopier:
@@ -67,14 +69,14 @@ class RangeCopier:
     ) -> None:
         """`channels` has one for each other replica, in the order in which to ask them; None if its node is down."""
         self.copied_bytes = 0
-        self.sources: set[int] = set()
+        self.sources: set[int] = set()  # the nodes from which batches were taken
         self.silent: dict[int, str] = {}
         """The nodes that have not answered, and why."""
         self._partition, self._log, self._channels, self._writes = partition, log, channels, writes
         self._timeout_s = timeout_s
         self._taken_over = (0, 0, 0)
-        """How far this round has replaced the log from its start, the data id, and `RepairedLog.applied_below`
-        there."""
+        """The prefix of the log that this round has replaced: its end offset, the log's data id (`content[0]`, which
+        shows whether it is still the same log), and `RepairedLog.applied_below` at that end."""
 
     async def repair(self, damage: DamagedBlockError) -> int:
         """Replace a damaged range, or a first portion of it. Return where that ends.
@@ -97,7 +99,7 @@ class RangeCopier:
 
         Without `force`, raises NoCopyError if a replica does not answer, or has a copy that cannot be taken now.
         """
-        if damage.what == DENIED and not force:
+        if damage.what == DENIED and not force:  # the file lacks read permission, and may well be intact
             raise NoCopyError(damage.start, damage.end, {self._partition.shell.node_id: f"says that {DENIED}"}, None)
         draft, offset, lost = await self._draft(damage.start), damage.start, []
         while offset < damage.end:
@@ -164,9 +166,14 @@ class RangeCopier:
     async def _add_remote(
         self, draft: _Draft, start: int, end: int, nodes: Sequence[int], *, takes_any: bool = False
     ) -> int:
+        """Add batches from the first node with a usable copy, and return where they end. Raises NoCopyError.
+
+        With `takes_any`, a copy whose compaction stage does not match is better than none.
+        """
         epochs, wanted = self._log.epochs(), max(start, draft.own.state.log_start_offset)
         if wanted >= end:  # all are below the log start, and other replicas may have deleted them
             return self._take(draft, list(empty_batches(epochs, start, end)), CompactionStage(EVERYTHING, 0))
+        # If no node has the offset `wanted`, the gap reaches up to `resumes_at`, the next offset that any may have.
         reasons, mismatches, resumes_at = dict[int, str](), dict[Mismatch, tuple[int, RemoteRange]](), end
         for node in nodes:
             if (
@@ -237,6 +244,7 @@ class RangeCopier:
             self._taken_over = (write.end, write.content[0], draft.log.applied_below)
 
     def _set_repairing(self, tombstones_below: int) -> None:
+        """On a leader, restart the followers that lack tombstones below this offset. 0: the write is over."""
         self._partition.shell.run(lambda core: core.leader.set_repairing(tombstones_below) if core.leader else [])
 
 
@@ -244,5 +252,5 @@ def _within(batches: Sequence[CopiedBatch], start: int, end: int) -> list[Copied
     """Return the batches, cut to [start, end): compaction merges them differently in each log."""
     try:
         return [each._replace(batch=part_of(each.batch, start, end)) for each in batches]
-    except ValueError:  # only the batches of another leader have other bounds and cannot be cut
+    except ValueError:  # a batch cannot be cut there, so it is from a diverged log of another leader
         return []

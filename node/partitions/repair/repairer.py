@@ -1,8 +1,9 @@
 """Tracks the damage in this node's logs, starts repairs, and retries those that have failed. Loop thread only.
 
 A log with damage has one task, which works in rounds. A *suspect* is an offset range that may be damaged. Each round
-reads the suspects again, so a readable batch never counts as damaged. The list is not persisted: the scrubber reports
-the damage again after a restart. Rule numbers refer to docs/replication-rules.md.
+reads the suspects again, so a readable batch never counts as damaged. The list is not persisted: the scrubber, which
+reads the store in the background, reports the damage again after a restart. A *block* is the store's unit of batches.
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -53,7 +54,7 @@ class Damage(NamedTuple):
     end: int
     file: str
     """The damaged file's path in the store's folder."""
-    what: str
+    what: str  # what is wrong with it; DENIED if the file only lacks read permission
     why_unrepaired: str = ""
     """Why the repair has failed. Empty until one has."""
     is_lost: bool = False
@@ -91,10 +92,10 @@ class _DamagedLog:
     """The files whose damage has been logged."""
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held for a round, and while records are given up."""
-    reported: asyncio.Event = field(default_factory=asyncio.Event)
+    reported: asyncio.Event = field(default_factory=asyncio.Event)  # set to end the pause before the next round
     progress: asyncio.Event = field(default_factory=asyncio.Event)
     """Set and replaced after each step."""
-    reading: tuple[int, int] = (0, 0)
+    reading: tuple[int, int] = (0, 0)  # the suspect that is being read now
     repaired: tuple[int, Damage] | None = None
     """The time of the current round's first repair, and the damage that it repaired last."""
     task: asyncio.Task[None] | None = None
@@ -109,9 +110,10 @@ class _DamagedLog:
         if start < end:
             self.suspects[start] = max(end, self.suspects.get(start, end))
             if is_urgent:
-                self.suspects = {start: end} | self.suspects
+                self.suspects = {start: end} | self.suspects  # moves it to the front
 
     def forget(self, start: int, end: int) -> None:
+        """Remove [start, end) from the confirmed damage."""
         parts = (
             part
             for each in self.known
@@ -120,6 +122,7 @@ class _DamagedLog:
         self.known = [part for part in parts if part.start < part.end] if start < end else self.known
 
     def know(self, damage: Damage) -> None:
+        """Add confirmed damage."""
         self.forget(damage.start, damage.end)
         known, self.known = sorted([*self.known, damage]), []
         for each in known:
@@ -171,7 +174,8 @@ class Repairer:
         is_news = error.start < error.end and damaged.damage_at(error.start) is None
         if is_news and not damaged.reading[0] == error.start < damaged.reading[1]:
             damaged.suspect(error.start, error.end, is_urgent=True)  # a reader may wait
-        if error.segment >= FIRST_SEGMENT or error.start == error.end:  # damage often spans several blocks
+        # Lower ids are not segment files. An empty range means that the damaged offsets are unknown.
+        if error.segment >= FIRST_SEGMENT or error.start == error.end:  # damage often spans blocks: check them all
             damaged.segments.setdefault(error.segment, False)
         if damaged.suspects or not all(damaged.segments.values()):
             damaged.reported.set()
@@ -234,6 +238,7 @@ class Repairer:
         image = self._image()
         info = image.partition(*log.key)
         other_replicas = [node for node in (info.replicas if info else ()) if node != self._replicas.node_id]
+        # Healthy nodes are asked first, and among them the in-sync replicas.
         other_replicas.sort(key=lambda node: (node in self._replicas.unfit, info is not None and node not in info.isr))
         channels = {node: partial(self._channel_if_up, node) for node in other_replicas}
         return RangeCopier(partition, log, dict(channels), self.writes, timeout_ms / 1000)
@@ -265,7 +270,7 @@ class Repairer:
         self.counts.copied_bytes += copier.copied_bytes
         failed = [each for each in damaged.known if each not in before]
         _log_round(partition, copier, repaired, failed)
-        partition.has_new_gap |= bool(failed)  # its coordinator may end before an operator acts
+        partition.has_new_gap |= bool(failed)  # tells a coordinator on this log, if there is one
         await self._get_past(partition, log, damaged, copier)
         return bool(repaired)
 
@@ -316,20 +321,28 @@ class Repairer:
 
     async def _get_past(self, partition: Partition, log: Log, damaged: _DamagedLog, copier: RangeCopier) -> None:
         """Get rid of damaged records that were never committed, and that no other replica has (rule 76)."""
-        core, cut = partition.shell.core, partition.shell.blocked_cut
-        end = max((each.end for each in damaged.known), default=0)
+        core, blocked_cut = partition.shell.core, partition.shell.blocked_cut
+        damage_end = max((each.end for each in damaged.known), default=0)
         lost_end = max((each.end for each in damaged.known if each.is_lost), default=0)
         if core is None:
             return
+        # A leader resigns if its followers cannot get the lost records. If that keeps a member of the ELR out of the
+        # ISR, it also leaves the ISR, so that this member leads. A follower whose truncation is blocked by the damage
+        # asks for a *seed*, to copy the log anew, provided that the leader's copy is intact.
         if (leader := core.leader) is not None and lost_end > partition.high_watermark:
             leader.leaves_isr = leader.keeps_elr_out(lost_end)
             if leader.leaves_isr or leader.lacking(lost_end):
                 partition.give_up(partition.leader_epoch)
-        elif (follower := core.follower) is not None and cut is not None and cut < end and not follower.wants_seed:
-            follower.wants_seed = await copier.is_whole(follower.leader, log.state.log_start_offset, cut)
+        elif (
+            (follower := core.follower) is not None
+            and blocked_cut is not None
+            and blocked_cut < damage_end
+            and not follower.wants_seed
+        ):
+            follower.wants_seed = await copier.is_whole(follower.leader, log.state.log_start_offset, blocked_cut)
             if follower.wants_seed:
                 text = "partition %s: cannot cut the damaged log at offset %d; it is copied anew from node %d"
-                LOG.warning(text, partition.name, cut, follower.leader)
+                LOG.warning(text, partition.name, blocked_cut, follower.leader)
 
     # ---- giving up
 
@@ -338,7 +351,7 @@ class Repairer:
 
         `force`: see RangeCopier.give_up. Raises NOT_LEADER, NOT_ENOUGH_REPLICAS, OUTCOME_UNKNOWN.
         """
-        partition.earliest(None)
+        partition.earliest(None)  # raises NOT_LEADER
         damaged, log = self._logs.get(partition.key), partition.shell.log
         if damaged is None or log is None:
             return []

@@ -3,7 +3,8 @@
 A ReplicaFetcher, also called a *link*, runs one stream. In it, each partition has a *session* with a number, its
 *slot*. After a break the link reconnects, with growing pauses and jitter, and gives each partition a new slot (rules 7,
 11). It reports when the connection is refused. Changes that arrive while a message is being written are sent together
-in the next one. Rule numbers refer to docs/replication-rules.md.
+in the next one. Unlike in Kafka, the leader pushes batches, and a *fetch* only acknowledges how far the follower's log
+is durable. Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -35,9 +36,9 @@ from penstock.protocol.connecting import Outage, plain_reason
 from penstock.storage import PartitionKey
 
 LOG = logging.getLogger("penstock.node.partitions.replication.fetcher")
-FIRST_PAUSE_MS = 20
+FIRST_PAUSE_MS = 20  # the pause before a stream is opened again doubles from this to LAST_PAUSE_MS
 LAST_PAUSE_MS = 1_000
-REOPEN_FIRST_MS = 10
+REOPEN_FIRST_MS = 10  # the same for one partition's session
 REOPEN_LAST_MS = 1_000
 Call = Any  # grpc.aio.StreamStreamCall; its published types lack EOF
 CREDIT_STEP = 8
@@ -50,8 +51,8 @@ class ReplicaFetcherDependencies(Protocol):
 
     node_id: int
     cluster_id: str
-    node_epoch: int | None
-    credit_bytes: int
+    node_epoch: int | None  # this node's current registration with the controller; None before the first
+    credit_bytes: int  # the window: the credit of each kind with which a stream begins
 
     def dial(self, node_id: int) -> grpc.aio.Channel | None:
         """Open a new channel to a node's peer address. Return None if the address is not known yet."""
@@ -81,26 +82,26 @@ class ReplicaFetcher:
         self._dependencies = dependencies
         self._rng = rng
         self._next_stream_number = next_stream_number
-        self._members: dict[PartitionKey, ReplicaShell] = {}
-        self._slots: dict[int, tuple[ReplicaShell, ReplicaSessionKey]] = {}
+        self._members: dict[PartitionKey, ReplicaShell] = {}  # the replicas that follow this leader
+        self._slots: dict[int, tuple[ReplicaShell, ReplicaSessionKey]] = {}  # the open sessions, by slot number
         self._numbers: dict[ReplicaShell, set[int]] = {}
         """The slot numbers of each replica."""
-        self._reopen_ms: dict[PartitionKey, int] = {}
-        self._opened: dict[PartitionKey, float] = {}
-        self._timers: dict[PartitionKey, asyncio.TimerHandle] = {}
+        self._reopen_ms: dict[PartitionKey, int] = {}  # each partition's next pause between sessions
+        self._opened: dict[PartitionKey, float] = {}  # when its last session began
+        self._timers: dict[PartitionKey, asyncio.TimerHandle] = {}  # the timers that end those pauses
+        # The contents of the next message: sessions to close, to open and to acknowledge, by slot; credit to return.
         self._closes: list[int] = []
         self._opens: dict[int, tuple[PartitionKey, FollowerPosition]] = {}
-        # Like `_closes` and `_opens`, this waits for the next message. So does `_credit`, whose key means "is cold".
         self._fetches: dict[int, FollowerPosition] = {}
-        self._credit = {False: 0, True: 0}
+        self._credit = {False: 0, True: 0}  # False: hot, True: cold
         self._seed_credit = 0
         self._node_epoch = 0
         self._stream_number = 0
         self._last_slot = 0
         self._connected = False
-        self._changed = Wakeup()
-        self._outage = outage or Outage()
-        self._wanted = asyncio.Event()
+        self._changed = Wakeup()  # set when there is something to send
+        self._outage = outage or Outage()  # keeps the same failure from being logged again and again
+        self._wanted = asyncio.Event()  # set when a replica is added
         self._call: Call = None
         self._task: asyncio.Task[None] | None = None
 
@@ -124,8 +125,8 @@ class ReplicaFetcher:
     def leave(self, replica: ReplicaShell, session: ReplicaSessionKey, *, retry: bool, at_once: bool = False) -> None:
         """The session has ended. With `retry`, open a new one, after a pause unless `at_once`.
 
-        The pause doubles from session to session. It is reset after a session that lasted longer than the pause. That
-        batches arrive says nothing about success: with a full store they cannot be written, and the session ends again.
+        The pause doubles from session to session. It is reset after a session that lasted longer than the pause.
+        Arriving batches do not reset it: with a full store they cannot be written, and the session ends again.
         """
         if (slot_entry := self._slots.pop(session.slot, None)) is not None:
             self._numbers.get(slot_entry[0], set()).discard(session.slot)
@@ -251,6 +252,7 @@ class ReplicaFetcher:
         self._call = call
         try:
             await self._hello(call, node_epoch)
+            # Each response is read as a pair: the frequent fields as a tuple, and the parsed message if it has others.
             first_response: Any = await call.read()
             if first_response is grpc.aio.EOF or first_response[1] is None or not first_response[1].HasField("welcome"):
                 return False
@@ -332,7 +334,7 @@ class ReplicaFetcher:
         self._seed_credit = 0
         for number, ((topic_id, partition), position) in opens.items():
             rest.opens.add(slot=number, topic_id=topic_id, partition=partition, position=position_message(position))
-        return message + rest.SerializeToString()
+        return message + rest.SerializeToString()  # protobuf merges concatenated messages
 
     def _break(self) -> None:
         self._connected = False
@@ -346,35 +348,39 @@ class ReplicaFetcher:
         cause = plain_reason(details)
         if self._outage.is_news(cause, asyncio.get_running_loop().time()):
             LOG.info("no replication stream from node %d, trying again: %s", self.leader, cause)
-        if code is grpc.StatusCode.UNAVAILABLE and "onnection refused" in details:
+        if code is grpc.StatusCode.UNAVAILABLE and "onnection refused" in details:  # with a capital C or without
             self._dependencies.connection_refused(self.leader)
 
     # ---- messages from the leader
 
-    def _take(self, pushed: ReplicateResponseFields, whole: pb.ReplicateResponse | None) -> None:
+    def _take(self, pushed: ReplicateResponseFields, full_message: pb.ReplicateResponse | None) -> None:
         slots = self._slots
-        for number, cold, batches in pushed.appends:
-            if (slot_entry := slots.get(number)) is not None:
+        for slot, cold, batches in pushed.appends:
+            if (slot_entry := slots.get(slot)) is not None:
                 slot_entry[0].on_batches(self, slot_entry[1], batches, cold=cold)
             else:  # the replica has left the session
                 self.return_credit(size_of(batches), cold=cold)
-        for number, mark, start, passed, announced, stable in pushed.progress:
-            if (slot_entry := slots.get(number)) is None:
+        # Every replica has the records below `passed_offset`. `announced_start` is the leader's next log start.
+        for slot, high_watermark, log_start, passed_offset, announced_start, last_stable in pushed.progress:
+            if (slot_entry := slots.get(slot)) is None:
                 continue
             replica, session = slot_entry
             if replica.core is None or (follower := replica.core.follower) is None:
                 continue
             try:
-                if outputs := follower.on_progress(session, mark, start, passed, announced, stable):
+                if outputs := follower.on_progress(
+                    session, high_watermark, log_start, passed_offset, announced_start, last_stable
+                ):
                     replica.perform(outputs)
             except InvariantViolationError:
                 replica.stop_broken()
             if replica.has_readers:
                 replica.wake_readers()
-        if whole is not None:
-            self._take_orders(whole)
+        if full_message is not None:
+            self._take_orders(full_message)
 
     def _take_orders(self, response: pb.ReplicateResponse) -> None:
+        """Handle the rare parts of a response: truncate the log, start it anew from a seed, or end the session."""
         slots = self._slots
         for divergence in response.divergences:
             if (slot_entry := slots.get(divergence.slot)) is not None:
@@ -401,7 +407,7 @@ class ReplicaFetcherManager:
         self._streams = 0
         self._links: dict[int, ReplicaFetcher] = {}
         self._outages: dict[int, Outage] = {}
-        self._of: dict[PartitionKey, ReplicaFetcher] = {}
+        self._of: dict[PartitionKey, ReplicaFetcher] = {}  # the link in which each partition is followed
         self._closing: dict[asyncio.Task[None], None] = {}
 
     def follow(self, replica: ReplicaShell, leader: int) -> None:

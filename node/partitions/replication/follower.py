@@ -4,7 +4,8 @@ Owns: the session with the leader, and the steps that make this log agree with t
 records count towards the fetch offset (rule 10). The log is cut only where leader epochs say that it diverges, never to
 the high watermark (rule 1). Messages of another session change nothing (rule 11). Records are dropped only on the
 leader's *order* in response to the opening of a session, and the next session reports the result (rule 43). An order
-says to truncate the log, or to start it anew from a *seed*, the leader's state at its log start.
+says to truncate the log, or to start it anew from a *seed*, the leader's state at its log start. A *session* is one
+period of fetching this partition. The leader pushes batches, and a *fetch* only acknowledges what is durable.
 
     state      listens to leader   next state
     IDLE       no                  connected -> OPENING or FETCHING
@@ -66,10 +67,10 @@ class FollowerCore:
         self._fetching: ReplicaSessionKey | None = None
         """The session, once it is open. Messages of other sessions are ignored (rule 11)."""
         self._log = log
-        self._writes = 0
-        self._sent_end = -1
+        self._writes = 0  # appends, truncations and resets that the store has not finished
+        self._sent_end = -1  # the fetch offset that the leader was told last
         self._has_fetched = False
-        """Whether the leader was told anything in this session but its opening."""
+        """Whether a fetch was sent in this session, after the request that opened it."""
         self._leader_mark = -1
         """The leader's high watermark in this session. May be above our log end while we are behind."""
         self.passed_offset = 0
@@ -78,9 +79,10 @@ class FollowerCore:
         """The leader's log start in this session. May be above our high watermark while we are behind."""
         self.leader_stable: int | None = None
         """The leader's last stable offset at `_leader_mark`, or None if it has not sent one in this session."""
-        self._asked_start = -1
+        self._asked_start = -1  # the log start that is being written, or -1
         self._accepted_start = 0
         """The log start that the leader has announced in this session (rule 22)."""
+        # The reset (start offset, epochs, `tombstones_below`) or the truncation (end offset) that is being written.
         self._seed: tuple[int, tuple[tuple[int, int], ...], int] | None = None
         self._cut_end: int | None = None
         self.wants_seed = False
@@ -120,7 +122,7 @@ class FollowerCore:
         self._has_fetched = False
         position = self._position()
         if self.wants_seed:  # claim that any tombstone may be gone, so that the leader sends a seed (rule 19)
-            position = position._replace(tombstones_below=ANY_START)
+            position = position._replace(tombstones_below=ANY_START)  # used here as the highest offset
         return [OpenReplicaSession(self.session, position)]
 
     def _leave(self, *, at_once: bool = False) -> Outputs:
@@ -256,8 +258,8 @@ class FollowerCore:
     def _is_due(self) -> bool:
         """Return whether an order still applies to this log as it is now (rule 43).
 
-        If this follower has acknowledged or written anything since the session opened, others may rely on it. A leader
-        of this version sends no such order; one of version 0.1 does.
+        If this follower has acknowledged or written anything since the session opened, others may rely on those
+        records. Only a leader of version 0.1 sends an order that late.
         """
         return not self._has_fetched and not self._writes
 
