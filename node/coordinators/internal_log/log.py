@@ -113,7 +113,7 @@ class CoordinatorBatchBuilder(ABC, Generic[Record]):
 
 
 class _Restatement(Generic[Record]):
-    """A write that appends the whole table again, a batch at a time. The table, which may be ahead, ignores it."""
+    """A write that appends the whole table again, a batch at a time. Its records are not applied to the table."""
 
     starts_batch = True
 

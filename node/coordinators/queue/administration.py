@@ -1,7 +1,11 @@
 """Handles the administrative calls for a queue (a share group) at its coordinator. Loop thread only.
 
-A handler takes the coordinator, the request and a timeout in seconds. It reads the offsets and dead letters ("letters")
-that it needs, and then has the coordinator run a function of `operations` in its next step, which is one log write.
+A handler takes the coordinator (`at`), the request and a timeout in seconds. It reads the offsets and dead letters
+("letters") that it needs, and then has the coordinator run a function of `operations` in its next step (a log write).
+
+`dlq` is a partition of the dead-letter topic. `Queue.retried` has its retry position: the letters below were retried.
+It also has "notes", which exclude some records' letters from retries, as after a reset has made them jobs again.
+A job is "open" from when the queue's cursor passes its record until it is finished.
 """
 
 import contextlib
@@ -82,7 +86,7 @@ async def list_leases(at: QueueCoordinator, request: v1.ListLeasesRequest, _: fl
 
 
 def _read_token(token: str, start: Position) -> Position:
-    """Read a page token."""
+    """Parse a page token: a position as a flat JSON list, with the fields of `start`. No token means `start`."""
     if not token:
         return start
     values: Any = None
@@ -172,6 +176,7 @@ def partition_keys(offsets: Sequence[v1.QueueOffset]) -> list[TopicPartition]:
 
 
 def _existing(at: QueueCoordinator, name: str) -> list[str]:
+    """Return the names of a queue's topics, without the deleted ones."""
     return [topic for topic in _queue(at, name).topics if topic in at.dependencies.image().topic_ids]
 
 
@@ -185,10 +190,14 @@ async def _letter_ends(at: QueueCoordinator, info: QueueInfo, timeout_s: float) 
 async def _search(
     at: QueueCoordinator, info: QueueInfo, records: list[tuple[int, ...]], retried: operations.LetterEnds, wait_s: float
 ) -> operations.LetterSearch:
-    """Find the dead letters of some records, as time allows. Each record needs a note per unsearched partition."""
+    """Find out, as time allows, which dead-letter partitions have letters of these records that are not retried yet.
+
+    A record is `(partition, offset)`, or `(partition,)` for all of a partition. It needs a note for each dead-letter
+    partition that has such a letter or was not searched, so searching only saves notes.
+    """
     ends = await _letter_ends(at, info, wait_s)
     unsearched = {dlq: end for dlq, end in ends.items() if end > retried.get(dlq, 0)}
-    search: dict[tuple[int, ...], dict[TopicPartition, int]] = {(): unsearched}
+    search: dict[tuple[int, ...], dict[TopicPartition, int]] = {(): unsearched}  # see LetterSearch
     wanted, deadline_s = set(records), loop_s() + wait_s / 4
     for dlq, end in list(unsearched.items()):
         if len(retried) + len(records) * len(unsearched) <= FEW_NOTES:
@@ -237,7 +246,7 @@ async def reset(at: QueueCoordinator, request: v1.ResetQueueRequest, timeout_s: 
         position: dict[str, Any] = {to: getattr(request, to)}
         for one, offset in zip(offsets, await at.offsets(partition_keys(offsets), timeout_s, **position), strict=True):
             one.offset = offset
-    _queue(at, info.name).check_unused()  # so no letter is written after the ends are known
+    _queue(at, info.name).check_unused()  # an unused queue writes no letter that the search below would miss
     reopened = offsets or partitions_of(at, [name for name in forgotten if name in at.dependencies.image().topic_ids])
     search = await _search(at, info, [(one.partition,) for one in reopened], _queue(at, info.name).retried, timeout_s)
     await at.operate(info, partial(operations.reset, offsets, forgotten, search, validate_only=request.validate_only))
@@ -295,19 +304,29 @@ async def change_jobs(at: QueueCoordinator, request: v1.ChangeJobsRequest, timeo
     job_partitions = await at.operate(
         info, lambda queue: [(job, operations.partition_of(job, queue)) for job in request.jobs]
     )
-    for job, one in sorted(job_partitions, key=lambda pair: -pair[0].offset) if request.action != "release" else ():
-        while one.cursor <= job.offset and loop_s() < deadline_s and not one.is_full:
-            read = QueueRead(one, one.generation, ReadKind.AHEAD, one.cursor, one.cursor_epoch, BACKLOG_BYTES)
-            read_result = await at.dependencies.reader.read(read._replace(is_backlog=True))
-            first, free_slots = (
-                max(one.cursor, read_result.log_start_offset),
-                info.settings.max_open - one.queue.open_jobs,
+    # Only an open job can be changed, so move each cursor past its highest job, if the queue has room for all records
+    # up to it. A release is for leased jobs, which are open already.
+    for job, partition in (
+        sorted(job_partitions, key=lambda pair: -pair[0].offset) if request.action != "release" else ()
+    ):
+        while partition.cursor <= job.offset and loop_s() < deadline_s and not partition.is_full:
+            read = QueueRead(
+                partition, partition.generation, ReadKind.AHEAD, partition.cursor, partition.cursor_epoch, BACKLOG_BYTES
             )
-            if read_result.next_offset < 0 or job.offset >= min(read_result.end_offset, first + free_slots):
+            read_result = await at.dependencies.reader.read(read._replace(is_backlog=True))
+            first_offset, free_slots = (
+                max(partition.cursor, read_result.log_start_offset),
+                info.settings.max_open - partition.queue.open_jobs,
+            )
+            if read_result.next_offset < 0 or job.offset >= min(read_result.end_offset, first_offset + free_slots):
                 break
             await at.operate(info, partial(operations.open_through, job, read, read_result))
-    # A job that the cursor has passed, and that has no entry, is finished or was given up.
-    closed = {(job.partition, job.offset) for job, one in job_partitions if one.cursor > job.offset not in one.entries}
+    # A job that the cursor has passed, and that is not open, is done or was given up. Only a dead letter tells which.
+    closed = {
+        (job.partition, job.offset)
+        for job, partition in job_partitions
+        if partition.cursor > job.offset not in partition.entries  # chained: below the cursor, and without an entry
+    }
     letters: dict[TopicPartition, list[Letter]] = {}
     for dlq, end in (await _letter_ends(at, info, timeout_s) if closed else {}).items():
         position = _queue(at, info.name).retried.get(dlq, 0)

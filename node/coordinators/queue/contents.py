@@ -41,7 +41,7 @@ class JobContent(NamedTuple):
     value: bytes | None
     headers: Headers
     leader_epoch: int
-    size: int
+    size: int  # approximate bytes in an answer, with OVERHEAD_BYTES
     append_time_ms: int
     due_ms: int = 0
     """When the job is due, or 0 if it has no delay."""
@@ -51,11 +51,12 @@ class JobContent(NamedTuple):
 
 def key_hash(key: bytes | None) -> int:
     """Return a 64-bit hash of a key, or 0 for no key. Stored data depends on it, so it must never change."""
+    # A key never gets the hash 0.
     return 0 if key is None else int.from_bytes(hashlib.blake2b(key, digest_size=8).digest()) or 1
 
 
 class BatchSplitter:
-    """Turns a stored batch into job contents, in two steps. Both raise InvalidBatchError."""
+    """Turns a stored batch into job contents, in two steps: `decompress`, `pieces`. Both raise InvalidBatchError."""
 
     def __init__(self, batch: StoredBatch) -> None:
         self._batch = batch
@@ -80,7 +81,7 @@ class BatchSplitter:
         """Yield the records from this offset on, in pieces that take some milliseconds at most."""
         base, span, previous_delta = self._batch.base_offset, self._batch.last_offset - self._batch.base_offset, -1
         for rows in self._kafka_rows(data) if self._record_batch is None else self._record_set_rows(data):
-            for row in rows:  # nobody has checked what a producer has compressed
+            for row in rows:  # offset deltas are checked here: the leader stored the records without reading them
                 if not previous_delta < row[0] <= span:
                     raise InvalidBatchError(f"a record of the batch has offset delta {row[0]} after {previous_delta}")
                 previous_delta = row[0]
@@ -99,9 +100,10 @@ class BatchSplitter:
             raise InvalidBatchError(f"{self._count} records have {position} bytes, but the batch has {len(data)}")
 
     def _record_set_rows(self, data: bytes) -> Iterator[list[_Row]]:
-        done, most = 0, self._count if len(data) <= _TRUSTED_BYTES else max(self._count, PIECE_RECORDS + 1)
-        for piece, count in record_set_pieces(data, most):
-            columns = columns_of(piece, count, 0, done) if count > 1 else None
+        # `record_set_pieces` splits only if it is told of more than PIECE_RECORDS records.
+        done, assumed_count = 0, self._count if len(data) <= _TRUSTED_BYTES else max(self._count, PIECE_RECORDS + 1)
+        for piece, count in record_set_pieces(data, assumed_count):
+            columns = columns_of(piece, count, 0, done) if count > 1 else None  # a fast path; None if it does not apply
             if columns is None:
                 yield _rows_of(piece)
             else:

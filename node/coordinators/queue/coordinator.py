@@ -57,11 +57,13 @@ class QueueCoordinatorDependencies:
     find_offsets: Callable[[Sequence[OffsetQuery], float], Awaitable[Sequence[FoundOffset | PenstockError]]]
     """Looks up offsets, counting only committed records."""
     check_letters: Callable[[QueueInfo, str, str], None]
-    """Raises ACCESS_DENIED unless a queue may write the records of one topic into another."""
+    """Raises ACCESS_DENIED unless the queue may write dead letters from the first named topic into the second."""
     publish: Callable[[PublishRequest], Awaitable[object]]
+    """Writes dead letters to their topic."""
     cache_bytes: int
+    """The limit on records that are kept in memory for delivery, for all coordinators of the node together."""
     open_jobs: int
-    """This limit and the previous one are shared by all coordinators of the node."""
+    """The limit on jobs that a cursor has passed and that are not finished, also for the whole node."""
 
 
 class QueueCoordinator(BaseCoordinator):
@@ -82,14 +84,14 @@ class QueueCoordinator(BaseCoordinator):
         self._neighbours = neighbours
         self.core = QueueCoordinatorCore(leader_epoch)
         self.core.context.open_limit = dependencies.open_jobs  # a queue may be described before the first step
-        self._writing: Step | None = None
+        self._writing: Step | None = None  # the step whose record is not committed yet
         self.refusal: PenstockError | None = None
         """Why the batch of `_writing` cannot be committed. One that was refused is tried again at each tick."""
         self._is_appending = False
         self._is_step_planned = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ms: int | None = None
-        self._log_start_offset = 0
+        self._log_start_offset = 0  # the core no longer needs its log below this; `tick` trims it
         self._closed_by: PenstockError | None = None
         self._stalls = StallAllowance(monotonic_ms())
         self._complaints = RateLimitedLogger(LOG)
@@ -109,7 +111,7 @@ class QueueCoordinator(BaseCoordinator):
         self.tick(monotonic_ms())
 
     async def _replay(self, partition: Partition, leader_epoch: int) -> QueueLogTable:
-        """Read the log. Metadata older than that of its last step would make a new topic look deleted."""
+        """Read the log, then wait for the metadata version that it names: in an older one, new topics look deleted."""
         end, offset = await known_end(partition, leader_epoch), partition.log_start_offset
         table = QueueLogTable(offset)
         while offset < end:
@@ -158,7 +160,8 @@ class QueueCoordinator(BaseCoordinator):
         elif self.refusal is None and self._is_appending and self.partition.lacks_replicas:
             text = f"partition {self.partition.name}: {Reason.NOT_ENOUGH_REPLICAS.text}"
             self._refuse(PenstockError(Reason.NOT_ENOUGH_REPLICAS, text))
-        if self.partition.has_new_gap:  # this coordinator has the full state; the next would repeat jobs
+        # Records of the log were lost. Write the whole state again, or the next coordinator would repeat jobs.
+        if self.partition.has_new_gap:
             self.partition.has_new_gap, self.core.must_restate = False, True
         if self.core.queues:
             self.core.tick()
@@ -169,7 +172,7 @@ class QueueCoordinator(BaseCoordinator):
     # ---- calls
 
     async def work(self, request: WorkerRequest, timeout_s: float) -> WorkerResponse:
-        """Apply a worker's settlements and lease jobs to it. The queue starts in topics that are new to it."""
+        """Apply a worker's settlements and lease jobs to it. Topics that are new to the queue are added to it."""
         arrived_ms = monotonic_ms()
         if request.max_jobs:
             queue = self.core.queues.get(request.queue_id)
@@ -204,7 +207,7 @@ class QueueCoordinator(BaseCoordinator):
             raise PenstockError(error.reason, error.message, error.metadata)
 
     async def meet(self, name: str, topic_ids: Iterable[bytes], timeout_s: float) -> None:
-        """Start a queue in these topics, as its setting `start` says. Topics that it already reads are unchanged."""
+        """Let a queue begin to read these topics where its setting `start` says, unless it reads them already."""
         image = self.dependencies.image()
         info = image.queues.get(name)
         for topic_id in dict.fromkeys(topic_ids):
@@ -214,6 +217,7 @@ class QueueCoordinator(BaseCoordinator):
                 await self.operate(info, partial(_meet, topic_id, cursors))
 
     async def _start_of(self, info: QueueInfo, topic: TopicInfo, timeout_s: float) -> Sequence[int]:
+        """Return the first offset to read in each partition. No offsets means the log starts."""
         settings, partitions = info.settings, [(topic.topic_id, one.partition) for one in topic.partitions]
         if settings.start == v1.QUEUE_START_EARLIEST:
             return ()
@@ -293,6 +297,7 @@ class QueueCoordinator(BaseCoordinator):
         if self.state is not CoordinatorState.ACTIVE or self._writing is None:
             return
         if not isinstance(outcome, PenstockError):
+            # Workers were refused for so long that their leases would expire through no fault of theirs.
             if self.refusal is not None and monotonic_ms() - self.core.context.now_ms > MAX_STALL_MS:
                 self.core.restart_leases()
             self.refusal = None
@@ -329,6 +334,7 @@ class QueueCoordinator(BaseCoordinator):
             self._set_timer(self.core.next_step_ms())
 
     def _take_back(self, call: WorkerCall, answer: WorkerResponse | PenstockError) -> None:
+        """Release the jobs of an answer that reached nobody, so that other workers get them."""
         if isinstance(answer, WorkerResponse) and answer.jobs:
             self.core.on_undelivered(call, answer)
             self._plan_step()

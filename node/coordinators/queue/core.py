@@ -4,6 +4,8 @@ It works in steps. A step handles the calls that have arrived, changes the state
 the answers. The shell (`coordinator`) appends the record, and sends the answers when it is committed (rule 47). Until
 then no other step is made, and whatever arrives waits. To "restate" is to write the whole state to the log again.
 
+A job is "open", and has an `Entry`, from when the queue's cursor passes its record until it is finished. The "cache"
+holds records that were read from the topics and may still be delivered. An "operation" is an administrative call.
 Rule numbers refer to docs/replication-rules.md.
 """
 
@@ -52,11 +54,12 @@ class StepInput(NamedTuple):
     now_ms: int
     """Monotonic time."""
     wall_ms: int
-    is_clock_trusted: bool
-    log_end_offset: int
+    is_clock_trusted: bool  # whether `wall_ms` is known to be right; if not, no job's due time is reached (rule 52)
+    log_end_offset: int  # of this partition of __queues
     cache_limit: int
-    """This coordinator's cache size in bytes: the node's limit minus what the others use. Likewise for open jobs."""
+    """This coordinator's cache size in bytes: the node's limit minus what its other coordinators use."""
     open_limit: int
+    """The most open jobs that this coordinator may have, computed in the same way."""
     lease_lag_ms: int = 0
     """The time by which lease expiry is postponed. See StallAllowance."""
 
@@ -89,7 +92,7 @@ class Step(NamedTuple):
 
     record: bytes | None
     """The record to append, or None if nothing has changed."""
-    reads: Sequence[QueueRead]
+    reads: Sequence[QueueRead]  # the reads of the queues' topics to begin
     answers: Sequence[tuple[WorkerCall, WorkerResponse | PenstockError]]
     outcomes: Sequence[tuple[Reply, object]]
     """The results of operations, each with its reply callback."""
@@ -121,7 +124,7 @@ class QueueCoordinatorCore:
         self._inputs: deque[_Input] = deque()
         self._touched: dict[Queue, None] = {}
         """The queues that may have work to do at the end of the next step."""
-        self._waits: Deadlines[WorkerCall] = Deadlines(1)
+        self._waits: Deadlines[WorkerCall] = Deadlines(1)  # the timers of calls that wait for jobs, to 1 ms
         self._answers: list[tuple[WorkerCall, WorkerResponse | PenstockError]] = []
         self._outcomes: list[tuple[Reply, object]] = []
         self._reads: list[QueueRead] = []
@@ -130,12 +133,12 @@ class QueueCoordinatorCore:
         self._committed_steps = 0
         self._lease_lag_ms = 0
         self._log_bytes = 0
-        self._restating: Iterator[None] | None = None
+        self._restating: Iterator[None] | None = None  # `_pieces`, while the state is being written again
         self.must_restate = False
         """The whole state is to be written again, however short the log is."""
-        self._restated_from = 0
+        self._restated_from = 0  # the log end when that began, which becomes the log start
         self._restated_bytes = 0
-        """The log's size after the state was last rewritten. Long names and reasons far exceed ENTRY_BYTES."""
+        """The log's size after the last restating. It is needed because ENTRY_BYTES may be far too low."""
 
     def load(self, table: QueueLogTable, image: MetadataImage, now_ms: int) -> Iterator[None]:
         """Load the state replayed from the log. `image` has at least the table's version. Yields periodically.
@@ -213,8 +216,12 @@ class QueueCoordinatorCore:
     def next_step_ms(self) -> int | None:
         """Return the monotonic time at which a timer is due, as far as the last step could tell."""
         context = self.context
-        ends_ms = context.leases.first_ms()
-        times = [ends_ms and ends_ms + self._lease_lag_ms, self._waits.first_ms(), context.backoffs.first_ms()]
+        lease_end_ms = context.leases.first_ms()
+        times = [
+            lease_end_ms and lease_end_ms + self._lease_lag_ms,
+            self._waits.first_ms(),
+            context.backoffs.first_ms(),
+        ]
         if context.trusted_ms and (due_ms := context.delays.first_ms()) is not None:
             times.append(context.now_ms + due_ms - context.trusted_ms)
         return min((time_ms for time_ms in times if time_ms is not None), default=None)
@@ -275,6 +282,7 @@ class QueueCoordinatorCore:
         return queue
 
     def _receive(self, call: WorkerCall) -> None:
+        # A lease number is a leader epoch and a counter. `later` is the lowest that a later coordinator could give.
         request, later = call.request, NUMBER.pack(self.context.leader_epoch + 1, 0)
         call.step = self._steps
         if any(settlement.lease >= later for settlement in request.settlements):  # rule 49
@@ -284,6 +292,7 @@ class QueueCoordinatorCore:
         try:
             self._queue(request.queue, request.queue_id).receive(call)
         except PenstockError as error:
+            # The jobs of a deleted queue are gone with it, so a call that only settles gets that result, not an error.
             is_gone = error.reason is Reason.UNKNOWN_QUEUE and not request.max_jobs
             self._answers.append((call, WorkerResponse([GONE] * len(request.settlements)) if is_gone else error))
 
@@ -338,13 +347,16 @@ class QueueCoordinatorCore:
                         entries_left -= 1 + len(piece)
 
     def _finish(self, log_start_offset: int | None) -> Step:
+        """End a step: give jobs to the waiting calls, plan reads and dead letters, and build the log record."""
         context, record = self.context, pb.QueueLogRecord(metadata_version=self.context.image.version)
         due_calls = self._waits.take_due(context.now_ms, WAITING_INPUTS)
         due_queues = {self._touch(call.request.queue_id) for call in due_calls}
         touched = self._touched
         for queue in touched:
             queue.serve()
-            if queue in due_queues:  # with a full cache only a waiting call causes a read, and some calls never wait
+            # When the cache is full, a partition is read only if a call waits for it. A call without a wait time stops
+            # waiting in `on_waited` below, so its read must be planned now.
+            if queue in due_queues:
                 self._reads += queue.reads.plan()
         for call in due_calls:
             if (call_queue := self.queues.get(call.request.queue_id)) is not None:
@@ -359,9 +371,9 @@ class QueueCoordinatorCore:
             dropped += queue.context.dropped
             queue.context.dropped = []
         self._touched = {queue: None for queue in touched if queue.has_work}
-        # The record of a new log start has the metadata version, also if no queue is left.
+        # A step that moves the log start writes a record even without queues, so the log keeps its metadata version.
         value = record.SerializeToString() if record.queues or log_start_offset is not None else None
-        self._log_bytes += 0 if value is None else len(value) + PARTITION_BYTES
+        self._log_bytes += 0 if value is None else len(value) + PARTITION_BYTES  # with a rough overhead per record
         if log_start_offset is not None:
             self._restated_bytes = self._log_bytes
         step = Step(value, self._reads, self._answers[:], self._outcomes, parcels, dropped, log_start_offset)

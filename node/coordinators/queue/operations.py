@@ -1,8 +1,12 @@
 """The administrative operations on a queue: describe, purge, reset, retry, back up and restore. Pure.
 
-Each runs within one step of the coordinator, and raises PenstockError before it changes anything. `partition` explains
-cursors and open jobs. A "letter" is a dead letter, and a retry opens its job again. A letter that must not be retried
-is "retired" by a "note": a row in `Queue.retried`. Rule numbers refer to docs/replication-rules.md.
+Each runs within one step of the coordinator, and raises PenstockError before it changes anything. The "cursor" is a
+partition's next offset to hand out. A job is "open", and has an `Entry`, from when the cursor passes it until it is
+finished. It is "dying" while it is given up and its dead letter is unwritten. The "floor" is the last purge's offset.
+
+A "letter" is a dead letter, and a retry opens its job again. `dlq` is a partition of the dead-letter topic, and
+`Queue.retried[dlq]` its retry position: the letters below it were retried. A letter that must not be retried is
+"retired" by a "note": a further row in `Queue.retried`. Rule numbers refer to docs/replication-rules.md.
 """
 
 import struct
@@ -29,7 +33,7 @@ MAX_SOURCE_BYTES = 64
 MAX_RETIRED = 20_000
 """The maximum number of rows in `Queue.retried`. The open jobs of a restore take at most half of them."""
 _RECORDS = struct.Struct(">16s16sIq?")
-"""The ids of the dead-letter topic and of a topic, a partition, an offset, and whether all later ones count too."""
+"""A note's key: the dead-letter topic's id, a record's topic id, partition and offset, and `onward` (see `retire`)."""
 LetterEnds: TypeAlias = Mapping[TopicPartition, int]
 LetterSearch: TypeAlias = Mapping[tuple[int, ...], LetterEnds]
 """For some records, the end offsets of the dead-letter partitions that may have letters of them still to retry.
@@ -74,6 +78,7 @@ def shortened(reason: str) -> str:
 
 
 def _named(queue: Queue) -> list[tuple[str, QueuePartition]]:
+    """Return the queue's partitions, each with its topic's name, sorted by that name."""
     topics = sorted(queue.topics.items())
     return [
         (name, partition)
@@ -216,7 +221,7 @@ def purge(below: Sequence[v1.QueueOffset], queue: Queue, *, validate_only: bool)
 def retire(queue: Queue, partition: QueuePartition, offset: int, ends: LetterEnds, *, onward: bool = False) -> None:
     """Exclude from retries a record's dead letters below `ends`; with `onward`, those of later records too (rule 81).
 
-    This is a row of `Queue.retried` whose key is no topic's id, so an older node drops it.
+    A note has `_RECORDS` in place of a topic id, so an older version takes it for a deleted topic's row and drops it.
     """
     for dlq, end in ends.items():
         key = _RECORDS.pack(dlq[0], partition.topic_id, partition.index, offset, onward), dlq[1]
@@ -231,6 +236,7 @@ def _check_notes(queue: Queue, more: int) -> None:
 
 
 def _ends_of(search: LetterSearch, *records: int) -> LetterEnds:
+    """Return where the letters of `(partition,)` or `(partition, offset)` may be. See LetterSearch."""
     return {**search.get((), {}), **search.get(records, {})}
 
 
@@ -284,7 +290,7 @@ class Letter(NamedTuple):
     """A dead letter, and the record that it stands for."""
 
     letter_offset: int
-    source: bytes
+    source: bytes  # names the record's topic: see QueueTopic.source
     partition: int
     offset: int
     size: int
@@ -299,35 +305,37 @@ class RetryPiece(NamedTuple):
     """The retry position that the queue must have stored for this partition. With None, only count the letters."""
     letters: Sequence[Letter]
     next_offset: int
-    most: int
+    most: int  # the most jobs to open again
 
 
 class Retried(NamedTuple):
     """The result of retrying a RetryPiece."""
 
     retried: int
-    skipped: int
-    position: int
-    is_stopped: bool
+    skipped: int  # letters that cannot be retried, or whose job is open already
+    position: int  # the offset of the next letter to retry
+    is_stopped: bool  # whether the retry stopped before the end of the piece
 
 
 def retryable(
     queue: Queue, letters: Mapping[TopicPartition, Iterable[Letter]]
 ) -> Iterator[tuple[TopicPartition, Letter, QueuePartition | None]]:
     """Yield a queue's own dead letters, each with its record's partition, or None if it cannot be retried (rule 81)."""
-    deleted_first = sorted(queue.topics.values(), key=lambda met: met.topic_id in queue.partitions)
-    sources = {met.source: queue.partitions.get(met.topic_id, []) for met in deleted_first}
+    # If a deleted topic and an existing one have the same source id, the existing one comes later and wins.
+    deleted_first = sorted(queue.topics.values(), key=lambda topic: topic.topic_id in queue.partitions)
+    by_source = {topic.source: queue.partitions.get(topic.topic_id, []) for topic in deleted_first}
     retired = _retired(queue, {index for _, index in letters})
-    onward = {at: [row for row in notes if row.onward] for at, notes in retired.items()}
-    own_letters = ((dlq, one) for dlq, found in letters.items() for one in found if one.source in sources)
+    onward = {source_key: [row for row in notes if row.onward] for source_key, notes in retired.items()}
+    own_letters = ((dlq, one) for dlq, found in letters.items() for one in found if one.source in by_source)
     for dlq, letter in own_letters:  # others are of another queue, or a former topic
-        partition = next(iter(sources[letter.source][letter.partition : letter.partition + 1]), None)
+        partition = next(iter(by_source[letter.source][letter.partition : letter.partition + 1]), None)
         if partition is None or not partition.lowest_offset <= letter.offset < partition.cursor:
             yield dlq, letter, None
             continue
-        at = partition.topic_id, partition.index
-        ends = [queue.retried.get((_RECORDS.pack(dlq[0], *at, letter.offset, 0), dlq[1]), 0)]
-        rows = (row for row in onward.get(at, ()) if row.letter_partition == dlq[1])
+        source_key = partition.topic_id, partition.index
+        # A letter is retired if it is below the end in a note: its record's own, or an `onward` one at or below it.
+        ends = [queue.retried.get((_RECORDS.pack(dlq[0], *source_key, letter.offset, 0), dlq[1]), 0)]
+        rows = (row for row in onward.get(source_key, ()) if row.letter_partition == dlq[1])
         ends += (row.below for row in rows if row.offset <= letter.offset)
         yield dlq, letter, partition if letter.letter_offset >= max(ends) else None
 
@@ -407,11 +415,13 @@ def change_jobs(
     response, (change, states) = v1.ChangeJobsResponse(), ACTIONS[request.action]
     for partition, offset in [(partition_of(job, queue), job.offset) for job in request.jobs]:
         entry, job_letters = partition.entries.get(offset), dead.pop((partition, offset), {})
-        closed = "dead" if job_letters else "finished" if offset < partition.cursor else "unread"
-        response.states.append(state := partition.state_of(entry) if entry else closed)
+        closed_state = "dead" if job_letters else "finished" if offset < partition.cursor else "unread"
+        response.states.append(state := partition.state_of(entry) if entry else closed_state)
         reopens = (state, request.action) == ("dead", "retry")
-        is_held = entry is not None and entry.lease is not None and entry.lease.worker != request.worker  # rule 48
-        response.changed.append(state in states and not is_held and not (reopens and queue.context.is_full))
+        is_held_by_other = (
+            entry is not None and entry.lease is not None and entry.lease.worker != request.worker
+        )  # rule 48
+        response.changed.append(state in states and not is_held_by_other and not (reopens and queue.context.is_full))
         if response.changed[-1] and not request.validate_only:
             retire(queue, partition, offset, {dlq: letter.letter_offset + 1 for dlq, letter in job_letters.items()})
             if entry is not None:
@@ -469,7 +479,7 @@ def _open_job(entry: Entry) -> v1.OpenJob:
     return v1.OpenJob(
         offset=entry.offset,
         size=entry.size,
-        deliveries=entry.deliveries - (entry.lease is not None),  # no worker can settle this one after a restore
+        deliveries=entry.deliveries - (entry.lease is not None),  # a restore ends the lease, so it is not counted
         due_ms=entry.due_ms,
         key_hash=entry.key_hash,
         append_time_ms=entry.append_time_ms,
@@ -490,15 +500,14 @@ def copy_state(request: v1.CopyQueueStateRequest, queue: Queue) -> None:
     if local_partitions:
         queue.check_unused(with_letters=False)
     if not request.validate_only:
-        for (
-            partition
-        ) in local_partitions:  # the page may lack some partitions, whose cursors must not look like the source's
+        # The page may lack some partitions. Their local cursors must not be taken for those of the mirror's source.
+        for partition in local_partitions:
             partition.clear()
         restore_state(request.state, {}, queue, is_copy=True)
 
 
 def restore_state(page: v1.QueueStatePage, search: LetterSearch, queue: Queue, *, is_copy: bool = False) -> None:
-    """Apply a page that `read_state` has returned. Idempotent."""
+    """Apply a page that `read_state` has returned: from a backup, or with `is_copy` from a mirror. Idempotent."""
     if not is_copy:
         queue.check_unused(with_letters=False)
     image, coordinator = queue.context.coordinator.image, queue.context.coordinator
@@ -524,6 +533,7 @@ def restore_state(page: v1.QueueStatePage, search: LetterSearch, queue: Queue, *
 
 
 def _check_state(state: v1.QueuePartitionState, topic: TopicInfo, queue: Queue, *, is_copy: bool) -> None:
+    """Check a partition's part of a page. It is `continued` if an earlier page had its first jobs."""
     check_partition(topic, state.partition)
     cursor, offsets = state.cursor, [job.offset for job in state.jobs]
     if state.continued:
@@ -535,7 +545,7 @@ def _check_state(state: v1.QueuePartitionState, topic: TopicInfo, queue: Queue, 
             raise PenstockError(Reason.MIRROR_FENCED, "the page does not continue the state that is here")
     is_sound = (
         cursor >= LOG_START
-        and (0 <= state.floor <= max(0, state.cursor) or (state.continued and not is_copy))  # then it is not used
+        and (0 <= state.floor <= max(0, state.cursor) or (state.continued and not is_copy))  # a restore ignores it then
         and len(state.source) <= MAX_SOURCE_BYTES
         and offsets == sorted(set(offsets))
         and all(0 <= job.offset < cursor and job.due_ms >= 0 and job.deliveries <= MAX_DELIVERIES for job in state.jobs)

@@ -8,6 +8,9 @@ passes it. It is then waiting, leased or dying (given up, with its dead letter u
     leased --GIVE_UP, or the end of its last delivery--> dying --its dead letter is committed--> gone
     waiting --purge, retention, compaction--> gone
 
+A worker "settles" (acknowledges) a job with DONE, AGAIN, UNTOUCHED or GIVE_UP. The "cache" is the records' contents in
+memory; an entry may outlive its content, which is then read again. To "offer" an entry is to queue it for delivery.
+
 Invariants:
 
 - Below the cursor, a record without an entry is settled. The cursor passes a record in the step that writes its entry
@@ -73,9 +76,9 @@ class Total(IntEnum):
 
     DONE = 0
     GIVEN_UP = 1
-    EXPIRED = 2
+    EXPIRED = 2  # leases that ran out
     PURGED = 3
-    VANISHED = 4
+    VANISHED = 4  # records that left the log before they were settled
 
 
 class Lease(NamedTuple):
@@ -142,14 +145,14 @@ class CoordinatorContext:
         self.wall_ms = 0
         self.trusted_ms = 0
         """The wall time up to which delays have ended. 0 while the time is not known (rule 52)."""
-        self.leases: Deadlines[Entry] = Deadlines(20)
+        self.leases: Deadlines[Entry] = Deadlines(20)  # when leases end, rounded up to 20 ms
         self.delays: Deadlines[Entry] = Deadlines(10)
         self.backoffs: Deadlines[Entry] = Deadlines(10)
         """Back-offs by monotonic time; `delays` is by wall time. An earlier coordinator's back-off may be in both."""
         self.cache_limit = 0
         """This coordinator's cache size in bytes: the node's limit minus what the other coordinators use."""
         self.cached_bytes = 0
-        self.open_limit = 0
+        self.open_limit = 0  # the most open jobs, computed in the same way
         self.open_jobs = 0
         self.partitions = 0
         self.changes = 0
@@ -194,7 +197,7 @@ class QueueContext:
         self.to_sweep: dict[QueuePartition, None] = {}
         """The partitions that may have waiting entries below their floor or log start."""
         self.parcels: dict[Parcel, None] = {}
-        self.unsent: dict[Parcel, None] = {}
+        self.unsent: dict[Parcel, None] = {}  # the parcels that wait to be published
         self.dropped: list[Entry] = []
         """The jobs given up in this step without a dead-letter topic."""
 
@@ -216,8 +219,8 @@ class Delivery:
         self.jobs_left = max_jobs
         self.bytes_left = max_bytes
         self.jobs: list[Job] = []
-        self.is_busy = False
-        self.is_suspect = False
+        self.is_busy = False  # the worker has other jobs, so it gets no job that must run alone
+        self.is_suspect = False  # such a job was delivered, or withheld from a busy worker
 
 
 class QueuePartition:
@@ -230,7 +233,7 @@ class QueuePartition:
         self.index = index
         # The stored state:
         self.cursor = LOG_START
-        self.cursor_epoch = NO_EPOCH
+        self.cursor_epoch = NO_EPOCH  # the leader epoch of the record before the cursor
         self.floor = 0
         """The offset of the last purge. Nothing below it, or below the log start, is delivered."""
         self.log_start_offset = 0
@@ -238,17 +241,17 @@ class QueuePartition:
         self.entries: dict[int, Entry] = {}
         # The changes that this step must write:
         self.changed: dict[int, None] = {}
-        self.is_cleared = False
+        self.is_cleared = False  # all entries in earlier log records are void
         # Derived from the entries:
         self.leased: dict[int, Entry] = {}
-        self.put_back = self.delayed = self.dying = 0
-        self._ready: list[int] = []
+        self.put_back = self.delayed = self.dying = 0  # counts of entries; `put_back`: waiting, and delivered before
+        self._ready: list[int] = []  # a heap of the offsets that can be delivered from the cache
         self.lacking: list[int] = []
         """Like `_ready`, a heap of offsets, but the contents of these must be read again."""
         self._keys: dict[int, list[int] | deque[int]] = {}
         """The open offsets of each key, ascending."""
         self._leased_keys: set[int] = set()
-        self._stale: list[int] = []
+        self._stale: list[int] = []  # the offsets that `sweep` has still to look at
         self._parcel: Parcel | None = None
         """This step's parcel, which still accepts records."""
         # The records that were read from the partition:
@@ -256,14 +259,14 @@ class QueuePartition:
         self.ahead: deque[JobContent] = deque()
         """The records from the cursor to `read_offset`."""
         self.ahead_bytes = 0
-        self.read_offset = LOG_START
+        self.read_offset = LOG_START  # the next offset to read
         self.read_epoch = NO_EPOCH
         self.generation = 0
         """Reads that began in an earlier generation are ignored."""
-        self.end_offset: int | None = None
+        self.end_offset: int | None = None  # the last stable offset, as the leader last reported it
         self.next_append_time_ms: int | None = None
         """The append time of the first unread record, or of one shortly after it."""
-        self.error: PenstockError | None = None
+        self.error: PenstockError | None = None  # why the last read failed
 
     # ---- settling
 
@@ -285,7 +288,7 @@ class QueuePartition:
         elif action == GIVE_UP:
             self.give_up(entry, reason or "the worker gave it up")
         elif by_member and (not number or entry.has_expired):
-            pass  # rule 56: the worker may mean an earlier delivery, and work on this one
+            pass  # rule 56: a Kafka client may mean an earlier delivery while it works on this one, so the lease stays
         elif action == UNTOUCHED:
             self._release(entry, delay_ms, entry.deliveries - 1)
         elif action == AGAIN:
@@ -429,6 +432,7 @@ class QueuePartition:
         self._drop(entry)
 
     def _note(self, offset: int) -> None:
+        """Have the entry of this offset, or its removal, written in this step."""
         if not self.changed:
             self.queue.dirty[self] = None
         self.changed[offset] = None
@@ -469,6 +473,7 @@ class QueuePartition:
         return 0 if self.end_offset is None else max(0, self.end_offset - max(self.read_offset, self.lowest_offset))
 
     def _may_give(self, entry: Entry) -> bool:
+        """Whether an entry can be leased now. In an ordered queue, only the first of a key, and one at a time."""
         if entry.lease is not None or entry.parcel is not None or entry.timer_ms or entry.offset < self.lowest_offset:
             return False
         hashed = entry.key_hash
@@ -501,7 +506,7 @@ class QueuePartition:
         return self.give_next(delivery) or has_ready
 
     def give_ready(self, delivery: Delivery, least_deliveries: int = 0) -> bool:
-        """Lease open records to a call, up to one that has had too few deliveries. Return whether more may be left."""
+        """Lease open records, stopping at one with fewer than `least_deliveries`. Return whether more may be left."""
         ready, most = self._ready, self.queue.info.settings.max_deliveries
         while ready and delivery.jobs_left > 0 and self._coordinator.changes < 2 * STEP_CHANGES:
             entry = self.entries.get(ready[0])

@@ -1,7 +1,11 @@
 """One queue (Kafka's share group) at its coordinator: its topics, waiting workers and unsent dead letters. Pure.
 
 Workers take records as jobs, and settle (acknowledge) them. A "parcel" is a batch of dead letters. A "step" is one
-round of `core`, whose changes are one log write. Rule numbers refer to docs/replication-rules.md.
+round of `core`, whose changes are one log write. A queue "starts in" or "meets" a topic when it first reads it. A
+partition's "cursor" is its next offset to hand out. A call "yields" when it stops waiting early, because partitions
+that it did not ask for have jobs. Dicts with None values are ordered sets.
+
+Rule numbers refer to docs/replication-rules.md.
 """
 
 from collections import deque
@@ -49,7 +53,7 @@ PARCEL_PAUSE_MS = 1_000
 
 Reply: TypeAlias = Callable[[object], bool]
 """Takes an answer or a PenstockError, and returns whether the caller still waited. Only the shell calls it."""
-_SelectionKey: TypeAlias = tuple[tuple[bytes, ...], tuple[TopicPartition, ...]]
+_SelectionKey: TypeAlias = tuple[tuple[bytes, ...], tuple[TopicPartition, ...]]  # whole topics, and single partitions
 
 
 class WorkerCall:
@@ -63,7 +67,7 @@ class WorkerCall:
         self.reply = reply
         self.is_withdrawn = False
         """The caller has left."""
-        self.results: Sequence[int] = ()
+        self.results: Sequence[int] = ()  # a v1.SettlementResult for each settlement
         self.step = 0
         """The number of the step that made its settlements."""
         self.selection: Selection | None = None
@@ -123,17 +127,18 @@ class Queue:
         """Per dead-letter partition, the offset below which all was retried. `operations.retire` adds longer keys."""
         self.listing: tuple[object, list[int]] = None, []
         """The listing that is being read page by page, and its sorted offsets."""
-        self.letter_scans: dict[TopicPartition, tuple[object, dict[int, Any]]] = {}  # the cache of holds.py
-        self.changed_topics: dict[str, None] = {}
-        self.changed_retried: dict[TopicPartition, None] = {}
+        self.letter_scans: dict[TopicPartition, tuple[object, dict[int, Any]]] = {}
+        """Per dead-letter partition, what `holds` has read of it to learn which records a retry still needs."""
+        self.changed_topics: dict[str, None] = {}  # the keys of `topics` to write in this step
+        self.changed_retried: dict[TopicPartition, None] = {}  # likewise of `retried`
         self.reads = ReadPlanner(self.context, self._is_awaited)
         self.workers: dict[str, int] = {}
         """The workers, each with the time of its last call."""
         self._selections: dict[_SelectionKey, Selection] = {}
-        self._selected: dict[QueuePartition, dict[Selection, None]] = {}
-        self._awaited: dict[Selection, None] = {}
-        self._waiting = 0
-        self._sending = 0
+        self._selected: dict[QueuePartition, dict[Selection, None]] = {}  # the selections that include each partition
+        self._awaited: dict[Selection, None] = {}  # the selections with waiting calls
+        self._waiting = 0  # the number of waiting calls
+        self._sending = 0  # the number of parcels being published
         self._refused: dict[Parcel, int] = {}
         """The refused parcels, each with the time of its next attempt."""
         self.dead_letter_error: PenstockError | None = None
@@ -225,6 +230,7 @@ class Queue:
         return (
             bool(topic.config.mirror)
             and queue_topic is not None
+            # A state that was copied from another cluster keeps the source id that it had there.
             and queue_topic.source != self.own_source(topic.topic_id)
         )
 
@@ -406,6 +412,7 @@ class Queue:
         return any(selection.waiting for selection in self._selected.get(partition, ()))
 
     def _is_coming(self, selection: Selection) -> bool:
+        """Whether jobs that exist already may soon be deliverable to a selection, as they are being read."""
         reads, members = self.reads, selection.members
         coming = (*reads.unknown, *reads.stocked, *self.context.offering)
         return any(partition in members and (reads.is_coming(partition) or partition.at_hand) for partition in coming)
@@ -435,7 +442,7 @@ class Queue:
         offering = self.context.offering
         partitions = [partition for partition in offering if partition in selection.members]
         available = sum(partition.at_hand + partition.unread for partition in partitions)
-        jobs_per_call = -(-available // len(selection.waiting))
+        jobs_per_call = -(-available // len(selection.waiting))  # rounded up
         redeliveries, turns = deque(partitions), deque(partitions)
         while selection.waiting and self._coordinator.changes < 2 * STEP_CHANGES:
             call = next(iter(selection.waiting))
@@ -449,7 +456,7 @@ class Queue:
                 break
             self._answer(call, delivery)
             if selection in self._awaited:
-                self._awaited[selection] = self._awaited.pop(selection)
+                self._awaited[selection] = self._awaited.pop(selection)  # moves it behind the other selections
         for partition in partitions:
             if not partition.at_hand:
                 self.context.to_plan[partition] = None

@@ -3,6 +3,9 @@
 A partition is active while workers ask for it. Only active ones have records in memory. The others are "watched" by
 reads that return only the log's start and end. Only a few partitions read their backlog at a time, in turns; a
 partition without a backlog has one small long poll at its leader.
+
+The "cache" is the memory for records that were read, which all queues of the node share. A record is "open" from when
+the queue's cursor passes it until its job is finished. A partition is "full" if no further record may become open.
 """
 
 from collections.abc import Callable, Sequence
@@ -24,7 +27,7 @@ AHEAD_BYTES = 512 * 1024
 QUEUE_AHEAD_BYTES = 8 * 1024 * 1024
 """Above this, a queue reads only for calls that wait."""
 SPARED_BYTES = 1024 * 1024
-"""A queue with waiting calls keeps this much even if the cache is full, or it would split a batch repeatedly."""
+"""A queue with waiting calls may keep this much in a full cache. With less it would parse one batch many times."""
 READY_JOBS = 2_000
 """No content is read again while this many jobs are ready in memory."""
 TAIL_WAIT_MS = 10_000
@@ -47,17 +50,17 @@ class QueueRead(NamedTuple):
     """A read that the coordinator makes at the partition's leader. QueueReadRequest explains the fields."""
 
     partition: QueuePartition
-    generation: int
+    generation: int  # the partition's when the read began; the result is ignored if that has changed
     kind: ReadKind
     offset: int
     last_epoch: int
     max_bytes: int
     wait_ms: int = 0
-    known_start: int = 0
+    known_start: int = 0  # a wait ends when the log's start or end is no longer the known one
     known_end: int = -1
     is_backlog: bool = False
     """Only a backlog read may return a batch that is larger than `max_bytes`, or that expands a lot."""
-    peeks: bool = False
+    peeks: bool = False  # asks for the append time of the first batch
 
 
 class ReadResult(NamedTuple):
@@ -67,7 +70,7 @@ class ReadResult(NamedTuple):
     end_offset: int
     contents: Sequence[JobContent] = ()
     next_offset: int = -1
-    """The log has no other records between the read's offset and this one."""
+    """The log has no other records between the read's offset and this one. -1 if no batch was read."""
     last_epoch: int = NO_EPOCH
     peeked_append_time_ms: int | None = None
     high_watermark: int = 0
@@ -188,11 +191,13 @@ class ReadPlanner:
         return self._begin(self._following(partition, ReadKind.AHEAD, size, 0 if partition.error else TAIL_WAIT_MS))
 
     def _lacks(self, partition: QueuePartition) -> bool:
+        """Whether to read open records again, because their contents are not in the cache."""
         if partition.first_lacking() is None or self._is_reading(partition, ReadKind.AGAIN):
             return False
         return partition.at_hand - len(partition.ahead) < READY_JOBS
 
     def _of_backlog(self, partition: QueuePartition) -> QueueRead | None:
+        """Return a backlog read: of open records that are not in the cache, or else of new ones."""
         if partition in self._failed:
             return None
         if self._lacks(partition) and (offset := partition.first_lacking()) is not None:
@@ -207,6 +212,7 @@ class ReadPlanner:
         return read._replace(is_backlog=True)
 
     def _following(self, partition: QueuePartition, kind: ReadKind, max_bytes: int, wait_ms: int) -> QueueRead:
+        """Return a read that continues where the last one ended."""
         known_end = -1 if partition.end_offset is None else partition.end_offset
         position = partition.read_offset, partition.read_epoch
         known_bounds = partition.log_start_offset, known_end
@@ -247,10 +253,11 @@ class ReadPlanner:
     def _take(self, read: QueueRead, result: ReadResult) -> None:
         partition = read.partition
         if read.kind is ReadKind.WATCH:
+            # The time is that of the next unread record only if no read has moved on since the watch began.
             if read.peeks and read.offset <= partition.read_offset == max(read.offset, result.log_start_offset):
                 partition.next_append_time_ms = result.peeked_append_time_ms
             return
-        if read.is_backlog and result.next_offset < 0:  # an empty read proves nothing
+        if read.is_backlog and result.next_offset < 0:  # it returned no batch: try again at the next tick
             self._failed[partition] = None
             return
         result = self._fitting(read, result)

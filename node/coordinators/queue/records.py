@@ -2,6 +2,9 @@
 
 A record holds absolute values, never differences. So a replay may start at any offset after which the whole state was
 written again, and gives the same result (rule 55 of docs/replication-rules.md).
+
+A partition's "cursor" is the next offset to hand out, and its "floor" the offset of the last purge. An "entry" is the
+state of an open job: one below the cursor that is not finished. A "parcel" is a batch of dead letters.
 """
 
 from collections.abc import Iterator
@@ -15,6 +18,7 @@ from penstock.node.coordinators.queue.queue import Queue, QueueTopic
 from penstock.raft.metadata.image import MetadataImage
 
 _Alike: TypeAlias = tuple[int, bool, bool, int, int, bool, Lease | None, Parcel | None, str]
+"""The state by which entries are grouped in a record, so that it is written once for each group."""
 
 
 def write_changes(queue: Queue, record: pb.QueueLogRecord) -> None:
@@ -46,8 +50,8 @@ def _write_partition(partition: QueuePartition, written: pb.QueueLogPartition) -
         if entry is None:
             gone.append(offset)
         else:
-            past = entry.deliveries, entry.has_expired, entry.is_suspect, entry.due_ms, entry.backoff_ms
-            by_state.setdefault((*past, entry.is_dated, entry.lease, entry.parcel, entry.reason), []).append(entry)
+            history = entry.deliveries, entry.has_expired, entry.is_suspect, entry.due_ms, entry.backoff_ms
+            by_state.setdefault((*history, entry.is_dated, entry.lease, entry.parcel, entry.reason), []).append(entry)
     written.gone.extend(gone)
     is_ordered = partition.queue.info.settings.ordered
     for (
@@ -104,11 +108,11 @@ class StoredPartition:
     cursor_epoch: int = 0
     floor: int = 0
     log_start_offset: int = 0
-    totals: list[int] = field(default_factory=list)
+    totals: list[int] = field(default_factory=list)  # the counters, indexed by `partition.Total`
     entries: dict[int, tuple[int, int, int, SharedEntryState]] = field(default_factory=dict)
     """The open jobs by offset: size, hash of the key, append time, and the rest of their state."""
     again_from: int | None = None
-    """Set if log records about the partition may be lost. Jobs from this offset on may then be open."""
+    """Set if log records about the partition may be lost. The jobs from this offset on are then delivered again."""
 
 
 @dataclass(slots=True)
@@ -118,7 +122,7 @@ class StoredQueue:
     topics: dict[str, QueueTopic] = field(default_factory=dict)
     partitions: dict[TopicPartition, StoredPartition] = field(default_factory=dict)
     """The partitions, including those of topics that were forgotten or deleted."""
-    retried: dict[TopicPartition, int] = field(default_factory=dict)
+    retried: dict[TopicPartition, int] = field(default_factory=dict)  # see Queue.retried
 
 
 RESTATING_RECORDS = 5_000
@@ -184,8 +188,8 @@ def _apply(written: pb.QueueLogPartition, stored: StoredPartition) -> None:
             (group.backoff_ms, group.is_dated),
         )
         hashes = group.key_hashes or [0] * len(group.offsets)
-        for offset, *own in zip(group.offsets, group.sizes, hashes, group.append_times_ms, strict=True):
-            stored.entries[offset] = (own[0], own[1], own[2], state)
+        for offset, *size_hash_time in zip(group.offsets, group.sizes, hashes, group.append_times_ms, strict=True):
+            stored.entries[offset] = (size_hash_time[0], size_hash_time[1], size_hash_time[2], state)
 
 
 LOADED_ENTRIES = 5_000
@@ -195,11 +199,12 @@ LOADED_ENTRIES = 5_000
 def load_queue(queue: Queue, stored: StoredQueue, image: MetadataImage) -> Iterator[None]:
     """Move the replayed state into a new queue, emptying `stored`. Yields periodically, so that other tasks can run.
 
-    Topics that the metadata lacks were deleted. Leases continue (rule 48), and batches of dead letters ("parcels") keep
-    their numbers (rule 54).
+    Topics that the metadata lacks were deleted. Leases continue (rule 48), and parcels keep their numbers
+    (rule 54).
     """
     queue.topics, queue.retried = stored.topics, stored.retried
-    for (topic_id, _), replayed in stored.partitions.items():  # the record with its topic's name may be missing too
+    # After a gap in the log, the record that named a partition's topic may be lost. Take the name from the metadata.
+    for (topic_id, _), replayed in stored.partitions.items():
         if (
             replayed.again_from == LOG_START
             and (topic := image.topics.get(topic_id))

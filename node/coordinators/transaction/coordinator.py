@@ -3,7 +3,10 @@
 Does the I/O for the state machine in `core`: writes records, sends markers to a transaction's participants (partitions
 and groups), gets producer ids, and answers. Its life cycle is in `internal_log.coordinator`. Loop thread only.
 
-Each transaction has its own producer epoch. Older Kafka clients keep one epoch for all; `kept` is the key they send.
+Each transaction has its own producer epoch, so a TransactionKey (producer id and epoch) names it. Older Kafka clients
+keep one epoch for all their transactions; `kept` is the key that they send. If such a client's transaction is aborted
+without its request, the key is `unnoticed`: it is refused until the client aborts too, or renews its epoch. An
+"instance" is one producer that has used a transactional id. "Decided" means that the commit or abort is in the log.
 
 Rule numbers refer to docs/replication-rules.md.
 """
@@ -88,7 +91,8 @@ async def _no_wait(version: int) -> None:
 class TransactionCoordinatorDependencies:
     """What a transaction coordinator needs from its node.
 
-    `new_producer_id` takes a remainder and a number of partitions, and returns an id that has this remainder.
+    `new_producer_id(index, count)` returns an id with `id % count == index`, so that a producer id alone tells which
+    partition of __transactions coordinates it.
     """
 
     node_id: int
@@ -98,7 +102,7 @@ class TransactionCoordinatorDependencies:
     wall: RetentionClock
     expiry_ms: int = EXPIRY_MS
     """A transactional id that is not used for this time is forgotten."""
-    last_epoch: int = LAST_EPOCH
+    last_epoch: int = LAST_EPOCH  # after this producer epoch, a transactional id gets a new producer id
     await_metadata: Callable[[int], Awaitable[object]] = _no_wait
     """Returns when the node's metadata has this version. Raises TimeoutError."""
     max_timeout_ms: int = MAX_TRANSACTION_TIMEOUT_MS
@@ -112,7 +116,7 @@ class TransactionCoordinatorDependencies:
 
 
 _FINAL_REASONS = frozenset({Reason.PRODUCER_FENCED, Reason.UNKNOWN_TRANSACTIONAL_ID, Reason.TRANSACTION_ABORTED})
-_NONE = TransactionKey(-1, -1)
+_NONE = TransactionKey(-1, -1)  # names no transaction
 Found = TypeVar("Found")
 
 
@@ -128,7 +132,7 @@ class TransactionCoordinator(BaseCoordinator):
         self._transitions: TransactionStateTransitions
         self._table = TransactionStateTable()
         self._log: TransactionLogWriter | None = None
-        self._partitions = 0
+        self._partitions = 0  # the number of partitions of __transactions
         self._actions: deque[Action] = deque()
         self._is_acting = False
         self._expire_ms = 0
@@ -181,11 +185,11 @@ class TransactionCoordinator(BaseCoordinator):
     async def take_over(
         self, transactional_id: str, request: InitProducerEvent, present: TransactionKey | None = None
     ) -> TransactionKey:
-        """Initialize a Kafka producer, which cannot say which earlier instances it knows. It replaces the current one.
+        """Initialize a Kafka producer. Unlike Penstock's own clients, it replaces the current instance unconditionally.
 
-        `present` is the client's last producer id and epoch, if it continues (KIP-360). The instance id is then derived
-        from them, so that a repeated request gets the same answer. Raises PRODUCER_FENCED if there was another instance
-        since.
+        `present` is the client's last producer id and epoch, if it only renews its epoch (KIP-360). The instance id is
+        then derived from them, so that a repeated request gets the same answer. Raises PRODUCER_FENCED if there was
+        another instance since.
         """
         messages.check_transactional_id(transactional_id)
         self._check_active()
@@ -288,8 +292,8 @@ class TransactionCoordinator(BaseCoordinator):
         """Raise TRANSACTION_ENDING if the client must mean the next transaction, and not the decided one.
 
         That is so if it asks for the opposite outcome, or if the decided one belongs to the producer that it replaced.
-        Only a former coordinator may know that the decided one has ended everywhere, since that is written with the
-        next record.
+        The client can be ahead of this state after a failover: the former coordinator may have told it that the
+        decided one has ended everywhere, which is written to the log only with the next record.
         """
         state = self._find(transactional_id)
         if state.is_decided and (state.taken or (state.state is TransactionPhase.COMMITTING) is not committed):
@@ -415,7 +419,7 @@ class TransactionCoordinator(BaseCoordinator):
         return topic is not None and participant.partition < len(topic.partitions)
 
     def _is_deleted(self, participant: Participant) -> bool:
-        """Return whether a participant's topic is gone (rule 41). This node's metadata postdates its registration."""
+        """Return whether a participant's topic is gone (rule 41). Our metadata is newer than its registration."""
         return not isinstance(participant, TransactionGroupParticipant) and (
             participant.topic_id not in self._dependencies.image().topics
         )

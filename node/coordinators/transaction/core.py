@@ -1,7 +1,9 @@
 """The state machine of all transactional ids in one partition of __transactions. It does no I/O.
 
 Each event returns actions, which `coordinator` carries out in order. A transaction's participants are its partitions
-and groups. One "shows the end" once it has stored the transaction's marker. Invariants:
+and groups. One "shows the end" once it has stored the transaction's marker. A transaction is "decided" when its
+commit or abort is in the log, and has "ended" when all participants show it. A "ticket" is the caller's handle for a
+request, which comes back with the reply. Invariants:
 
 - One record of an id is under way at a time. What arrives meanwhile waits, and is decided on the committed state.
 - Participants are told of a decision only after it is committed (rule 35), and until all of them show it.
@@ -162,11 +164,11 @@ class _TransactionalIdActivity:
     """Exists while the transaction is decided and has not ended."""
     proving: list[_PendingTransactionRequest] = field(default_factory=list)
     """The requests that had arrived when the current record was built."""
-    new_producer_id: int | None = None
+    new_producer_id: int | None = None  # allocated, and not used in a record yet
     is_writing: bool = False
     is_drawing: bool = False
     """Whether a new producer id is being allocated."""
-    is_end_unwritten: bool = False
+    is_end_unwritten: bool = False  # the transaction has ended, and only the table shows that, not yet the log
 
     @property
     def is_idle(self) -> bool:
@@ -192,7 +194,7 @@ class TransactionCoordinatorCore:
         self._is_deleted = is_deleted
         self._most_ids = most_ids
         self._active: dict[str, _TransactionalIdActivity] = {}
-        self._requests = 0
+        self._requests = 0  # the number of waiting requests of all ids
         self._largest = (0, "", 0)
         """The recent transaction with the most participants: their number, its id, and until when it counts."""
 
@@ -267,6 +269,7 @@ class TransactionCoordinatorCore:
         return step.answer if isinstance(step, AnswerNeedingLeadershipProof) and one.is_proven else step
 
     def _keep(self, activity: _TransactionalIdActivity, waiting: list[_PendingTransactionRequest]) -> None:
+        """Replace the waiting requests of an id, and update the count of all requests."""
         self._requests += len(waiting) - len(activity.waiting)
         activity.waiting = waiting
 
@@ -286,10 +289,8 @@ class TransactionCoordinatorCore:
         state, is_changed, is_needed = committed_state, False, activity.is_end_unwritten
         activity.proving = activity.waiting[:]
         for one in activity.waiting:
-            if (
-                isinstance(one.request, ExpireTransactionalIdEvent) and len(activity.waiting) > 1
-            ):  # the id is in use again
-                continue
+            if isinstance(one.request, ExpireTransactionalIdEvent) and len(activity.waiting) > 1:
+                continue  # the id is in use again
             if is_changed and not isinstance(one.request, AddParticipantEvent):
                 continue
             step = self._decide(state, one, activity)
@@ -366,6 +367,7 @@ class TransactionCoordinatorCore:
     def _tell(
         self, transactional_id: str, activity: _TransactionalIdActivity, markers: TransactionMarkerSender, now_ms: int
     ) -> list[Action]:
+        """Send the markers that are due, or end the transaction if all participants have theirs."""
         actions: list[Action] = [*markers.due(now_ms)]
         state = self._table.get(transactional_id)
         if markers.missing or state is None:
@@ -460,11 +462,12 @@ class TransactionCoordinatorCore:
     def make_room(self, wall_ms: int, keep_ms: int, now_ms: int) -> list[Action]:
         """If there are too many ids, forget those that were unused longest, but none that was used within `keep_ms`.
 
-        One call looks at no more than EXPIRED_AT_ONCE ids. Those that a wrong clock has stamped are skipped.
+        One call looks at no more than EXPIRED_AT_ONCE ids. It stops at the first that was used within `keep_ms`, but
+        skips those whose time of use lies in the future, which a wrong clock has set.
         """
         before_ms = wall_ms - keep_ms
-        due = takewhile(lambda one: not before_ms < one[1].updated_ms <= wall_ms, self._table.dispensable())
-        old = (name for name, state in due if state.updated_ms <= before_ms)
+        oldest = takewhile(lambda one: not before_ms < one[1].updated_ms <= wall_ms, self._table.dispensable())
+        old = (name for name, state in oldest if state.updated_ms <= before_ms)
         evicted = list(islice(old, min(EXPIRED_AT_ONCE, excess(len(self._table), self._most_ids))))
         idle = [name for name in evicted if name not in self._active]  # the others are being forgotten, or used again
         return [

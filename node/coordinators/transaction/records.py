@@ -1,6 +1,9 @@
 """The records of the internal topic __transactions (internal/v1/transactions.proto), and their replay. Pure.
 
 Equal keys have equal bytes, because compaction compares the bytes. A record without a value is a tombstone.
+
+TransactionMetadata explains the fields. Each transaction has its own producer epoch. An "instance" is one producer
+that has used a transactional id; `takeovers` counts them.
 """
 
 from collections import OrderedDict
@@ -144,7 +147,7 @@ class TransactionStateTable:
         """The transactional id of each producer id that is in use, or that a decision has named as the next one."""
         self._committed_since: dict[str, int] = {}
         self._dispensable: OrderedDict[str, TransactionMetadata] = OrderedDict()
-        """The ids that may be dropped early, oldest first. A plain dict would rescan the gaps at its front."""
+        """The ids that may be dropped early, oldest first. Finding a plain dict's first key is slow after deletes."""
 
     def __len__(self) -> int:
         return len(self._states)
@@ -177,7 +180,10 @@ class TransactionStateTable:
         return self._committed_since.get(transactional_id, 0)
 
     def _follow(self, transactional_id: str, previous: TransactionMetadata | None, state: TransactionMetadata) -> None:
-        """Note how the former transaction has ended. Compaction may have removed the record that said it."""
+        """Update `committed_since`: the run of committed transactions starts anew after an abort or a skipped epoch.
+
+        An epoch is skipped if compaction has removed its records, so that its outcome is not known.
+        """
         if previous is not None and previous.transaction == state.transaction:
             return
         is_next = previous is not None and previous.following == state.transaction and state.producer_epoch > 0

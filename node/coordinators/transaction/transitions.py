@@ -3,6 +3,11 @@
 A request is decided on the committed state alone. If it changes the state, it is evaluated again once the change is
 committed, and only then answered. So nothing is reported before it is committed (rules 32, 35), and a request that
 comes again is answered like the first one. Rule numbers refer to docs/replication-rules.md.
+
+Each transaction has its own producer epoch. It is "decided" when its commit or abort is in the log, and has "ended"
+when all its participants (partitions and groups) have their markers. An "instance" is one producer that uses the id,
+and a "takeover" its replacement by another. Older Kafka clients send one epoch for all transactions: `kept` has it,
+or `unnoticed` after an abort that the client does not know of yet. TransactionMetadata explains the other fields.
 """
 
 from collections.abc import Callable
@@ -39,7 +44,7 @@ from penstock.protocol.reasons import Reason
 class EndTransactionResult(NamedTuple):
     """The answer that a transaction has ended as requested. `visible`: all its participants have their markers."""
 
-    following: TransactionKey
+    following: TransactionKey  # the producer id and epoch of the client's next transaction
     visible: bool
 
 
@@ -177,7 +182,9 @@ class TransactionStateTransitions:
             kept=None,
             unnoticed=None,
         )
-        if not self._is_own(state.producer_id):  # only at a takeover, after which nobody repeats an end (rule 15)
+        # Another cluster may use this producer id too, so replace it. That is done only at a takeover, after which no
+        # client repeats a commit or an abort under the old id (rule 15).
+        if not self._is_own(state.producer_id):
             if new_id is None:
                 return TransactionWaitReason.PRODUCER_ID
             successor = successor._replace(next_producer_id=new_id)
@@ -215,6 +222,7 @@ class TransactionStateTransitions:
         return TransactionStateChange(joined)
 
     def _finish(self, state: TransactionMetadata, request: EndTransactionEvent, new_id: int | None) -> Step:
+        """Handle the producer's commit or abort, which may be a repetition for the previous transaction."""
         if request.transaction == state.transaction:
             if state.is_decided:  # the first decision stands (rule 35)
                 return TransactionWaitReason.END
@@ -238,7 +246,7 @@ class TransactionStateTransitions:
     def _finished(
         self, state: TransactionMetadata, request: EndTransactionEvent, new_id: int | None
     ) -> TransactionStateChange | TransactionWaitReason:
-        """Decide as the client asks. Too many participants cause an abort; those not stored ask for the outcome."""
+        """Decide as the client asks, or abort if there are too many participants. Those left out poll the outcome."""
         participants = state.participants | request.participants
         decision, cause = TransactionPhase.COMMITTING if request.committed else TransactionPhase.ABORTING, ""
         if len(participants) > self._most_participants:
@@ -270,7 +278,8 @@ class TransactionStateTransitions:
     ) -> TransactionStateChange | TransactionWaitReason:
         """Decide an open transaction. In the last epoch the decision names the next producer id.
 
-        `cause` explains an abort that the client did not ask for. A client that keeps its epoch would not notice it.
+        `cause` explains an abort that the client did not ask for. A client that keeps its epoch would go on unaware in
+        the next transaction, so its key moves from `kept` to `unnoticed`.
         """
         state = state._replace(kept=None, unnoticed=state.kept) if cause else state._replace(unnoticed=None)
         if state.producer_epoch < self._last_epoch:

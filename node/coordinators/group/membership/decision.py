@@ -3,6 +3,9 @@
 One change contains everything that can be done now. A decision must stay valid while its outcome is unknown. That
 holds, because the removal of a member is final, a released partition stays released, and both refuse commits. So a
 repeated decision, or an old one that arrives late, does no harm.
+
+As in KIP-848, a member's "target" is the partitions that it should have. It "owns" a partition from the grant until
+it has released it; only then can another member get it. A change takes effect when the controller has committed it.
 """
 
 from collections.abc import Container, Mapping
@@ -31,7 +34,7 @@ class RebalanceInputs:
     """New subscriptions of members."""
     committing: Container[GroupPartition]
     """The partitions with commits in flight (rule 31 of docs/replication-rules.md)."""
-    catalog: SubscribableTopics
+    catalog: SubscribableTopics  # the topics that groups may read
     former_names: Mapping[bytes, str]
     """The topic names of the previous catalog, used for topics that were deleted."""
     topics_changed: bool
@@ -47,7 +50,7 @@ class RebalanceDecision:
     facts: RebalanceInputs
     members: dict[str, GroupMemberInfo]
     generation: int
-    assignor: int
+    assignor: int  # v1.Assignor
     removed: list[str] = field(default_factory=list)
     causes: list[str] = field(default_factory=list)
     """Why there is a new generation. Without a cause there is none."""
@@ -109,6 +112,7 @@ def _remove_members(decision: RebalanceDecision) -> dict[str, GroupMemberInfo]:
         decision.removed.append(member_id)
     joining_instances = {request.member.instance_id for request in facts.joins.values()}
     for member_id, member in removed_members.items():
+        # A static member that is replaced at once causes no reassignment: see `_add_members`.
         if not member.instance_id or member.instance_id not in joining_instances:
             removal = facts.sessions[member_id].removal
             decision.causes.append(f"{describe_member(member)} {removal.cause if removal else 'is gone'}")
@@ -158,8 +162,8 @@ def _subscription_differs(former: GroupMemberInfo, member: GroupMemberInfo) -> b
 def _take_released(decision: RebalanceDecision) -> None:
     """Take partitions from members that released them (rule 21), unless a commit is in flight (rule 31).
 
-    Also takes partitions of deleted topics, and revoked partitions of static members that are restarting: those read
-    nothing.
+    Also takes partitions of deleted topics, and revoked partitions of static members that are restarting, since such
+    a member reads nothing.
     """
     facts = decision.facts
     for member_id, member in list(decision.members.items()):
@@ -168,15 +172,17 @@ def _take_released(decision: RebalanceDecision) -> None:
         is_restarting = session is not None and session.returning
         given_up = {
             partition
-            for partition, granted in member.owned.items()
-            if released.get(partition) == granted
+            for partition, grant_generation in member.owned.items()
+            if released.get(partition) == grant_generation
             or partition.topic_id not in facts.catalog.counts
             or (is_restarting and partition not in member.target)
         }
         blocked = {partition for partition in given_up if partition in facts.committing}
         decision.blocked |= blocked
         if len(blocked) < len(given_up):
-            kept = {p: granted for p, granted in member.owned.items() if p not in given_up or p in blocked}
+            kept = {
+                p: grant_generation for p, grant_generation in member.owned.items() if p not in given_up or p in blocked
+            }
             decision.members[member_id] = replace(member, owned=kept)
 
 

@@ -77,7 +77,7 @@ class GroupChangeSender:
         self._dependencies = dependencies
         self._cores = cores
         self._perform = perform
-        self._scheduled: dict[str, None] = {}
+        self._scheduled: dict[str, None] = {}  # an ordered set of the groups to ask for a change
         self._due = asyncio.Event()
         self._at_limit: dict[str, str] = {}
         """The groups whose last change was refused because of a limit, each with the message that was logged."""
@@ -116,6 +116,7 @@ class GroupChangeSender:
         while self._scheduled and len(proposals) < CHANGES_PER_REQUEST and size < BYTES_PER_REQUEST:
             group_id = next(iter(self._scheduled))
             if (core := self._cores.get(group_id)) is not None:
+                # Lets other tasks run between costly decisions.
                 await self._dependencies.pace.admit(core.decision_items)
             del self._scheduled[group_id]
             core = self._cores.get(group_id)
@@ -168,7 +169,7 @@ class GroupMembershipManager:
         """The members' streams. Those of Kafka's clients are opened and closed by the Kafka listener."""
         self._cores: dict[str, ConsumerGroupCore] = {}
         """The cores by group id. Each group with members has one; other groups get one on their next event."""
-        self._due = GroupDeadlineHeap()
+        self._due = GroupDeadlineHeap()  # when each group's next timer is due
         self._wake = asyncio.Event()
         self._assignment_turns = asyncio.Semaphore(TURN_ASSIGNMENTS)
         self._ticked_ms = dependencies.now_ms()
@@ -483,6 +484,7 @@ class GroupMembershipManager:
         return self._cores.get(group_id) or self._add_core(self._group(group_id))
 
     def _check_name(self, group_id: str) -> None:
+        """Refuse a new group that has the name of a queue."""
         if group_id in self._dependencies.image().queues and group_id not in self._cores:
             raise PenstockError(Reason.INVALID_GROUP_ID, name_of_queue(group_id))
 
@@ -501,8 +503,8 @@ class GroupMembershipManager:
             self._due.forget(core.group_id)
 
     async def wait_for_change(self, timeout_s: float) -> None:
-        """Wait for a change or the timeout."""
-        event = asyncio.Event()  # an event of its own, since it may stay set after the timeout
+        """Wait until the metadata changes, a commit ends, a group's change fails, or the timeout is over."""
+        event = asyncio.Event()  # one for each waiter, since the timeout may leave it set
         self._waiting[event] = None
         try:
             await wait_with_timeout(event, timeout_s)
@@ -548,6 +550,7 @@ class GroupMembershipManager:
             await wait_with_timeout(self._wake, wait_ms / 1000)
 
     def _check_pause(self, now_ms: int) -> None:
+        """Extend all sessions by the time in which this node took no heartbeats: it was blocked or did not serve."""
         pause_ms = now_ms - self._ticked_ms - TICK_MS
         self._ticked_ms, extension_ms, self._not_serving_ms = now_ms, self._not_serving_ms, 0
         if pause_ms > PAUSE_MS:
@@ -556,4 +559,4 @@ class GroupMembershipManager:
                 self._dependencies.pauses.tell(pause_ms)
         if extension_ms:
             for core in self._cores.values():
-                core.on_pause(extension_ms)  # its entry among the due times comes too early now, which does no harm
+                core.on_pause(extension_ms)  # `_due` keeps the old, earlier time: an early check does no harm

@@ -1,8 +1,10 @@
 """Stores how far each partition has been mirrored from another cluster. Loop thread only.
 
-The states are in __offsets, at the coordinator of the group name MIRRORS_KEY. Invariants: the mirror's fencing token is
-checked and an update is merged when its batch is built, and therefore in log order. Every answer to an update follows a
-committed write, so a coordinator that was replaced cannot answer.
+The states are in __offsets, at the coordinator of the group name MIRRORS_KEY. A mirror process sends updates, which are
+merged into the stored states. Each has a token, which must match that of the topic; this keeps a replaced mirror out.
+
+Invariants: an update is checked and merged when its batch is built, and therefore in log order. Every answer to an
+update follows a committed write, so a coordinator that was replaced cannot answer.
 """
 
 import asyncio
@@ -81,7 +83,7 @@ def _check(update: pb.MirrorStateUpdate, topics: Mapping[bytes, TopicInfo]) -> N
     if (error := partition_error(update.topic_id, update.partition, topics)) is not None:
         raise error
     check_token(topics[update.topic_id], update.token)
-    for name in ("problem", "left_out"):
+    for name in ("problem", "left_out"):  # the two free texts in a mirror's report
         if (size := len(getattr(update.state.progress, name))) > MAX_MIRROR_PROBLEM:
             text = f"{name} has {size} characters, the limit is {MAX_MIRROR_PROBLEM}"
             raise PenstockError(Reason.INVALID_ARGUMENT, text)
@@ -117,7 +119,7 @@ class _MirrorStateDeletion:
 
 
 class MirrorStateManager:
-    """Manages the mirror states in one partition of __offsets. `states` is the table's; `now_ms` is wall time."""
+    """Manages the mirror states in one partition of __offsets. `states` is a live view; `now_ms` is wall time."""
 
     def __init__(
         self, states: States, log: OffsetsLogWriter, image: Callable[[], MetadataImage], now_ms: Callable[[], int]
@@ -126,7 +128,7 @@ class MirrorStateManager:
         self._log = log
         self._image = image
         self._now_ms = now_ms
-        self._has_written = False
+        self._has_written = False  # if so, states may be on their way to the log while `_states` is empty
         self._delete(states)  # a former coordinator may have failed before it deleted obsolete states
 
     async def update(self, updates: Sequence[pb.MirrorStateUpdate], timeout_s: float) -> list[pb.MirrorStateResult]:
@@ -149,7 +151,7 @@ class MirrorStateManager:
         return mirror_status(topic, states, self._now_ms(), with_partitions=with_partitions)
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
-        """Delete the states of topics that were promoted or deleted, also those that are being written."""
+        """Delete the states of topics that were deleted or promoted (no longer mirrored), even if not committed yet."""
         if new.topics is not old.topics and (self._states or self._has_written):
             self._delete(topic_id for topic_id, topic in old.topics.items() if topic.config.mirror)
 

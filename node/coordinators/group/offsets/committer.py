@@ -1,7 +1,9 @@
 """Handles offset commits at one group coordinator: checks them, appends them to __offsets in order, and answers.
 
-Invariants: a partition counts as in flight from the membership check until the outcome of the commit is known (rule
-31). Commits of one group are appended in the order in which they arrived. Loop thread only.
+Invariants: a partition counts as "in flight" from the membership check until the outcome of the commit is known, and
+cannot move to another member meanwhile (rule 31). Commits of one group are appended in the order in which they arrived.
+An offset is "settled" once it has a result. Unlike Kafka, the coordinator may ask a partition's leader for the high
+watermark (its "end"), and refuse offsets above it. Loop thread only.
 
 Rule numbers refer to docs/replication-rules.md.
 """
@@ -36,7 +38,7 @@ PART_METADATA_BYTES = 512 * 1024
 WAITING_CALLS = 10_000
 """The maximum number of unanswered commit requests. Further requests are refused."""
 ASK_TIMEOUT_S = 1.0
-"""If a leader does not answer within this time, the commit is accepted without the check."""
+"""If a leader does not tell its high watermark within this time, the commit is accepted (but see `needs_end`)."""
 SILENT_MS = 5_000
 """A partition whose leader did not answer is not asked about again for this long."""
 REMEMBERED_LOG_ENDS = 100_000
@@ -278,7 +280,7 @@ class OffsetCommitHandler:
             raise PenstockError(
                 Reason.OVERLOADED, f"{WAITING_CALLS} commits are already waiting for an answer; try again later"
             )
-        if len(self._calls) >= 2 * WAITING_CALLS:
+        if len(self._calls) >= 2 * WAITING_CALLS:  # answered requests pile up behind an unanswered one
             self._calls = deque(waiting for waiting in self._calls if not waiting[1].answer.done())
         call = new_call()
         self._admit(call, request, beside_members=beside_members)
@@ -320,7 +322,7 @@ class OffsetCommitHandler:
             self._submit(call)
 
     def _possibly_above_end(self, call: PendingOffsetCommit) -> dict[int, GroupPartition]:
-        """Return the offsets that may lie above the log end and must not, as far as this node knows."""
+        """Return the offsets, by index, that are above the known high watermark, so that the leader must be asked."""
         if call.may_be_beyond_end:
             return {}
         known = self._ends.known

@@ -3,10 +3,11 @@
 Offsets are first "staged": stored, but not visible. When their transaction ends they are "settled": committed or
 dropped. The decisions are in `staging_rules`. Invariants:
 
-- A partition counts as in flight from the check of its offset until the end of the transaction is committed, also for a
-  coordinator that finds the offset staged when it loads (rule 31 of docs/replication-rules.md).
-- A request is answered when its staged offsets are committed in the log, and the transaction's coordinator has
-  registered the group, or the producer will name the group when it ends the transaction (rule 33).
+- A partition counts as "in flight", and so cannot move to another member, from the check of its offset until the end of
+  the transaction is committed. A new coordinator restores that from the log (rule 31 of docs/replication-rules.md).
+- A request is answered when its staged offsets are committed in the log, and the transaction's coordinator knows of the
+  group or will (rule 33). Either this coordinator registers the group there, in place of Kafka's AddOffsetsToTxn, or
+  the producer lists the group when it ends the transaction (`is_named`).
 
 Loop thread only.
 """
@@ -187,7 +188,8 @@ class TransactionEndWrite:
     def build(self, offsets: GroupOffsetsView) -> Sequence[OffsetsRecord]:
         """Return the next plain commits, if the transaction is committed, and at last its end record (rule 39)."""
         entry = offsets.staged(self._group_txn.group_id, self._group_txn.transaction.producer_id)
-        settled = self._part.settled if entry is self._staged else None  # else a late request has staged something
+        # If a late request has changed the entry since the last batch, begin again with its first offset.
+        settled = self._part.settled if entry is self._staged else None
         self._staged = entry
         try:
             self._part = self._next_part(offsets, settled or 0)
@@ -206,6 +208,7 @@ class TransactionEndWrite:
         return False
 
     def _freed(self) -> Sequence[GroupPartition]:
+        """Return the partitions that are no longer in flight. There are none if the log showed the end already."""
         if self._staged is None or not self._part.records:
             return ()
         return [partition for partition, _ in self._staged.offsets]
@@ -308,6 +311,7 @@ class TransactionalOffsetManager:
     # ---- questions to the transactions' coordinators
 
     def _inquire(self, group_txn: OpenGroupTransaction, *, is_named: bool = False) -> None:
+        """Track a transaction, and register the group with its coordinator if that is needed now."""
         if self._open.began(group_txn, monotonic_ms(), is_named=is_named):
             self._ask(group_txn)
 

@@ -1,7 +1,8 @@
 """Decides the fate of offsets that a transaction has staged (committed provisionally) in a group (rules 37, 39). Pure.
 
 The decisions depend only on the group's log, so every coordinator of the group makes the same ones. An ended
-transaction leaves a "fence" there: a record that makes the group refuse its late offsets.
+transaction leaves a "fence" there: a record that makes the group refuse its late offsets. Each transaction has its own
+producer epoch. To "settle" staged offsets is to turn them into plain commits, or to drop them after an abort.
 
 Rule numbers refer to docs/replication-rules.md.
 """
@@ -250,7 +251,7 @@ class GroupTransactionTracker:
         self._polls.pop(group_txn, None)
 
     def forget_all_but(self, is_open: Callable[[OpenGroupTransaction], bool]) -> None:
-        """Forget transactions of which nothing was staged in the end."""
+        """Forget the transactions that are not open here, such as those whose offsets were all refused."""
         for group_txn in [group_txn for group_txn in self._polls if not is_open(group_txn)]:
             del self._polls[group_txn]
 
@@ -269,21 +270,20 @@ class GroupTransactionTracker:
         staged: Iterable[tuple[OpenGroupTransaction, StagedTransactionOffsets]],
         removals: Callable[[str], Mapping[str, str]],
     ) -> list[tuple[OpenGroupTransaction, str]]:
-        """Return the transactions whose members are being removed, and the cause, once (rule 42).
+        """Return the transactions to abort, with the cause: their offsets hold up a member's removal (rule 42).
 
-        `removals` has the members of a group that are being removed, each with a phrase that gives the reason after its
-        name.
+        Each is returned once between two polls. `removals` returns the members of a group that are being removed, each
+        with a cause such as "was silent for 10 s".
         """
         aborts, removals_by_group = [], dict[str, Mapping[str, str]]()
         for group_txn, entry in staged:
-            if (
-                group_txn.group_id not in removals_by_group
-            ):  # asked for once, because a group can have thousands of members
+            # Ask once for each group, because it can have thousands of members.
+            if group_txn.group_id not in removals_by_group:
                 removals_by_group[group_txn.group_id] = removals(group_txn.group_id)
             removed = removals_by_group[group_txn.group_id]
             poll = self._polls.get(group_txn)
             if not removed or poll is None or not poll.is_known or poll.is_aborting:
-                continue  # unacknowledged offsets block nobody for long
+                continue  # nobody is being removed, or the transaction is not registered yet, or is being aborted
             removed_member = next(
                 (commit.member_id for _, commit in entry.offsets if commit.member_id in removed), None
             )
