@@ -1,6 +1,7 @@
 """Connects the two gRPC servers of a node with their services: one for clients, one for other nodes.
 
-Contains no other logic.
+Contains no other logic. `peer` is the server for other nodes. A call's "addressee" is the node and cluster that its
+caller means to reach; a call that arrives elsewhere is refused or forwarded. "Figures" are the console's statistics.
 """
 
 import contextlib
@@ -75,7 +76,7 @@ class GrpcServers:
         )
         addressee = PeerTargetCheckInterceptor(lambda: parts.raft.addressee(parts.config.node_id))
         self.peer = parts.platform.server((*peer_checks(parts.config.peer_tls), addressee), AT_PEER_LISTENER)
-        self._peer_services = at_both_paths(self.peer)
+        self._peer_services = at_both_paths(self.peer)  # adds each service with and without the peers' path prefix
         self.client = parts.platform.server(interceptors, options_for_clients(parts.config.limits))
         self._share_budget()
         reader = MetadataReader(parts.view, parts.has_served, parts.raft.barrier, parts.locator.check_serving)
@@ -94,6 +95,7 @@ class GrpcServers:
         parts.queues.add_service(self.client, reader, parts.quotas)
 
     def _runs(self, node_id: int) -> bool:
+        """Whether the probes between the nodes show that a node is running."""
         return node_id in self._parts.links.table.running(monotonic_ms())
 
     def _share_budget(self) -> None:
@@ -102,7 +104,7 @@ class GrpcServers:
         if not (isinstance(self.client, LoopServer) and isinstance(self.peer, LoopServer)):
             return
         memory = CallMemory(max(limits.produce_node_bytes, LEAST_REQUEST_BYTES), limits.response_node_bytes)
-        is_open = not parts.access.authorizer.enforces
+        is_open = not parts.access.authorizer.enforces  # then each connection counts as authenticated
         self.client.admit_by(Admission(parts.budget, lambda _: is_open, memory, MAX_CALLS + 2 * limits.subscribers))
         peer_budget = NodeBudget()  # other nodes never wait behind clients
         self.peer.admit_by(Admission(peer_budget, partial(is_node, parts.config.peer_tls)))
@@ -130,6 +132,7 @@ class GrpcServers:
             lambda: parts.view.image,
             self._check_not_stopping,
             parts.compact_store,
+            # Returns why this node must not go down for the compaction now.
             lambda: parts.controller.restarts.objections([node_id], renew=True, controller=parts.raft.leader),
         )
         service = ClusterService(
@@ -168,6 +171,7 @@ class GrpcServers:
         backup = BackupService(parts.locator, reader, restorer, parts.node_health.restores, parts.tiers)
         server.add_generic_rpc_handlers((producer.handler(), parts.consumer.handler(), backup.handler(), groups))
         parts.health.register(server)
+        # The handlers for calls that another node passes on because this node is their addressee.
         of_leaders: dict[str, Behavior] = {
             "ListOffsets": parts.consumer.list_offsets,
             "TrimPartitions": topics.TrimPartitions,

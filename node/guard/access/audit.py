@@ -49,7 +49,7 @@ class AuditLog:
         self._wall_ms = wall_ms
         self._file = self._open()
         self._recent_refusals: dict[tuple[object, ...], tuple[int, int]] = {}  # refusal -> first time, count
-        self._unknown = (0, 0)  # start of the period, and distinct refusals in it
+        self._unknown = (0, 0)  # for MAX_UNKNOWN: when the period began, and how many distinct refusals it has had
         self._failed = False
 
     def _open(self) -> IO[bytes]:
@@ -81,6 +81,7 @@ class AuditLog:
         self._refusal(key)
 
     def _refusal(self, key: tuple[object, ...]) -> None:
+        """Log or count a refusal. `key` is user, host, call, and the missing permission or why the login failed."""
         now_ms = self._wall_ms()
         since_ms, count = self._recent_refusals.get(key, (0, 0))
         if since_ms <= now_ms < since_ms + REPEATED_MS:
@@ -168,7 +169,10 @@ def audited(
 
 
 def note_settings(old: Mapping[str, object], new: Mapping[str, object], **whose: str | None) -> None:
-    """Add settings to the current call's audit line. Pass only validated ones: others may be secrets."""
+    """Add settings to the current call's audit line. Pass only validated ones: others may be secrets.
+
+    `whose` names what they belong to, and becomes fields of each entry.
+    """
     if (settings := _SETTINGS.get()) is not None:
         named = {kind: name for kind, name in whose.items() if name is not None}
         for name, value in new.items():

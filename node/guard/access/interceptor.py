@@ -38,7 +38,7 @@ class CredentialLease:
         """`ends_s` is the expiry by the event loop's clock, or None if there is none."""
         self.identity = identity
         self.told = {"stream": "ended"}
-        """Metadata of the error. The stream may add how far it got."""
+        """Metadata of the error that ends the stream. Its handler may add how far the stream got."""
         self._ends_s = ends_s
         self._limit: asyncio.Timeout | None = None
         self._why = "the token has expired"
@@ -124,7 +124,7 @@ class AuthenticationInterceptor(grpc.aio.ServerInterceptor):
     """
 
     def __init__(self, guard: AccessGuard, subject_of: Callable[[Mapping[str, Iterable[bytes]]], str | None]) -> None:
-        """`subject_of`: see tls/subject.subject_of_call."""
+        """`subject_of` returns the subject of the client's certificate from a call's auth context, or None."""
         self._guard = guard
         self._subject_of = subject_of
 
@@ -146,7 +146,7 @@ class AuthenticationInterceptor(grpc.aio.ServerInterceptor):
         )
         identity = await self._guard.identify(credentials, name, admits_everybody=rule.for_everybody)
         if identity.is_known or not rule.for_everybody:
-            authenticate(context)
+            authenticate(context)  # from now on, the connection's limits are those of an authenticated one
         PERMISSIONS.set(self._guard.permissions(identity, name))
 
 

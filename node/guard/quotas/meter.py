@@ -1,6 +1,8 @@
 """Meters what clients use of their quotas, and computes how long they must pause. Loop thread only.
 
 Without quotas, and while no operator is measuring usage (see `usage`), this costs only a look at two empty tables.
+
+A `key` is the name of a quota, such as `producer_byte_rate`. A measurement lists what each client (`caller`) has used.
 """
 
 import types
@@ -36,11 +38,12 @@ class QuotaManager:
     def __init__(self, table: Callable[[], QuotaTable], now_s: Callable[[], float] = loop_s) -> None:
         self.table = table
         self.now_s = now_s
-        self.accounts = QuotaAccounts()
+        self.accounts = QuotaAccounts()  # how much of each quota is used up
         self.measures: tuple[UsageMeasurement, ...] = ()
         """The usage measurements that are running."""
         self.connected: set[ListedClientConnection] = set()
         """The open connections, whose clients are listed even while they use nothing."""
+        # The table last seen, and its quotas by address.
         self._addresses: tuple[QuotaTable, Mapping[str, Limits]] = {}, {}
 
     def of_address(self, ip: str) -> Limits:
@@ -51,7 +54,7 @@ class QuotaManager:
         return rules_of_address(self._addresses[1], ip)
 
     def meter(self, user: str, client_id: str, caller: MeteredCaller | None = None) -> "QuotaMeter":
-        """Return the meter of a client. `caller`: None if it is not to be listed."""
+        """Return the meter of a client. Without `caller`, measurements do not list it."""
         return QuotaMeter(self, user, client_id, caller)
 
     @contextmanager

@@ -81,8 +81,8 @@ CALLS = "/api/"
 LARGE_CALLS = dict.fromkeys(("Publish", "ReadRecords", "MeasureTopics"), MAX_BODY_BYTES) | {"PurgeQueue": 4 << 20}
 """The only calls that may have a large body, and its maximum size in bytes.
 
-Such a body holds a record, the spans of all partitions of a topic, the names of many topics, or an offset and a topic
-name for each partition of a queue.
+Such a body holds a record, an offset range for each partition of a topic, the names of many topics, or an offset and a
+topic name for each partition of a queue.
 """
 MAX_VALUES = 60_000
 MAX_SMALL_VALUES = 1_000
@@ -124,8 +124,8 @@ class ConsoleListenerState:
 
     files: Mapping[str, StaticFile]
     authenticator: ConsoleAuthenticator
-    gateway: JsonGrpcGateway
-    site: OriginPolicy
+    gateway: JsonGrpcGateway  # runs a JSON call on the node's gRPC handlers
+    site: OriginPolicy  # refuses requests that come from, or are meant for, another site
 
 
 class _ConsoleResponse(NamedTuple):
@@ -144,6 +144,7 @@ class ConsoleConnection(HttpBodyConnection):
         self._shared = shared
 
     async def _exchange(self) -> bool:
+        """Answer one request. Return whether the connection can take another."""
         head: h11.Request | None = None
         try:
             head = await self._head()
@@ -203,7 +204,7 @@ class ConsoleConnection(HttpBodyConnection):
             session_id, credentials, name, admits_everybody=RULES[name].for_everybody
         )
         if identity.is_known or not RULES[name].for_everybody:
-            await self._admit()
+            await self._admit()  # the connection now counts towards MAX_CONNECTIONS
         data = await self._request(name, headers)
         if name == "Login":
             return await self._login(data)
@@ -211,6 +212,7 @@ class ConsoleConnection(HttpBodyConnection):
             authenticator.logout(session_id)
             return _ConsoleResponse(200, b"{}", (*_JSON, self._cookie("")))
         call = partial(self._shared.gateway.call, name, data, identity)
+        # If there is no memory for the response, `_fitting` waits and makes the call again.
         is_repeatable = name != "Publish" and not RULES[name].is_change
         return _ConsoleResponse(200, await (self._fitting(call) if is_repeatable else call()))
 
@@ -220,6 +222,7 @@ class ConsoleConnection(HttpBodyConnection):
         work_bytes = READING_BYTES if name in READING_CALLS else 0
         data = await self._body(headers, LARGE_CALLS.get(name, SMALL_BODY_BYTES), work_bytes)
         max_values = MAX_VALUES if is_large else MAX_OPEN_VALUES if RULES[name].for_everybody else MAX_SMALL_VALUES
+        # The outline is the JSON without its strings, so its commas and opening brackets count the values.
         outline = outline_of(data, 2 * max_values)
         if outline is None or sum(map(outline.count, b",[{")) > max_values:
             raise PenstockError(

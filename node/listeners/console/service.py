@@ -33,7 +33,8 @@ from penstock.v1 import consumer_service_pb2 as consumer
 
 # ---- the search
 #
-# A topic is searched a part at a time: the caller repeats the call with the remaining spans of offsets.
+# A topic is searched a part at a time: the caller repeats the call with the remaining "spans", each a range of offsets
+# in one partition.
 #
 # Each call is limited in records, bytes and time, which also bounds its memory.
 
@@ -61,8 +62,8 @@ class RecordSearch:
         self._decoding = decoding
         self._topic = topic
         self._found: dict[int, list[pb.ShownRecord]] = {}
-        self._left: dict[int, tuple[int, int]] = {}
-        self._unread: list[pb.UnreadPartition] = []
+        self._left: dict[int, tuple[int, int]] = {}  # by partition, start and end of the offsets still to search
+        self._unread: list[pb.UnreadPartition] = []  # the partitions whose read failed
         self._records = 0
         self.size = 0
         """The uncompressed bytes that were read."""
@@ -76,19 +77,20 @@ class RecordSearch:
         """Search these spans, as far as the limits allow."""
         limit = min(request.limit or DEFAULT_LIMIT, MAX_LIMIT)
         is_filtered = request.filter.HasField("key") or bool(request.filter.text)
-        share = MAX_RECORDS // max(1, len(spans))
-        window = max(1, share if is_filtered else min(limit, share))
+        records_per_span = MAX_RECORDS // max(1, len(spans))
+        # Offsets to search in a span.
+        window = max(1, records_per_span if is_filtered else min(limit, records_per_span))
         step = partial(self._step, request, window, STEP_BYTES if len(spans) > 1 else MAX_BYTES)
-        deadline, at = loop_s() + MAX_S, 0
-        while at < len(spans) and not self._is_spent(deadline):
-            await asyncio.gather(*(step(span) for span in spans[at : at + SEARCHED_AT_ONCE]))
-            at += SEARCHED_AT_ONCE
+        deadline, next_span = loop_s() + MAX_S, 0
+        while next_span < len(spans) and not self._is_spent(deadline):
+            await asyncio.gather(*(step(span) for span in spans[next_span : next_span + SEARCHED_AT_ONCE]))
+            next_span += SEARCHED_AT_ONCE
         result_page = page(self._found, limit, newest_first=request.newest_first)
-        for number, offset in result_page.left_out.items():
-            start, end = self._left[number]
-            self._left[number] = (start, offset + 1) if request.newest_first else (offset, end)
+        for partition, offset in result_page.left_out.items():
+            start, end = self._left[partition]
+            self._left[partition] = (start, offset + 1) if request.newest_first else (offset, end)
         left = [pb.RecordSpan(partition=p, start=start, end=end) for p, (start, end) in self._left.items()]
-        rest = [*spans[at:], *(span for span in left if span.start < span.end)]
+        rest = [*spans[next_span:], *(span for span in left if span.start < span.end)]
         return pb.ReadRecordsResponse(
             records=result_page.records,
             spans=rest,
@@ -326,14 +328,14 @@ class ConsoleService:
             if error is not None:
                 unread.append(pb.UnreadPartition(partition=number, error=to_status(error)))
                 continue
-            first, last, *at_times = map(_offset, answers)
-            start, end = max(first, request.since.offset), last
+            log_start, log_end, *time_offsets = map(_offset, answers)
+            start, end = max(log_start, request.since.offset), log_end
             if request.until.HasField("offset"):
-                end = min(last, request.until.offset)
+                end = min(log_end, request.until.offset)
             if request.until.HasField("timestamp_ms"):
-                end = min(last, at_times.pop())
+                end = min(log_end, time_offsets.pop())
             if request.since.HasField("timestamp_ms"):
-                start = max(first, at_times.pop())
+                start = max(log_start, time_offsets.pop())
             if start < end:
                 spans.append(pb.RecordSpan(partition=number, start=start, end=end))
         return spans, unread

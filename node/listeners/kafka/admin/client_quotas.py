@@ -64,10 +64,12 @@ def _filter(request: describing.DescribeClientQuotasRequest) -> Callable[[QuotaE
 
 
 def _matches(component: describing.ComponentData, name: str) -> bool:
+    """Whether a name fits a filter's component. EACH, the empty name, stands for Kafka's default entity."""
     return component.match_type == ANY or name == (component.match or EACH if component.match_type == EXACT else EACH)
 
 
 def _named(entity: QuotaEntity) -> list[tuple[str, str]]:
+    """Return the entity's parts, each as Kafka's entity type and a name."""
     return [(kind, name) for kind, name in zip(KINDS, entity, strict=True) if name is not None]
 
 

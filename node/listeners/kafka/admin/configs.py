@@ -1,6 +1,9 @@
 """Kafka's DescribeConfigs, AlterConfigs and IncrementalAlterConfigs.
 
 The settings of topics and share groups can be changed. Those of nodes are read-only.
+
+A topic's `config.foreign` has settings stored as Kafka's text: those without effect in Penstock, and those of SETTINGS
+whose value in effect differs from the text. A "step" is a change of one setting; the value None resets it.
 """
 
 import contextlib
@@ -65,16 +68,16 @@ class ConfigEntry(NamedTuple):
 
 
 def shown(config: TopicConfig, replication_factor: int) -> list[ConfigEntry]:
-    """Return all settings of a topic, each with its source: tools compare those that were set with what they want."""
+    """Return all settings of a topic, each marked as set or default: tools compare the set ones with their own."""
     default_config, entries = defaults(replication_factor), []
     for name, setting in SETTINGS.items():
         value = value_of(name, config, replication_factor)
         is_set = setting.field in config.explicit or value != value_of(name, default_config, replication_factor)
         entries.append(ConfigEntry(name, value, OF_TOPIC if is_set else DEFAULT, RULES[name].kind))
-    kept = ((name, value) for name, value in config.foreign.items() if name not in SETTINGS)
+    without_effect = ((name, value) for name, value in config.foreign.items() if name not in SETTINGS)
     return entries + [
         ConfigEntry(name, value, OF_TOPIC, RULES[name].kind if name in RULES else ConfigType.STRING)
-        for name, value in kept
+        for name, value in without_effect
     ]
 
 
@@ -150,8 +153,8 @@ def _resources_once(resources: Iterable[DescribeConfigsResource]) -> list[Descri
     for one in resources:
         keys.setdefault((one.resource_type, one.resource_name), []).append(one.configuration_keys or ())
     return [
-        DescribeConfigsResource(kind, name, [key for named in lists for key in named] if all(lists) else None)
-        for (kind, name), lists in keys.items()
+        DescribeConfigsResource(kind, name, [key for named in key_lists for key in named] if all(key_lists) else None)
+        for (kind, name), key_lists in keys.items()
     ]
 
 
@@ -294,8 +297,8 @@ def _group_steps(asked: Sequence[incremental.AlterableConfig]) -> list[tuple[str
 
 def _change_of(topic: TopicInfo, asked: Iterable[tuple[str, str | None]]) -> TopicConfigChange:
     """Return the change. A stored setting without effect may always be written back: old versions did not check it."""
-    kept = {(name, value) for name, value in topic.config.foreign.items() if name not in SETTINGS}
-    return change((one for one in asked if one not in kept), factor_of(topic))
+    without_effect = {(name, value) for name, value in topic.config.foreign.items() if name not in SETTINGS}
+    return change((one for one in asked if one not in without_effect), factor_of(topic))
 
 
 async def _alter(topic: TopicInfo, wanted: TopicConfigChange, context: RequestContext, *, validate_only: bool) -> None:

@@ -2,7 +2,8 @@
 
 Every value that Kafka accepts is accepted, and reported as it was set, because tools compare the two (docs/adr/0048).
 Settings for Kafka's log files and for compression have no effect. If a value is beyond Penstock's limits, the nearest
-one within them is in effect.
+one within them is in effect. Kafka's text is then stored too, as is that of a setting without effect: it is sent to the
+controller as `name=text` in `explicit` (the list of what was set), and read back from `TopicConfig.foreign`.
 """
 
 import math
@@ -89,6 +90,7 @@ def _one_of(*words: str) -> ConfigValidator:
 
 
 def _share(text: str) -> str | None:
+    """Return a ratio from 0 to 1, or NaN, as Kafka reports it. Return None for any other text."""
     found = _DECIMAL.fullmatch(text)
     share = math.inf if found is None else float(found[1] or found[2])
     if math.isnan(share):
@@ -214,7 +216,7 @@ def _mapping(setting: TopicSetting) -> KafkaConfigMapping:
             )
         case SettingType.TEXT:
             return mapping(ConfigValidator(ConfigType.STRING, "text", str), str)
-        case SettingType.RATIO:  # no ratio is above NaN
+        case SettingType.RATIO:  # Kafka accepts NaN, which no ratio exceeds, so it acts like 1
             return mapping(_SHARE, lambda text: 1.0 if text == "NaN" else abs(float(text)), shown_share)
         case SettingType.BOOLEAN:
             return mapping(_FLAG, lambda text: text == "true", lambda value: str(value).lower())
@@ -288,7 +290,7 @@ def value_of(name: str, config: TopicConfig, replication_factor: int) -> str:
     try:
         if stored_text is not None and _effect(setting, checked(name, stored_text), replication_factor) == value:
             return stored_text
-    except PenstockError:  # a gRPC client has written it
+    except PenstockError:  # the stored text is invalid: a gRPC client can store any
         pass
     return setting.text(value)
 

@@ -1,6 +1,7 @@
 """Kafka's CreateTopics, DeleteTopics, CreatePartitions and DeleteRecords, and Metadata, which may create topics.
 
-The controller decides; this node answers when its own metadata shows the change.
+The controller decides; this node answers when its own metadata shows the change. `limits.heavy.gather` is an
+`asyncio.gather` that starts its tasks in slices. The leading 0 of each response is `throttle_time_ms`.
 """
 
 from collections import Counter
@@ -101,6 +102,7 @@ async def _create(topic: CreatableTopic, request: CreateTopicsRequest, context: 
     await wait_for_metadata(context, response.metadata_version)
     created = response.topic
     count, factor = len(created.partitions), created.replication_factor
+    # The topic is created, but its settings are not shown.
     if not permissions.to("DescribeConfigs").may(TOPIC, topic.name):
         return CreatableTopicResult(
             topic.name,
@@ -120,6 +122,7 @@ async def _create(topic: CreatableTopic, request: CreateTopicsRequest, context: 
 def _code(topic: CreatableTopic, error: PenstockError) -> ErrorCode:
     """Return the code for a topic that cannot be created. Kafka says which part of the request is wrong."""
     if topic.assignments and error.reason in {Reason.INVALID_ARGUMENT, Reason.INVALID_REPLICATION_FACTOR}:
+        # Kafka forbids counts beside assignments.
         is_both = (topic.num_partitions, topic.replication_factor) != (-1, -1)
         return ErrorCode.INVALID_REQUEST if is_both else ErrorCode.INVALID_REPLICA_ASSIGNMENT
     return ErrorCode.INVALID_PARTITIONS if error.reason is Reason.INVALID_ARGUMENT else code_of(error)
@@ -179,6 +182,7 @@ async def _add(
                 validate_only=request.validate_only,
                 assignments=[_assignment(one.broker_ids) for one in topic.assignments or ()],
             )
+            # An older controller would ignore the assignments, so raise the feature level (like metadata.version).
             if addition.assignments and context.services.image.feature_level < ASSIGNMENT_LEVEL:
                 check_level(context.services.image, ASSIGNMENT_LEVEL)
                 await controller.require_level(ASSIGNMENT_LEVEL, timeout_s)
@@ -192,7 +196,7 @@ async def _add(
 def _code_of_adding(topic: CreatePartitionsTopic, error: PenstockError) -> ErrorCode:
     if error.reason not in {Reason.INVALID_ARGUMENT, Reason.INVALID_REPLICATION_FACTOR}:
         return code_of(error)
-    if topic.assignments and "partitions" not in error.metadata:
+    if topic.assignments and "partitions" not in error.metadata:  # an error about the new count has that key
         return ErrorCode.INVALID_REPLICA_ASSIGNMENT
     return ErrorCode.INVALID_PARTITIONS if error.reason is Reason.INVALID_ARGUMENT else code_of(error)
 

@@ -1,7 +1,10 @@
 """The classic protocol of consumer groups: JoinGroup, SyncGroup, Heartbeat, LeaveGroup.
 
 For consumers with a known assignor, the server assigns the partitions: no member is the group leader, and none waits
-for the others (see reconciliation.py). Other groups assign by themselves (see client_assigned.py).
+for the others (see reconciliation.py). Other groups assign by themselves (see client_assigned.py). A client "claims"
+the partitions that its JoinGroup lists as owned. A request is "late" if it was delayed on a connection that the client
+has given up, and so arrives after newer ones. `members.heard` counts a request as a heartbeat.
+
 Rule numbers refer to docs/replication-rules.md.
 """
 
@@ -197,7 +200,7 @@ def _check_in_turn(request: JoinGroupRequest, context: RequestContext) -> None:
     instance_ids_by_member = client_assigned.instance_ids(group_id, context) or {
         one.member_id: one.instance_id for one in members.core.group.members.values()
     }
-    fence = late_request_fence(context.services)
+    fence = late_request_fence(context.services)  # compares the request's connection with the caller's last one
     if instance_id and member_id not in instance_ids_by_member:
         call = call_at(coordinator, ("instance", group_id, instance_id), context.connection)
         fence.check(call, may_begin=instance_id not in instance_ids_by_member.values())
@@ -267,7 +270,7 @@ async def sync_group(request: SyncGroupRequest, context: RequestContext) -> Sync
         if is_client_assigned(request.group_id, context):
             return await client_assigned.sync(request, context)
         members = members_at(context, request.group_id)
-        members.check_present(request.member_id, context.connection)
+        members.check_present(request.member_id, context.connection)  # disconnects if the request is late
         member = members.heard(request.member_id, context.connection)
         partitions = member.classic.on_sync(request.generation_id, members.view(member))
     except PenstockError as error:
@@ -288,7 +291,8 @@ def _synced(request: SyncGroupRequest, partitions: Partitions) -> SyncGroupRespo
 async def heartbeat(request: HeartbeatRequest, context: RequestContext) -> HeartbeatResponse:
     """Keep a member's session alive. It must rejoin only if its own partitions have changed.
 
-    While the group is loading, the response is a success, as from a Kafka broker: some clients stop on that error.
+    While the group is loading, the response is a success, as from a Kafka broker: some clients stop after
+    COORDINATOR_LOAD_IN_PROGRESS.
     """
     return HeartbeatResponse(error_code=_heartbeat_code(request, context))
 
@@ -300,10 +304,10 @@ def _heartbeat_code(request: HeartbeatRequest, context: RequestContext) -> Error
             return client_assigned.heartbeat(request.group_id, request.member_id, request.generation_id, context)
         members = members_at(context, request.group_id)
         member = members.heard(request.member_id, context.connection)
-        is_settled = member.classic.is_settled(request.generation_id, members.view(member))
+        may_go_on = member.classic.is_settled(request.generation_id, members.view(member))
     except PenstockError as error:
         return _code_in(request.generation_id, "Heartbeat", error)
-    return ErrorCode.NONE if is_settled else ErrorCode.REBALANCE_IN_PROGRESS
+    return ErrorCode.NONE if may_go_on else ErrorCode.REBALANCE_IN_PROGRESS
 
 
 # ---- LeaveGroup

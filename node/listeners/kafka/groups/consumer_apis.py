@@ -1,6 +1,9 @@
 """Handles ConsumerGroupHeartbeat, the one request of the newer consumer group protocol (KIP-848).
 
 This module translates the messages. reconciliation.py decides which partitions a member is told.
+
+A heartbeat may omit what has not changed; a "full" one has all fields. A request is "late" if it was delayed on a
+connection that the client has given up. A member epoch encodes the group's generation (see `generation_of`).
 """
 
 import uuid
@@ -66,7 +69,7 @@ async def consumer_group_heartbeat(
         if request.member_epoch == JOINS:
             await context.services.groups.coordinators.ensure_topic(request.group_id, FIND_TIMEOUT_S)
         members = members_at(context, request.group_id)
-        members.check_present(request.member_id, context.connection)
+        members.check_present(request.member_id, context.connection)  # disconnects if the request is late
         if request.member_epoch < JOINS:
             members.leave(request.member_id, "", returning=request.member_epoch == RETURNS)
             if request.member_epoch == LEAVES:
@@ -96,16 +99,18 @@ async def _serve(
 ) -> ConsumerGroupHeartbeatResponse:
     if request.server_assignor is not None and request.server_assignor not in ASSIGNORS:
         return _refused(request, ErrorCode.UNSUPPORTED_ASSIGNOR, "the server's assignors are uniform and range")
-    named = _named(request)
-    is_full = request.member_epoch == JOINS or (request.rebalance_timeout_ms > 0 and named is not None)
-    beat = MemberHeartbeat(context.connection.id, request.member_epoch, named, is_full)
+    owned = _named(request)
+    is_full = request.member_epoch == JOINS or (request.rebalance_timeout_ms > 0 and owned is not None)
+    beat = MemberHeartbeat(context.connection.id, request.member_epoch, owned, is_full)
     if request.member_epoch == JOINS:
         member = await _join(request, context, members)
     else:
         check_instance(context, request.group_id, request.member_id, request.instance_id, request.member_epoch)
         member = members.heard(request.member_id, context.connection)
-        member.order.admits(context.connection.id)  # also if this is its first request here
+        member.order.admits(context.connection.id)  # notes the connection, to recognize late requests
         has_subscription = member.subscription.update(request.subscribed_topic_names, request.subscribed_topic_regex)
+        # A regex selects only topics that the user may read, so it is resolved again in case ACLs have changed. That
+        # waits for a full heartbeat if earlier ones may have been lost (`is_unknown`).
         depends_on_rights = member.subscription.regex and not context.permissions.caller.is_open
         if (has_subscription or depends_on_rights) and not member.consumer.is_unknown(beat):
             beat = beat._replace(resubscribes=await _subscribe(member, members, context))
@@ -162,6 +167,7 @@ async def _join(
         rebalance_timeout_ms=min(rebalance_ms, MAX_POLL_INTERVAL_MS),
     )
     await members.end_removal(wanted.member_id)
+    # After a failover this join may be a late one, so the member may still read what it owned.
     may_read = members.unconfirmed(wanted.member_id)
     member = await members.join(
         MemberJoinRequest(_subscribed(wanted, sent_subscription, members, context), may_read), context.connection
