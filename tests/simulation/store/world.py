@@ -7,8 +7,8 @@ process may die, power may fail, the disk may fill up, or the call may fail. Thi
 recovery and migration, at all durability levels.
 
 After a restart, each log must be as it was after the last acknowledged group of writes, or after one in flight. Below
-level `commit`, it must be no older than the last sync. Damage must be reported or harmless, and after a day no deleted
-record or orphaned file may remain.
+level `commit`, it must be no older than the last sync. Damage must be reported or harmless, and nothing else may be
+reported as damage. After a day, no deleted record or orphaned file may remain.
 """
 
 import contextlib
@@ -176,6 +176,7 @@ class World:
             volume.ended = volume.ended or self.rng.choice(ENDS)
         if not volume.ended and volume.failed in ("write journal", "sync journal"):
             raise Violation(f"goes on: the disk has failed at `{volume.failed}`")
+        self._judge_reports()
         while volume.ended:
             self._end(volume.ended)
             self._start()
@@ -255,6 +256,7 @@ class World:
         volume.facts["recoveries"] += 1
         self._expected.recovered(self.store)
         check_integrity(self.store)
+        self._judge_reports()
         self._drawing.begin([self._expected.store, self.store])
         self._trace("recovered", *(tuple(log.state) for log in self.store.logs()))
 
@@ -565,6 +567,11 @@ class World:
             self.volume.facts["reads across commits"] += len(reader.allowed) > 1
             if reader.result.result() not in reader.allowed:
                 raise Violation(f"wrong read: {reader.result.result()} is none of {reader.allowed}")
+
+    def _judge_reports(self) -> None:
+        """A store goes on after it has reported damage. No crash, power loss or failed call may cause a report."""
+        if self._store is not None and self._store.environment.early_damage:
+            raise self._store.environment.early_damage[0]
 
     def _judge_damage(self, kind: Damage) -> None:
         self._trace("   ", kind.__name__)
