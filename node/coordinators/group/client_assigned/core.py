@@ -299,11 +299,12 @@ class ClientAssignedGroupCore:
             return [JoinOrSyncRefusal(member_id, ClassicMemberStatus.REBALANCING)]
         if self.phase is ClassicGroupPhase.STABLE:
             return [self._synced(member_id)]
-        member.has_synced = member.waits = True
-        if member_id != self.leader or self._is_saving:
-            return []
-        if sum(map(len, assignments.values())) > MAX_BYTES:
+        assigns = member_id == self.leader and not self._is_saving
+        if assigns and sum(map(len, assignments.values())) > MAX_BYTES:
             return [JoinOrSyncRefusal(member_id, ClassicMemberStatus.FULL)]
+        member.has_synced = member.waits = True
+        if not assigns:
+            return []
         for other_id, other in self._members.items():
             other.assignment = assignments.get(other_id, b"")
         self._is_saving = True

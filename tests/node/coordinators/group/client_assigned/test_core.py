@@ -255,6 +255,19 @@ def test_members_and_their_words_are_limited() -> None:
     assert driver.answers["a"] == JoinOrSyncRefusal("a", ClassicMemberStatus.FULL)
 
 
+@pytest.mark.parametrize(("time_ms", "alive"), [(SESSION_MS, ()), (REBALANCE_MS, ("a",))])
+def test_a_leader_whose_assignment_is_too_large_does_not_keep_the_others_waiting(time_ms, alive) -> None:
+    driver = Driver()
+    driver.join(request("a"), request("b"))
+    driver.wait(FIRST_JOIN_MS)
+    driver.sync("b")
+    driver.take(driver.core.on_sync("a", driver.core.generation, {"b": bytes(MAX_BYTES + 1)}, driver.now_ms))
+    assert driver.answers["a"] == JoinOrSyncRefusal("a", ClassicMemberStatus.FULL)
+    driver.wait(time_ms, *alive)
+    assert [member.member_id for member in driver.core.members] == ["b"]
+    assert driver.answers["b"] == JoinOrSyncRefusal("b", ClassicMemberStatus.REBALANCING)
+
+
 @pytest.mark.parametrize(
     ("generation", "verdict"),
     [(1, ClassicMemberStatus.OK), (0, ClassicMemberStatus.STALE), (2, ClassicMemberStatus.STALE)],
