@@ -104,7 +104,9 @@ class DeduplicationStore:
         An exception rolls the transaction back. The statements in the block cannot end the transaction.
         """
         with self._held(), self._written():
-            if self._has(identity):
+            with self._wrapping_errors():
+                is_marked = self._has(identity)
+            if is_marked:
                 yield None
                 return
             self._connection.set_authorizer(_deny_commit_and_rollback)

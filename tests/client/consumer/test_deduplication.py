@@ -184,6 +184,13 @@ def test_the_store_is_not_used_inside_its_own_transaction(path: Path) -> None:
         made.seen(record(2))
 
 
+def test_a_transaction_whose_mark_cannot_be_read_fails_with_the_same_error_as_other_calls(path: Path) -> None:
+    with Deduplicator(path) as made, closing(sqlite3.connect(path)) as other:
+        other.execute("DROP TABLE penstock_done")
+        with pytest.raises(DeduplicationError, match="no such table"), made.transaction(record(1)):
+            pass
+
+
 def test_old_marks_and_marks_beyond_the_number_go(path: Path) -> None:
     clock = Clock()
     with Deduplicator(path, keep_ms=1000, keep_records=100, clock=clock) as made:
