@@ -51,6 +51,7 @@ class Cluster:
         self._cluster = cluster
         self._addresses = {node.node_id: node.client for node in cluster.plan.nodes}
         self._channels: dict[int, list[tuple[grpc.aio.Channel, list[None]]]] = {}
+        self._coordinators: dict[str, int] = {}
         self.first = next(iter(self._addresses))
 
     def channel(self, node_id: int) -> grpc.aio.Channel:
@@ -80,10 +81,15 @@ class Cluster:
         return (await persistently(lambda: stub.CreateTopic(request, timeout=30))).topic  # type: ignore[no-any-return]
 
     async def coordinator(self, group_id: str) -> int:
-        """Return the node that coordinates a group."""
-        stub = services.GroupServiceStub(self.channel(self.first))
-        request = pb.FindCoordinatorRequest(group_id=group_id)
-        return int((await persistently(lambda: stub.FindCoordinator(request, timeout=30))).node_id)
+        """Return the node that coordinates a group, once it has read the group's log."""
+        if group_id not in self._coordinators:
+            stub = services.GroupServiceStub(self.channel(self.first))
+            request = pb.FindCoordinatorRequest(group_id=group_id)
+            node_id = (await persistently(lambda: stub.FindCoordinator(request, timeout=30))).node_id
+            coordinator = services.GroupServiceStub(self.channel(node_id))
+            await persistently(lambda: coordinator.FetchOffsets(pb.FetchOffsetsRequest(group_id=group_id), timeout=30))
+            self._coordinators[group_id] = node_id
+        return self._coordinators[group_id]
 
 
 async def persistently(call: Callable[[], Any]) -> Any:
