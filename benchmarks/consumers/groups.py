@@ -87,7 +87,12 @@ class Cluster:
             request = pb.FindCoordinatorRequest(group_id=group_id)
             node_id = (await persistently(lambda: stub.FindCoordinator(request, timeout=30))).node_id
             coordinator = services.GroupServiceStub(self.channel(node_id))
-            await persistently(lambda: coordinator.FetchOffsets(pb.FetchOffsetsRequest(group_id=group_id), timeout=30))
+            offsets = pb.FetchOffsetsRequest(group_id=group_id)
+            try:
+                await persistently(lambda: coordinator.FetchOffsets(offsets, timeout=30))
+            except grpc.aio.AioRpcError as error:
+                if error.code() is not grpc.StatusCode.NOT_FOUND:  # a new group has no offsets
+                    raise
             self._coordinators[group_id] = node_id
         return self._coordinators[group_id]
 
