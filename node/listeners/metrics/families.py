@@ -128,9 +128,11 @@ class ClusterMetrics:
         yield GaugeMetricFamily(
             "penstock_controller_known", "1 if this node knows a controller", controller is not None
         )
-        text = "Of the controller. It rises with each election of one"
+        text = "The Raft term. It rises with each election of a controller"
         yield GaugeMetricFamily("penstock_controller_term", text, source.term())
-        yield GaugeMetricFamily("penstock_metadata_version", "Of the metadata that the node has applied", image.version)
+        yield GaugeMetricFamily(
+            "penstock_metadata_version", "Metadata version that the node has applied", image.version
+        )
         yield from self._replicas()
         if source.is_serving():  # otherwise the metadata may be outdated
             yield from self._state(image, is_controller=controller == source.node_id)
@@ -149,7 +151,7 @@ class ClusterMetrics:
         problems = self._problems_of(image, is_controller=is_controller)
         for name, count, text in (
             ("under_replicated", problems.total() - problems[OFFLINE], "that this node leads and that lack a replica"),
-            ("under_min_isr", problems[UNDER_MIN_ISR], "of these that refuse writes, for lack of in-sync replicas"),
+            ("under_min_isr", problems[UNDER_MIN_ISR], "led here that refuse writes, for lack of in-sync replicas"),
             ("offline", problems[OFFLINE], "without a leader. Only the controller counts them"),
         ):
             yield GaugeMetricFamily(f"penstock_partitions_{name}", f"Partitions {text}", count)
@@ -180,17 +182,17 @@ def traffic_metrics(counters: NodeCounters, commits: DurationHistogram) -> Itera
     yield from _requests(counters)
     yield histogram(
         "penstock_produce_latency_seconds",
-        "From the arrival of a batch until it is acknowledged, for acks ALL and LEADER",
+        "Time from the arrival of a batch until it is acknowledged, for acks ALL and LEADER",
         counters.acknowledging,
     )
     yield histogram(
         "penstock_replication_latency_seconds",
-        "From the moment in which a batch is durable on its leader until all in-sync replicas have it",
+        "Time from when a batch is durable on its leader until all in-sync replicas have it",
         counters.replicating,
     )
     yield histogram(
         "penstock_store_commit_duration_seconds",
-        "Commits of the store, with their fsync at durability commit. All waiting batches share one",
+        "Duration of the store's commits, including fsync at durability commit. Waiting batches share a commit",
         commits,
     )
 
@@ -279,7 +281,7 @@ def transaction_metrics(unfinished: Iterable[TransactionMetadata], now_ms: int) 
     yield gauge("penstock_transactions", "Transactions that this node coordinates", ("state",), rows)
     text = "Age of the oldest open transaction. Readers of committed records wait for it"
     yield GaugeMetricFamily("penstock_transaction_open_seconds", text, max(opened_ms, default=0) / 1000)
-    text = "Longest time since the end of a transaction that some partition or group cannot show yet"
+    text = "Longest time that a committed or aborted transaction has waited for its markers to be written"
     yield GaugeMetricFamily("penstock_transaction_ending_seconds", text, max(ending_ms, default=0) / 1000)
 
 
@@ -302,17 +304,24 @@ def queue_metrics(figures: QueueFigures, cache_limit: int) -> Iterator[Metric]:
     yield GaugeMetricFamily("penstock_queues", "Queues that this node coordinates", figures.queues)
     text = "Memory that the contents of jobs take, in all queues of this node"
     yield GaugeMetricFamily("penstock_queue_cache_bytes", text, figures.cached_bytes)
-    yield GaugeMetricFamily("penstock_queue_cache_max_bytes", "Its limit. What does not fit is read again", cache_limit)
+    yield GaugeMetricFamily(
+        "penstock_queue_cache_max_bytes",
+        "Memory limit for the contents of jobs. What does not fit is read again",
+        cache_limit,
+    )
     queues = [((one.queue,), one) for one in figures.shown]
     for name, field, text in _QUEUE_COUNTS:
         yield gauge(f"penstock_queue_{name}", text, _QUEUE, [(key, getattr(one.counts, field)) for key, one in queues])
     max_open = [(key, one.settings.max_open) for key, one in queues]
     yield gauge(
-        "penstock_queue_max_open_jobs", "With so many open jobs, a queue begins no further ones", _QUEUE, max_open
+        "penstock_queue_max_open_jobs",
+        "The max_open of a queue. With so many open jobs, it delivers no new ones",
+        _QUEUE,
+        max_open,
     )
     ages = [(key, one.counts.oldest_age.ToMilliseconds() / 1000) for key, one in queues]
     yield gauge("penstock_queue_oldest_job_seconds", "Age of the oldest job that is not settled", _QUEUE, ages)
-    text = "Workers that hold jobs, wait for some, or have called of late"
+    text = "Workers that hold jobs, wait for some, or have called recently"
     yield gauge("penstock_queue_workers", text, _QUEUE, [(key, one.workers) for key, one in queues])
     ended = [((*key, outcome), getattr(one.counts, outcome)) for key, one in queues for outcome in _OUTCOMES]
     yield counter("penstock_queue_jobs", "Jobs that have left a queue", (*_QUEUE, "outcome"), ended)
@@ -325,13 +334,14 @@ def queue_metrics(figures: QueueFigures, cache_limit: int) -> Iterator[Metric]:
 
 def tier_metrics(monitor: TierHealthMonitor, cache: TierCache) -> Iterator[Metric]:
     """Return the metrics of tiered storage: the data that waits for a backup, and requests to the backup location."""
-    text = "An estimate of what this node's replicas of tiered topics have, and their tiers lack"
+    text = "Estimated bytes of this node's replicas of tiered topics that no backup has saved yet"
     yield GaugeMetricFamily("penstock_tier_unsaved_bytes", text, sum(monitor.unsaved_bytes.values()))
-    text = "The longest that new records of a tiered partition have waited for a backup"
+    text = "Longest time that new records of a tiered partition have waited for a backup"
     yield GaugeMetricFamily("penstock_tier_unsaved_seconds", text, monitor.longest_wait_ms / 1000)
-    yield CounterMetricFamily("penstock_tier_requests", "Requests to the location of the tiers", cache.requests)
-    yield CounterMetricFamily("penstock_tier_failed_requests", "Those that have failed", cache.failed_requests)
-    yield CounterMetricFamily("penstock_tier_read_bytes", "Bytes that were read from there", cache.loaded_bytes)
+    yield CounterMetricFamily("penstock_tier_requests", "Requests to the tiers' backup location", cache.requests)
+    text = "Failed requests to the tiers' backup location"
+    yield CounterMetricFamily("penstock_tier_failed_requests", text, cache.failed_requests)
+    yield CounterMetricFamily("penstock_tier_read_bytes", "Bytes read from the tiers", cache.loaded_bytes)
 
 
 # ---- mirrored topics, at the coordinator of their states
@@ -346,9 +356,9 @@ def mirror_metrics(topics: Sequence[MirroredTopic]) -> Iterator[Metric]:
     mirrors, labels = [((one.name,), one) for one in topics[:MAX_MIRRORS]], ("topic",)
     rows = [((*key, MirrorStatus.Name(one.status).removeprefix("MIRROR_STATUS_").lower()), 1) for key, one in mirrors]
     yield gauge("penstock_mirror_status", "1 for the present status of a mirrored topic", (*labels, "status"), rows)
-    text = "Offsets that the source had at the mirror's last reports, and that are not here"
+    text = "Offsets of the source that are not copied yet, as the mirror last reported"
     yield gauge("penstock_mirror_lag_records", text, labels, [(key, one.behind_records) for key, one in mirrors])
-    text = "All that the source had committed so long ago is here"
+    text = "Lag of a mirrored topic: all records that the source had committed this long ago are copied"
     yield gauge("penstock_mirror_lag_seconds", text, labels, [(key, one.behind_ms / 1000) for key, one in mirrors])
     stopped = [(key, one.stopped_partitions) for key, one in mirrors]
     yield gauge("penstock_mirror_stopped_partitions", "Partitions that the mirror cannot go on with", labels, stopped)
@@ -366,25 +376,32 @@ def health_metrics(problems: Sequence[HealthProblem]) -> Iterator[Metric]:
     text = "Problems and warnings of this node; on the controller also those of the cluster"
     yield gauge("penstock_health_problems", text, ("reason",), [((reason,), n) for reason, n in counts.items()])
     rows = [((reason,), age_ms / 1000) for reason, age_ms in ages_ms.items()]
-    yield gauge("penstock_health_problem_seconds", "For how long the oldest of them has lasted", ("reason",), rows)
+    yield gauge("penstock_health_problem_seconds", "Age of the oldest problem or warning", ("reason",), rows)
 
 
 def limit_metrics(counts: Sequence[Count]) -> Iterator[Metric]:
     """Return the counts that have a limit, and their limits."""
     used = [((count.limit.label,), count.used) for count in counts]
-    yield gauge("penstock_limit_used", "A count that has a limit; the highest, if many have it", ("limit",), used)
+    yield gauge(
+        "penstock_limit_used",
+        "Present use of a limit. For a limit that applies to many things, it is the highest use",
+        ("limit",),
+        used,
+    )
     limits = [((count.limit.label,), count.most) for count in counts]
-    yield gauge("penstock_limit_max", "The limit of that count", ("limit",), limits)
+    yield gauge("penstock_limit_max", "The value of a limit", ("limit",), limits)
 
 
 def certificate_metrics(files: Iterable[CertificateFiles]) -> Iterator[Metric]:
     """Return when the certificates in use expire, and why renewed ones were refused."""
     states = [used.in_use() for used in files]
     refused = {(str(next(iter(state.validities))), state.refusal): 1 for state in states if state.refusal}
-    yield gauge("penstock_certificate_refused", "1 while renewed files are refused", ("file", "why"), refused.items())
+    yield gauge(
+        "penstock_certificate_refused", "1 while a renewed certificate is refused", ("file", "why"), refused.items()
+    )
     ends = {str(path): one.ends.timestamp() for state in states for path, one in state.validities.items()}
     rows = [((path,), end_s) for path, end_s in ends.items()]
-    yield gauge("penstock_certificate_end_time_seconds", "When a certificate that is in use ends", ("file",), rows)
+    yield gauge("penstock_certificate_end_time_seconds", "When a certificate that is in use expires", ("file",), rows)
 
 
 # ---- the event loop, the store and connections
