@@ -33,7 +33,7 @@ class TransactionsReader:
         if transaction is None:
             raise Malformed(f"op {op} is not a transaction in progress")
         if "asked" in entry:
-            transaction.asked = moment(entry, "asked")
+            transaction.asked = moment(entry, "asked")  # when the program asked to commit
         if kind == "ok":
             self._succeed(transaction, entry)
             return
@@ -52,10 +52,12 @@ class TransactionsReader:
         ]
         process = self._facts.processes.number(entry["process"])
         transaction = Transaction(entry["op"], process, range(rows[0], rows[-1] + 1))
-        self._facts.transactions.add(transaction, {self._facts.writes.spots[row] for row in rows})
+        partition_numbers = {self._facts.writes.spots[row] for row in rows}
+        self._facts.transactions.add(transaction, partition_numbers)
         return transaction
 
     def _succeed(self, transaction: Transaction, entry: Entry) -> None:
+        # "replaced" means that another producer had taken over the transactional id before the commit.
         transaction.outcome, transaction.is_replaced = OK, bool(entry.get("replaced"))
         if not len(entry["offsets"]) == len(entry["leader_epochs"]) == len(transaction.rows):
             raise Malformed(f"the transaction has {len(transaction.rows)} values, and {entry['offsets']} as offsets")
@@ -64,7 +66,7 @@ class TransactionsReader:
 
 
 def note_copies(facts: Facts, read: dict[str, Any]) -> None:
-    """Note which copies the reading at the end of the run found at read_committed, in a topic that a group fills."""
+    """Note where each record is in the output topic of a copying group, from the run's last read at read_committed."""
     locations = facts.transactions.copies.shown[read["topic"]]
     for offset, value, _ in read["records"]:
         locations.setdefault(value, []).append((read["partition"], offset))

@@ -54,6 +54,7 @@ class AvroDecoder:
         self._named, self._needs_check = named_types(parsed), needs_check(parsed)
         self._is_bytes = parsed == "bytes"
         self._has_text = False
+        """Whether some values have no Arrow type, and so become JSON text."""
         self._fields = FieldCounter()
         form, self.type = self._mapped(parsed, ())
         guard = {"type": "fixed", "name": "guard", "size": len(_GUARD)}
@@ -92,7 +93,10 @@ class AvroDecoder:
         return rows if self._is_record else [row["value"] for row in rows]
 
     def _mapped(self, form: Any, around: tuple[str, ...]) -> tuple[Any, pa.DataType]:
-        """Return the schema for fastavro, and the Arrow type. `around` has the names of the enclosing types."""
+        """Return the Avro schema `form` as fastavro needs it, and its Arrow type.
+
+        `around` has the names of the enclosing types, with "" for one without a name. Its length is the depth.
+        """
         self._fields.add()
         if isinstance(form, list):
             return self._union(form, around)

@@ -51,7 +51,7 @@ CLOSE_TIMEOUT_S = 10.0
 LEAVE_TIMEOUT_S = 3.0
 """How long closing waits for the coordinator after the member has left."""
 ASK_INTERVAL_MS = 100
-"""While the application iterates, the core is told at most once in this time that it asks for records."""
+"""An application that iterates polls for each record. The core hears of such polls at most once in this time."""
 _LOG = logging.getLogger("penstock.client")
 
 
@@ -139,6 +139,7 @@ class ConsumerGroupReader:
                 await self.rebalances.tell(final_revocation)
         finally:
             positions = self.positions
+            # An automatic commit has the processed offsets. Otherwise only start positions without a commit are due.
             points = positions.asked_past() if self.rebalances.auto_commit else positions.unsettled()
             log_failures(await self._commits.commit(points))  # earlier commits are settled before this one
 
@@ -180,7 +181,7 @@ class ConsumerGroupReader:
         """Read other topics from now on. A `listener` replaces the present one."""
         if not subscription:
             raise InvalidRequestError(Reason.INVALID_SUBSCRIPTION, "neither topics nor a pattern are given")
-        await self._start_positions.look()
+        await self._start_positions.look()  # finds out for which topics the group has committed offsets
         if listener is not None:
             self.rebalances.listener = listener
         self._core.subscribe(subscription)
@@ -192,7 +193,7 @@ class ConsumerGroupReader:
         self.rebalances.auto_commit = self.config.auto_commit and drainer is None
 
     def ask(self) -> None:
-        """Note that the application asks for records, and so is done with those that were handed out."""
+        """Note that the application polls ("asks"), and so is done with those that were handed out."""
         self.positions.ask()
         self.rebalances.asked()
         self._last_poll_ms = self.now_ms()
@@ -203,7 +204,7 @@ class ConsumerGroupReader:
             errors.append(type(fatal)(fatal.reason, fatal.message, fatal.metadata))
 
     def goes_on(self) -> bool:
-        """Note that an iteration asks for the next record. If this returns False, call `ask` and wait first."""
+        """Return True if an iteration may take the next record at once. If not, it must call `ask` and wait first."""
         if self._session.clock.monotonic_ms() >= self._unchecked_until_ms or self.rebalances.is_pending:
             return False
         self.positions.ask()

@@ -4,7 +4,8 @@ A record holds absolute values, never differences. So a replay may start at any 
 written again, and gives the same result (rule 55 of docs/replication-rules.md).
 
 A partition's "cursor" is the next offset to hand out, and its "floor" the offset of the last purge. An "entry" is the
-state of an open job: one below the cursor that is not finished. A "parcel" is a batch of dead letters.
+state of an open job: one below the cursor that is not finished. A "parcel" is a batch of dead letters. A job is
+a "suspect" if its worker died, since it may be what crashes workers.
 """
 
 from collections.abc import Iterator
@@ -97,7 +98,7 @@ class SharedEntryState(NamedTuple):
     """The parcel's number, and the topic id and partition of its target."""
     reason: str
     backoff: tuple[int, bool]
-    """`Entry.backoff_ms` and `Entry.is_dated`."""
+    """The length of the back-off, and whether the wall time was known when it began (`Entry.is_dated`)."""
 
 
 @dataclass(slots=True)
@@ -126,7 +127,7 @@ class StoredQueue:
 
 
 RESTATING_RECORDS = 5_000
-"""A trimmed log writes all its open jobs again within this many records, unless there are over ten million."""
+"""Before it trims the log, a coordinator writes all open jobs again. Ten million of them fit in this many records."""
 
 
 class QueueLogTable:
@@ -247,7 +248,7 @@ def _load_partition(partition: QueuePartition, stored: StoredPartition) -> Itera
         if address is not None:
             if address[0] not in parcels:
                 parcel = parcels[address[0]] = Parcel(address[0], partition, address[1], address[2])
-                context.parcels[parcel] = context.unsent[parcel] = None
+                context.parcels[parcel] = context.unsent[parcel] = None  # the queue uses these as ordered sets
             entry.parcel = parcels[address[0]]
             entry.parcel.entries.append(entry)
         partition.add(entry)

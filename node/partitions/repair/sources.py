@@ -15,7 +15,7 @@ EVERYTHING = 2**63 - 1
 
 
 class Mismatch(Enum):
-    """Why the batches of a compacted log cannot be taken now."""
+    """Why the batches of a compacted log cannot be taken now. In a message, each text follows the source's name."""
 
     BEHIND = "has values that were deleted here; it is compacted first"
     AHEAD = "has removed tombstones that this replica needs"
@@ -25,7 +25,9 @@ class CompactionStage(NamedTuple):
     """How far a log is compacted."""
 
     cleaned_offset: int
+    """Compaction has passed all records below this offset."""
     tombstones_below: int
+    """Tombstones below this offset may have been removed. All later ones are still there."""
 
     @property
     def applied_below(self) -> int:
@@ -38,7 +40,7 @@ class RepairedLog(NamedTuple):
 
     stage: CompactionStage
     applied_below: int
-    """Before the next batch to be replaced, there is no record that a tombstone below this offset has deleted."""
+    """Like `CompactionStage.applied_below`, but only for the part of the log before the next batch to be replaced."""
 
     @classmethod
     def at(cls, state: LogState, start: int) -> "RepairedLog":

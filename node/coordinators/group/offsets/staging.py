@@ -97,12 +97,12 @@ class PendingTxnOffsetCommit(PendingOffsetCommit):
 
     def parts(self) -> Iterator[CoordinatorLogWrite[OffsetsRecord]]:
         """Return the one write, unless everything was refused."""
-        indexes = self.unsettled()
+        indexes = self.unsettled()  # the offsets of the request that have no result yet, so none that was refused
         if indexes:
             yield StagedOffsetsWrite(self, indexes)
 
     def on_submitted(self) -> None:
-        """Ask the transaction's coordinator about it while the offsets are being written."""
+        """Make sure that the transaction's coordinator knows the group (rule 33), while the offsets are written."""
         if self.unsettled():
             self.owner.submitted(self.group_txn, is_named=self.is_named)
 
@@ -270,6 +270,7 @@ class TransactionalOffsetManager:
     ) -> "asyncio.Future[list[pb.OffsetCommitResult]]":
         """Begin to stage offsets, and return a future with one result for each. See OffsetCommitHandler.begin.
 
+        With `beside_members`, a request without a member is accepted even while the group has members.
         Raises GROUP_FULL for a new producer if too many have taken part in transactions of the group.
         """
         check_room(self._table, request.group_id, request.producer_id)
@@ -298,7 +299,7 @@ class TransactionalOffsetManager:
             self._waiting[call.group_txn] = [*waiting, (call, indexes)]
 
     def blocked(self, group_txn: OpenGroupTransaction) -> None:
-        """See StagingWriteListener."""
+        """Ask the transaction's coordinator again whether the producer's open transaction in this group has ended."""
         entry = self._table.open_in(group_txn.group_id).get(group_txn.transaction.producer_id)
         if entry is not None:
             open_transaction = group_txn.transaction._replace(producer_epoch=entry.producer_epoch)
