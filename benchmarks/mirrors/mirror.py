@@ -3,9 +3,18 @@
     python -m benchmarks.mirror [--quick] [--parts copy,lag,memory] [--rounds 3] [--path FOLDER]
 
 copy: `backup restore`, the mirror from Kafka, the mirror from Penstock and MirrorMaker 2 take turns at copying the same
-batches into one cluster of three nodes. lag: from the acknowledgement at the source to a consumer of the target, at a
-fixed rate. memory: the mirror's peak, for a source of one and of ten times the size, and with 1,000 partitions.
-docs/performance.md has the method.
+batches of random values, in 6 partitions, into one cluster of three nodes. The speed counts from the first records that
+the target has committed to the last, so it leaves out every program's start. The aims are 0.7 of the restore's speed,
+and more than MirrorMaker's.
+
+MirrorMaker 2 runs in one Connect worker, whose JVM first copies each topic twice to get warm. It has two tasks, acks
+`all`, fetches of 4 MiB, batches of 512 KiB and five requests in flight, and translates no offsets. It joins small
+batches, while the others keep each batch as it is.
+
+lag: from a record's acknowledgement at the source until a consumer of the target has it. confluent-kafka writes 5,000
+records of 1 KiB per second to 10 partitions, for 10 s after 3 s of warm-up. The aim is less than a second for each.
+
+memory: the mirror's peak resident size, for a source of one and of ten times the size, and with 1,000 partitions.
 """
 
 import argparse
