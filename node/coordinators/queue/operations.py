@@ -418,9 +418,8 @@ def change_jobs(
         closed_state = "dead" if job_letters else "finished" if offset < partition.cursor else "unread"
         response.states.append(state := partition.state_of(entry) if entry else closed_state)
         reopens = (state, request.action) == ("dead", "retry")
-        is_held_by_other = (
-            entry is not None and entry.lease is not None and entry.lease.worker != request.worker
-        )  # rule 48
+        # A job that another worker holds is not changed (rule 48).
+        is_held_by_other = entry is not None and entry.lease is not None and entry.lease.worker != request.worker
         response.changed.append(state in states and not is_held_by_other and not (reopens and queue.context.is_full))
         if response.changed[-1] and not request.validate_only:
             retire(queue, partition, offset, {dlq: letter.letter_offset + 1 for dlq, letter in job_letters.items()})

@@ -133,7 +133,7 @@ MUTANTS = [
         "any worker is released",
         "48",
         "an operator ends the lease of another worker than the one that was named",
-        (operations, "change_jobs", " and not is_held", ""),
+        (operations, "change_jobs", " and not is_held_by_other", ""),
         first_seed=31,
     ),
     _mutant(

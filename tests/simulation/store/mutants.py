@@ -167,7 +167,7 @@ MUTANTS = [
         5,
         "damage taken for the end",
         "later groups do not show that a missing one was synced",
-        Edit(WriteAheadJournal, "recover", ", *witnesses)", ")"),
+        Edit(WriteAheadJournal, "recover", ", *synced_by_strays)", ")"),
         "offline",
     ),
     _mutant(
