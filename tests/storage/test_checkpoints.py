@@ -1,7 +1,9 @@
 """Checkpoints and deleting make way for appends, and leave in the page cache only what may be read."""
 
 import contextlib
+import ctypes
 import errno
+import mmap
 import os
 from collections.abc import Iterator
 from concurrent.futures import Executor, Future
@@ -134,6 +136,14 @@ def test_a_memtable_shares_its_payloads(store: Store) -> None:
     assert all(found.payload is each.payload for found, each in zip(log.read(0, 2, 2**20), sent, strict=True))
 
 
+def is_in_page_cache(file, position: int) -> bool:
+    """Ask mincore. A read with RWF_NOWAIT would start to load the page, and succeed if that is quick."""
+    with mmap.mmap(file.fileno(), 1, access=mmap.ACCESS_COPY, offset=position) as page:
+        address, state = ctypes.addressof(ctypes.c_char.from_buffer(page)), ctypes.c_ubyte()
+        assert ctypes.CDLL(None).mincore(ctypes.c_void_p(address), ctypes.c_size_t(1), ctypes.byref(state)) == 0
+    return bool(state.value & 1)
+
+
 @pytest.mark.parametrize("is_cached", [True, False])
 def test_blocks_that_nobody_reads_leave_the_page_cache(store: Store, is_cached: bool) -> None:
     log, sent = new_log(store), [batch(at, value=VALUE) for at in range(64)]
@@ -142,10 +152,11 @@ def test_blocks_that_nobody_reads_leave_the_page_cache(store: Store, is_cached: 
     settle(store)
     nowait = getattr(os, "RWF_NOWAIT", None) or pytest.skip("this Python was built without preadv2")
     with store.environment.segments.file(2).open("rb") as file:
+        found = is_in_page_cache(file, 896 * KIB)
         try:
-            found = os.preadv(file.fileno(), [bytearray(1)], 900 * KIB, nowait)
+            os.preadv(file.fileno(), [bytearray(1)], 0, nowait)
         except BlockingIOError:
-            found = 0
+            pass
         except OSError as error:
             if error.errno != errno.EOPNOTSUPP:  # RWF_NOWAIT, as on tmpfs
                 raise
