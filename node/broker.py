@@ -526,6 +526,7 @@ class Broker:
             writer=self._writer,
             room_bytes=lambda: self._store.room.figures.capacity - self._store.room.figures.used,
             segment_refusal=lambda: self._store.room.segment_refusal,
+            audit_failure=lambda: self._access.audit.failure,
             clock=self.clock_trust,
             certificates=[security.files for security in (self._tls, self._peer_tls) if security is not None],
             view=self._view,

@@ -11,6 +11,7 @@ from penstock.node.cluster.links.table import LinkTable
 from penstock.node.cluster.vitals.conditions import (
     HealthCondition,
     highest,
+    of_audit_log,
     of_damage,
     of_metadata,
     of_segments,
@@ -63,6 +64,8 @@ class HealthSubsystemDependencies:
     """Returns how many more bytes the store accepts."""
     segment_refusal: Callable[[], str]
     """Returns why the store cannot write segments, or "" if it can."""
+    audit_failure: Callable[[], str]
+    """Returns what went wrong with the last line of the audit log, or "" if nothing did."""
     clock: ClockSkewDetector
     certificates: Sequence[CertificateFiles]
     view: MetadataCache
@@ -134,6 +137,7 @@ class HealthSubsystem:
                 *self.tiers.conditions,
                 *identities.conditions(),
                 *of_segments(node_id, parts.segment_refusal()),
+                *of_audit_log(node_id, parts.audit_failure()),
             ),
             self._of_store,
         )

@@ -139,6 +139,12 @@ def of_segments(node_id: int, refusal: str) -> Iterator[HealthCondition]:
         yield HealthCondition("SEGMENTS_REFUSED", f"broker {node_id} cannot write segments: {refusal}")
 
 
+def of_audit_log(node_id: int, failure: str) -> Iterator[HealthCondition]:
+    """Yield what went wrong with the last line of the audit log, if anything did."""
+    if failure:
+        yield HealthCondition("AUDIT_LOG_FAILING", f"broker {node_id} {failure}")
+
+
 def of_count(count: Count, former: str) -> Iterator[HealthCondition]:
     """Yield a condition if a count is near or at its limit. `former` is the reason that it had last, if any.
 

@@ -9,7 +9,7 @@ import json
 import logging
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from itertools import takewhile
@@ -50,7 +50,8 @@ class AuditLog:
         self._file = self._open()
         self._recent_refusals: dict[tuple[object, ...], tuple[int, int]] = {}  # refusal -> first time, count
         self._unknown = (0, 0)  # for MAX_UNKNOWN: when the period began, and how many distinct refusals it has had
-        self._failed = False
+        self.failure = ""
+        """What went wrong with the last line, or "" if nothing did. Health reports it."""
 
     def _open(self) -> IO[bytes]:
         descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
@@ -100,25 +101,35 @@ class AuditLog:
     def _write(self, fields: dict[str, Any]) -> None:
         time = datetime.fromtimestamp(self._wall_ms() / 1000, UTC).isoformat(timespec="milliseconds")
         line = json.dumps({"time": time.replace("+00:00", "Z"), **fields}, ensure_ascii=False) + "\n"
+        failure = ""
         try:
-            if self._file.tell() >= MAX_FILE_BYTES:
-                self._rotate()
+            self._rotate()
+        except OSError as error:  # the file that is open takes the line, and grows beyond its limit
+            failure = f"cannot rotate the audit log {self._path}: {error.strerror}"
+        try:
             self._file.write(line.encode("utf-8", "backslashreplace"))
         except OSError as error:
-            if not self._failed:
-                _log.error("cannot write the audit log %s: %s", self._path, error)
-            self._failed = True
-            return
-        self._failed = False
+            failure = f"has lost lines of the audit log {self._path}: {error.strerror}"
+        if failure and failure != self.failure:
+            _log.error("this node %s", failure)
+        self.failure = failure
 
     def _rotate(self) -> None:
-        """Begin a new file. If a step fails, the next line tries again, and no step that was done is repeated."""
-        files = [self._path.with_name(f"{self._path.name}.{number}") for number in range(1, KEPT_FILES + 1)]
-        moved = list(takewhile(Path.exists, [self._path, *files[:-1]]))
-        for source, target in reversed(list(zip(moved, files, strict=False))):
-            source.replace(target)
-        full_file, self._file = self._file, self._open()
-        full_file.close()
+        """Begin a new file if the open one is full, or has been moved away.
+
+        If a step fails, the next line tries again, and no step that was done is repeated.
+        """
+        opened = os.fstat(self._file.fileno())
+        with suppress(FileNotFoundError):
+            if os.path.samestat(opened, self._path.stat()):
+                if opened.st_size < MAX_FILE_BYTES:
+                    return
+                files = [self._path.with_name(f"{self._path.name}.{number}") for number in range(1, KEPT_FILES + 1)]
+                moved = list(takewhile(Path.exists, [self._path, *files[:-1]]))
+                for source, target in reversed(list(zip(moved, files, strict=False))):
+                    source.replace(target)
+        old_file, self._file = self._file, self._open()
+        old_file.close()
 
 
 class ChangesOnlyAuditLog(AuditLog):
@@ -133,6 +144,8 @@ class ChangesOnlyAuditLog(AuditLog):
 
 class NoAuditLog:
     """An audit log that writes nothing."""
+
+    failure = ""
 
     def close(self) -> None:
         """Do nothing."""

@@ -309,6 +309,10 @@ ADVICE: Mapping[str, Advice] = {
         "nothing changes yet; records go to the state store, which grows and does not shrink by itself",
         "remove the cause that the message names; then `penstock broker compact-store {node_id}` returns the space",
     ),
+    "AUDIT_LOG_FAILING": Advice(
+        "calls go on; a file that is not rotated grows, and a line that is not written is lost",
+        "make room, and let the node write the file and its folder; the next line that succeeds ends this warning",
+    ),
     "FILES_RUN_OUT": Advice(
         "nothing changes yet; at the limit, new connections of clients and other nodes fail",
         "`penstock client list` shows who has the connections; or raise the limit (LimitNOFILE in systemd)",

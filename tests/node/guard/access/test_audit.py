@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from penstock.node.cluster.vitals.conditions import of_audit_log
 from penstock.node.guard.access import audit as module
 from penstock.node.guard.access.audit import MAX_UNKNOWN, REPEATED_MS, AuditLog
 from penstock.node.guard.access.identity import CallerIdentity
@@ -42,16 +43,31 @@ def full(tmp_path, monkeypatch):
     audit.close()
 
 
-def test_a_file_that_somebody_has_moved_away_is_replaced_at_the_next_rotation(full, tmp_path):
+@pytest.mark.parametrize("is_replaced", [False, True])
+@pytest.mark.parametrize("most_bytes", [1, module.MAX_FILE_BYTES])
+def test_the_next_line_after_somebody_has_moved_the_file_goes_to_a_new_one(
+    full, tmp_path, monkeypatch, most_bytes, is_replaced
+):
+    monkeypatch.setattr(module, "MAX_FILE_BYTES", most_bytes)
     (tmp_path / "audit.log").rename(tmp_path / "archived")
+    if is_replaced:  # as by logrotate
+        (tmp_path / "audit.log").touch()
     full.changed(ROOT, "second", {})
-    assert events_in(tmp_path / "audit.log") == ["second"]
+    assert [events_in(path) for path in sorted(tmp_path.iterdir())] == [["first"], ["second"]]
+
+
+def test_lines_that_cannot_be_written_are_reported():
+    audit = AuditLog(Path("/dev/full"), lambda: 0) if Path("/dev/full").exists() else pytest.skip("no /dev/full")
+    audit.changed(ROOT, "lost", {})
+    audit.close()
+    (found,) = of_audit_log(2, audit.failure)
+    assert found.message == "broker 2 has lost lines of the audit log /dev/full: No space left on device"
 
 
 @pytest.mark.parametrize("failing", ["open", "replace"])
-def test_a_failed_rotation_fails_no_call_and_loses_no_older_file(full, tmp_path, monkeypatch, caplog, failing):
+def test_a_failed_rotation_fails_no_call_and_loses_no_line(full, tmp_path, monkeypatch, caplog, failing):
     full.changed(ROOT, "second", {})
-    real = getattr(os, failing)
+    real, meanwhile = getattr(os, failing), ["meanwhile"] * 2 * module.KEPT_FILES
 
     def refuse(path, *arguments):
         if Path(path).name == "audit.log":
@@ -60,8 +76,10 @@ def test_a_failed_rotation_fails_no_call_and_loses_no_older_file(full, tmp_path,
 
     with monkeypatch.context() as patch:
         patch.setattr(os, failing, refuse)
-        for _ in range(2 * module.KEPT_FILES):
-            full.changed(ROOT, "not written", {})
+        for event in meanwhile:
+            full.changed(ROOT, event, {})
+    assert full.failure == f"cannot rotate the audit log {tmp_path / 'audit.log'}: No space left on device"
     full.changed(ROOT, "third", {})
-    assert [events_in(path) for path in sorted(tmp_path.iterdir())] == [["third"], ["second"], ["first"]]
-    assert caplog.text.count("cannot write the audit log") == 1
+    assert [events_in(path) for path in sorted(tmp_path.iterdir())] == [["third"], ["second", *meanwhile], ["first"]]
+    assert not list(of_audit_log(2, full.failure))
+    assert caplog.text.count("cannot rotate the audit log") == 1
