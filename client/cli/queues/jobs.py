@@ -84,7 +84,8 @@ def job(
 
     ACTION is drop, retry or release. A job that is taken is changed only with --worker. If that worker is still alive,
     it may run the job at the same time as the next one: `process` cancels a coroutine when it next extends the lease,
-    but no plain function. Exit code 1 if a job was not changed.
+    but no plain function. To reach a job that it has not read yet, the queue opens the jobs before it, also with
+    --dry-run. Exit code 1 if a job was not changed.
 
     \b
     Example: penstock queue job drop mailing mails:0:17
