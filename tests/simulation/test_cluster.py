@@ -104,5 +104,14 @@ def test_a_deliberate_bug_is_found(mutant: Mutant) -> None:
     assert caught(mutant, range(mutant.budget)) is not None
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["no resignation", "seed without tombstones"])
+def test_a_scripted_world_fails_with_its_bug_and_not_without(name: str) -> None:
+    (mutant,) = [one for one in MUTANTS if one.name == name]
+    seed = caught(mutant)
+    assert seed is not None
+    assert mutant.failure_of(seed) is None
+
+
 def test_the_quick_mutants_are_there() -> None:
     assert set(QUICK) <= {mutant.name for mutant in MUTANTS}

@@ -185,6 +185,10 @@ class Faults:
             one.disk.full = True
             self._world.scheduler.after(0.3 + 2.0 * value, self._emptied, one)
 
+    def _full_briefly(self, machine: Machine, _: float) -> None:
+        machine.disk.full = True
+        self._world.scheduler.after(0.04, self._emptied, machine)
+
     def _emptied(self, machine: Machine) -> None:
         machine.disk.full = False
 

@@ -1,7 +1,8 @@
 """Deliberate bugs in the real code of nodes and clients, at least one for each rule; whole-system worlds find them all.
 
-A mutant is looked for in the ordinary worlds of the first `budget` seeds. What breaks is in `broken`, and for the cores
-of replication in tests/node/partitions/replication/broken. Those of consumer groups are in `group_mutants`.
+A mutant is looked for in the worlds of the first `budget` seeds: ordinary ones, or those of `scripted`. What breaks is
+in `broken`, and for the cores of replication in tests/node/partitions/replication/broken. Those of consumer groups are
+in `group_mutants`.
 
 Shown elsewhere, since chance shows them too rarely here: by tests/node/partitions/replication/mutants and its golden
 traces "2 one lookup", "2 not the lesser end", "2 exact epoch's end", "HW before agreement", "3 any leader epoch", "5
@@ -17,6 +18,7 @@ in tests/node/partitions/replication/test_rules.
 
 import gc
 import signal
+from collections.abc import Callable
 from types import FrameType
 from typing import Any
 
@@ -43,6 +45,7 @@ from penstock.storage import producers
 from penstock.storage.compaction import BatchRewriter, CompactionRun
 from tests.mutation import Mutant, Patch
 from tests.node.partitions.replication import broken as cores
+from tests.simulation.cluster import scripted
 from tests.simulation.cluster.broken import cleanup, clients, metadata, nodes
 from tests.simulation.cluster.late_calls import has_late_calls
 from tests.simulation.cluster.plan import options_of
@@ -63,13 +66,13 @@ def _expired(_signal: int, _frame: FrameType | None) -> None:
     raise Stuck
 
 
-def failure_of(seed: int) -> str | None:
+def failure_of(seed: int, world_of: Callable[[int], World] = World) -> str | None:
     """Return how the world of a seed fails. A world that goes round in circles fails too."""
     former = signal.signal(signal.SIGVTALRM, _expired)
     gc.disable()  # garbage is collected between worlds
     signal.setitimer(signal.ITIMER_VIRTUAL, WORLD_CPU_S)
     try:
-        return World(seed).run().failure
+        return world_of(seed).run().failure
     except Stuck:
         return f"stuck: no end after {WORLD_CPU_S:g} s of CPU"
     finally:
@@ -79,12 +82,12 @@ def failure_of(seed: int) -> str | None:
         gc.collect()
 
 
-def _mutant(name, rule, what, budget, patches, *, cleanup=False, late=False):
+def _mutant(name, rule, what, budget, patches, *, cleanup=False, late=False, world_of=World):
     """With `cleanup`, only worlds with cleanup are tried; with `late`, those with late calls to the controller."""
 
     def worlds(seed: int) -> str | None:
         is_tried = (not cleanup or options_of(seed).cleanup) and (not late or has_late_calls(seed))
-        return failure_of(seed) if is_tried else None
+        return failure_of(seed, world_of) if is_tried else None
 
     return Mutant(name, rule, what, patches, worlds=worlds, budget=budget)
 
@@ -101,6 +104,7 @@ def _replica(kind: type[Any]) -> Patch:
     return ReplicaShell, "core_type", kind
 
 
+FEW = 20
 SOME = 100
 MANY = 300
 ANY_VIEW: Patch = (ReplicaManager, "apply", nodes.apply_any_view)
@@ -271,8 +275,9 @@ MUTANTS: tuple[Mutant, ...] = (
         "no resignation",
         "26",
         "a leader goes on after a failed commit of what it pushed",
-        MANY,
+        FEW,
         (_leader(cores.NeverResign),),
+        world_of=scripted.with_briefly_full_leaders,
     ),
     _mutant(
         "role begins undrained",
@@ -435,9 +440,9 @@ MUTANTS: tuple[Mutant, ...] = (
         "seed without tombstones",
         "19",
         "a replica that is filled anew does not know which tombstones it need not see",
-        MANY,
+        FEW,
         (_follower(cleanup.SeedForgetsTombstones),),
-        cleanup=True,
+        world_of=scripted.with_a_late_wipe,
     ),
     _mutant(
         "tombstones go at once",
