@@ -223,7 +223,7 @@ MUTANTS = [
         6,
         "removed file is damage",
         "a reader whose segment was removed meanwhile does not begin again",
-        Edit(LiveLogSnapshotSource, "_is_named", "is not None", "is None"),
+        Edit(LiveLogSnapshotSource, "_is_named", "is not None", "is not None or True"),
         "races",
     ),
     _mutant(
