@@ -89,10 +89,10 @@ PYTEST = $(KEEP_BYTECODE) PYTHONPYCACHEPREFIX=$(abspath $(VENV))/bytecode \
 test-quick: $(VENV)/.installed-test ## less than a minute: the core of each layer, and real nodes that are killed
 	@$(PYTEST) --quick $(PYTEST_ARGS)
 
-test: $(VENV)/.installed-test $(TOXIPROXY) ## about three minutes: a first proof of each part, with real nodes: TEST_JOBS=N processes (3), PYTEST_ARGS='tests/storage -x'
+test: $(VENV)/.installed-test $(TOXIPROXY) ## a few minutes: a first proof of each part, with real nodes: TEST_JOBS=N processes (3), PYTEST_ARGS='tests/storage -x'
 	@$(PYTEST) $(PYTEST_ARGS)
 
-test-long: $(VENV)/.installed-test $(TOXIPROXY) ## all other tests, about half an hour: simulated worlds, faults, other clients: TEST_JOBS=N (4), PYTEST_ARGS
+test-long: $(VENV)/.installed-test $(TOXIPROXY) ## all other tests, up to an hour on two cores: simulated worlds, faults, other clients: TEST_JOBS=N (4), PYTEST_ARGS
 	@$(PYTEST) --long $(PYTEST_ARGS)
 
 suites: $(VENV)/.installed-test ## run other projects' Kafka clients, tools and applications: SUITES='franz-go kafka-tools share-consumers churn debezium flink quix-streams mirror-maker kafka-move second-site nearest tiers proxies chart h2spec grpc-interop' AIOKAFKA_CHECKOUT=folder CONFLUENT_KAFKA_CHECKOUT=folder
