@@ -73,6 +73,23 @@ async def test_data_that_was_on_its_way_to_calls_that_have_ended_is_no_flood() -
         assert await client.round_trip()
 
 
+@pytest.mark.parametrize(
+    "more",
+    [frame(ends.DATA, message(b"more"), ends.END_STREAM, 1), call(1, "Wait")],
+    ids=["data", "headers"],
+)
+async def test_a_frame_after_the_end_of_a_request_is_refused_while_its_call_runs(more: bytes) -> None:
+    """h2spec asks the same, but with a request that may be answered before the frame arrives."""
+    async with serving() as served, raw_client(served.address) as client:
+        client.writer.write(call(1, "Wait", message(b"all")))
+        await served.service.until(lambda: served.service.began == 1)
+        client.writer.write(more)
+        refusal = await client.next(ends.GOAWAY, ends.RST_STREAM)
+        code = refusal.payload[4:8] if refusal.kind == ends.GOAWAY else refusal.payload
+        assert int.from_bytes(code) == 5  # STREAM_CLOSED
+        assert await is_serving(served)
+
+
 async def test_a_client_with_tls_that_reads_nothing_is_sent_little(tmp_path: Path) -> None:
     authority, (port,) = Authority(tmp_path), free_ports(1)
     files = authority.issue("node")
