@@ -16,11 +16,11 @@ def changed(handler: "Handler", change: Callable[[Any], Any]) -> "Handler":
     codec = (handler.request_deserializer, handler.response_serializer)
     if handler.unary_unary:
         return grpc.unary_unary_rpc_method_handler(change(handler.unary_unary), *codec)
-    if handler.stream_stream:
-        return grpc.stream_stream_rpc_method_handler(change(handler.stream_stream), *codec)
+    if handler.stream_unary:
+        return grpc.stream_unary_rpc_method_handler(change(handler.stream_unary), *codec)
     if handler.unary_stream:
         return grpc.unary_stream_rpc_method_handler(change(handler.unary_stream), *codec)
-    return handler
+    return grpc.stream_stream_rpc_method_handler(change(handler.stream_stream), *codec)
 
 
 def guarded(handler: "Handler", check: Callable[[Context], Awaitable[None]]) -> "Handler":
