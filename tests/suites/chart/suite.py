@@ -5,6 +5,7 @@ import shutil
 import sys
 from pathlib import Path
 
+from penstock.chaos.toxiproxy import ToxiproxyMissingError, find_binary
 from tests.suites import running
 from tests.suites.results import Result, of_pytest, with_exit_code
 
@@ -13,7 +14,7 @@ FORMER = "360a9ad4"
 HOME = running.FOLDER / "chart"
 ROOT = Path(__file__).parents[3]
 FROM_CONDA = ("helm", "kubectl", "etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy")
-PROGRAMS = (*FROM_CONDA, "coredns", "bwrap", "weed", "toxiproxy-server", "ip", "nft", "unshare", "nsenter", "setpriv")
+PROGRAMS = (*FROM_CONDA, "coredns", "bwrap", "weed", "ip", "nft", "unshare", "nsenter", "setpriv")
 TIMEOUT_S = 3_600.0
 
 
@@ -21,6 +22,10 @@ def run() -> list[Result]:
     """Run all steps. Raises UnavailableError."""
     if missing := [program for program in PROGRAMS if shutil.which(program) is None]:
         raise running.UnavailableError(f"it needs {', '.join(missing)}: see docs/operations/kubernetes.md")
+    try:
+        find_binary()
+    except ToxiproxyMissingError as error:
+        raise running.UnavailableError(str(error)) from error
     if os.geteuid():
         raise running.UnavailableError("it needs root, to give each pod a network and a user")
     shutil.rmtree(HOME, ignore_errors=True)
