@@ -7,6 +7,9 @@ from typing import NamedTuple
 
 from tests.suites.results import Outcome, Result
 
+FLAKY = "fails now and then"
+"""An entry whose reason begins with these words is not outdated when its tests pass."""
+
 
 class Known(NamedTuple):
     """A test, or a pattern with `*` for several, that fails for a known reason."""
@@ -67,4 +70,6 @@ def _reason(result: Result, entries: Sequence[Known]) -> Known | None:
 
 def _is_outdated(entry: Known, results: Sequence[Result]) -> bool:
     outcomes = {result.outcome for result in results if entry.fits(result)}
+    if entry.reason.startswith(FLAKY):
+        return not outcomes
     return Outcome.FAILED not in outcomes and outcomes != {Outcome.SKIPPED}

@@ -39,3 +39,9 @@ def test_the_list_names_tests_or_patterns(pattern):
 def test_an_entry_is_outdated_unless_its_tests_fail_or_are_skipped(pattern, outdated):
     entry = Known("suite", pattern, "was so once")
     assert compare("suite", RESULTS, [entry]).outdated == [entry] * outdated
+
+
+@pytest.mark.parametrize(("pattern", "outdated"), [("TestA", False), ("TestNobodyHas", True)])
+def test_an_entry_of_a_flaky_test_is_outdated_only_if_the_test_is_gone(pattern, outdated):
+    entry = Known("suite", pattern, "fails now and then: a race in the test")
+    assert compare("suite", RESULTS, [entry]).outdated == [entry] * outdated
