@@ -95,6 +95,8 @@ def plan_acls(
 ) -> AclPlan:
     """Return the ACLs that give everybody the same rights to the mirrored topics under their names here.
 
+    If the topics are renamed in other ways than by one prefix, a user may get fewer rights, but never more.
+
     `present` and `here` are the target's topics and ACLs. A *pattern* is a prefixed or `*` ACL. One that the
     target has already is not narrowed, so the denials that limit it are copied too.
     """

@@ -4,7 +4,7 @@ from itertools import product
 from types import SimpleNamespace
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from penstock.client.admin.access import CLUSTER_NAME, OPERATIONS, RESOURCE_TYPES, Acl, acl_message
@@ -125,12 +125,18 @@ def test_kafkas_deny_of_a_group_of_users_holds_back_what_it_limits():
 
 
 @given(st.lists(ACLS, max_size=6), NAMES, st.lists(st.sampled_from([*TOPICS, "x.own"])))
+@example(
+    [Acl("User:ann", "read", "topic", "a", prefixed=True, denies=True), Acl("User:ann", "read", "topic", "*")],
+    {"b": "abc"},
+    ["a"],
+)
 def test_nobody_gets_a_right_to_another_topic_of_the_target(acls, names, present):
-    made = plan_acls(acls, names, present).acls
+    """That costs no right to a mirrored topic. It gives one back if a denial had hit only the topic's new name."""
+    made, alone = plan_acls(acls, names, present).acls, plan_acls(acls, names).acls
     for operation in ("read", "describe", "write"):
         assert not any(may(made, operation, name) for name in set(present) - set(names.values()))
         for name, here in names.items():
-            assert may(made, operation, here) == may(plan_acls(acls, names).acls, operation, here), name
+            assert may(alone, operation, here) <= may(made, operation, here) <= may(acls, operation, name), name
 
 
 def test_a_pattern_that_is_here_already_stays_one_and_gets_its_limits():
