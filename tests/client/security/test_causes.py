@@ -12,6 +12,7 @@ from penstock.client.errors import TlsError
 from penstock.client.network.connection_errors import ConnectionPath, refused_by_tls
 from penstock.client.security import probe
 from penstock.protocol.connecting import plain_reason
+from tests import grpcio
 from tests.access.issuer import CLIENTS, EXPIRED, NO_SIGNATURES, NOT_BEGUN, SERVERS, Issued, issue
 from tests.certificates import Authority
 from tests.client.network.test_refused import hasty
@@ -69,7 +70,11 @@ async def test_an_expired_root_before_its_renewal(root: Issued, tmp_path: Path) 
         reference_cluster(1, serving(root)) as cluster,
         Admin(cluster.bootstrap(), credentials=credentials) as admin,
     ):
-        assert await admin.list_topics() == []
+        if grpcio.VERSION >= (1, 85):
+            assert await admin.list_topics() == []
+        else:  # These versions try only the first root of a name.
+            with pytest.raises(TlsError, match="has expired, or that of a CA above it, which may be in this client's"):
+                await admin.list_topics()
 
 
 async def test_an_address_without_a_broker_does_not_hide_the_cause(root: Issued, tmp_path: Path) -> None:

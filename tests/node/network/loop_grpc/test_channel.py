@@ -22,6 +22,7 @@ from penstock.node.services.rpc.server import GrpcListener, new_server
 from penstock.node.settings.tls import PeerTlsSettings
 from penstock.protocol.address import Address
 from penstock.protocol.connecting import plain_reason
+from tests import grpcio
 from tests.certificates import Authority
 from tests.nghttp2 import LIBRARIES, needs_nghttp2
 from tests.node.network.loop_grpc import ends
@@ -199,7 +200,9 @@ async def test_a_certificate_is_valid_for_the_hosts_that_grpcio_accepts(
             channel_to(address._replace(host=host), tls.channel(), on_loop=True) as own,
             channel_to(address, tls.channel(), options) as reference,
         ):
-            for channel in (reference, own):
+            # Before 1.78, grpcio ignores the common name beside an alternative name of any kind.
+            is_ignored = grpcio.VERSION < (1, 78) and host == "common" and is_accepted
+            for channel in (own,) if is_ignored else (reference, own):
                 call = channel.unary_unary("/t.T/Echo")(b"", timeout=ends.WAIT_S, wait_for_ready=is_accepted)
                 assert await code_of(call) is (Code.OK if is_accepted else Code.UNAVAILABLE)
         assert service.began == 2 * is_accepted
