@@ -5,6 +5,8 @@ import contextlib
 from dataclasses import replace
 from unittest import mock
 
+import pytest
+
 from penstock.node.coordinators.queue.messages import DONE
 from penstock.node.partitions import Partition
 from penstock.node.requests.queues import changes, router, trimmer
@@ -42,7 +44,10 @@ class Script(ClientProcess):
         self.via = self.world.controller().node_id
         busy = {one.leader for one in self.topic("__queues").partitions} | {self.via}
         self.replicas = sorted(self.world.machines, key=lambda node: (node in busy, node == self.via))[:3]
-        await self._steps(self)
+        try:
+            await self._steps(self)
+        except pytest.fail.Exception as failure:  # It is no Exception, so the world would not notice it.
+            raise AssertionError(str(failure)) from failure
 
     @property
     def image(self):

@@ -8,6 +8,7 @@ import pytest
 from penstock.node.coordinators.queue import administration, operations
 from penstock.node.coordinators.queue.messages import GIVE_UP
 from penstock.node.coordinators.queue.queue import IDLE_MS
+from penstock.node.process.clock import loop_s
 from penstock.node.requests.queues import router
 from penstock.protocol.errors import PenstockError
 from penstock.v1 import queue_service_pb2 as pb
@@ -57,3 +58,46 @@ def test_a_node_says_that_the_coordinator_is_too_old_to_change_jobs():
 
     with mock.patch.object(router, "_METHODS", [one for one in router._METHODS if one is not router.CHANGE]):
         assert failure_of(script) is None
+
+
+def drop(offset):
+    return pb.ChangeJobsRequest(queue="q", action="drop", jobs=[{"topic": TOPIC, "offset": offset}])
+
+
+def test_a_job_that_was_not_reached_in_time_is_not_called_unread():
+    partition_of = operations.partition_of
+
+    async def script(s):
+        await s.create()
+        await s.queue("q")
+        late_s = []
+
+        def slow(job, queue):
+            late_s.append(9.0)
+            return partition_of(job, queue)
+
+        with (
+            mock.patch.object(operations, "partition_of", slow),
+            mock.patch.object(administration, "loop_s", side_effect=lambda: loop_s() + sum(late_s)),
+            pytest.raises(PenstockError, match=r"offset 3 of partition 0 of .* in time; try again"),
+        ):
+            await s.call(drop(3))
+        found = await s.call(drop(3))
+        assert (found.states, found.changed) == (["waiting"], [True])
+
+    assert failure_of(script) is None
+
+
+@pytest.mark.parametrize("start", [4, 6])
+def test_a_job_whose_record_was_deleted_is_not_called_unread(start):
+    async def script(s):
+        await s.create()
+        await s.queue("q")
+        await asyncio.sleep(IDLE_MS / 1000 + 1)  # An idle queue does not watch the log's start.
+        trim = {"topic_id": s.topic().topic_id, "before_offset": start}
+        request = topic_service_pb2.TrimPartitionsRequest(partitions=[trim])
+        await s.caller.call(request, 5.0, s.topic().partitions[0].leader)
+        assert (await s.call(drop(3))).states == ["finished"]
+        assert (await s.call(drop(6))).states == ["unread"]
+
+    assert failure_of(script) is None

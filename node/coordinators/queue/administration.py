@@ -23,6 +23,7 @@ from penstock.node.coordinators.queue.coordinator import QueueCoordinator
 from penstock.node.coordinators.queue.letters import origin_of
 from penstock.node.coordinators.queue.messages import TopicPartition, unknown_queue
 from penstock.node.coordinators.queue.operations import JobPosition, Letter, RetryPiece, StatePosition, topic_named
+from penstock.node.coordinators.queue.partition import QueuePartition
 from penstock.node.coordinators.queue.queue import Queue
 from penstock.node.coordinators.queue.reads import BACKLOG_BYTES, QueueRead, ReadKind
 from penstock.node.process.clock import loop_s, monotonic_ms, wall_ms
@@ -304,23 +305,9 @@ async def change_jobs(at: QueueCoordinator, request: v1.ChangeJobsRequest, timeo
     job_partitions = await at.operate(
         info, lambda queue: [(job, operations.partition_of(job, queue)) for job in request.jobs]
     )
-    # Only an open job can be changed, so move each cursor past its highest job, if the queue has room for all records
-    # up to it. A release is for leased jobs, which are open already.
-    for job, partition in (
-        sorted(job_partitions, key=lambda pair: -pair[0].offset) if request.action != "release" else ()
-    ):
-        while partition.cursor <= job.offset and loop_s() < deadline_s and not partition.is_full:
-            read = QueueRead(
-                partition, partition.generation, ReadKind.AHEAD, partition.cursor, partition.cursor_epoch, BACKLOG_BYTES
-            )
-            read_result = await at.dependencies.reader.read(read._replace(is_backlog=True))
-            first_offset, free_slots = (
-                max(partition.cursor, read_result.log_start_offset),
-                info.settings.max_open - partition.queue.open_jobs,
-            )
-            if read_result.next_offset < 0 or job.offset >= min(read_result.end_offset, first_offset + free_slots):
-                break
-            await at.operate(info, partial(operations.open_through, job, read, read_result))
+    if request.action != "release":  # a release is for leased jobs, which are open already
+        for job, partition in sorted(job_partitions, key=lambda pair: -pair[0].offset):
+            await _open_through(at, info, job, partition, deadline_s)
     # A job that the cursor has passed, and that is not open, is done or was given up. Only a dead letter tells which.
     closed = {
         (job.partition, job.offset)
@@ -336,6 +323,30 @@ async def change_jobs(at: QueueCoordinator, request: v1.ChangeJobsRequest, timeo
             batch, position = await read_letters(at, dlq, position, end)
             letters.setdefault(dlq, []).extend(one for one in batch if (one.partition, one.offset) in closed)
     return await at.operate(info, partial(operations.change_jobs, request, letters))
+
+
+async def _open_through(
+    at: QueueCoordinator, info: QueueInfo, job: v1.QueueOffset, partition: QueuePartition, deadline_s: float
+) -> None:
+    """Move the cursor past a job, because only an open job can be changed.
+
+    The cursor stays below the job only if that has no committed record, or the queue has no room for all up to it.
+    """
+    while partition.cursor <= job.offset and not partition.is_full:
+        if loop_s() >= deadline_s:
+            text = f"offset {job.offset} of partition {job.partition} of {job.topic!r} was not reached in time"
+            raise PenstockError(Reason.QUEUE_LIMIT, f"{text}; try again")
+        read = QueueRead(
+            partition, partition.generation, ReadKind.AHEAD, partition.cursor, partition.cursor_epoch, BACKLOG_BYTES
+        )
+        found = await at.dependencies.reader.read(read._replace(is_backlog=True))
+        first_offset = max(partition.cursor, found.log_start_offset)
+        free_slots = info.settings.max_open - partition.queue.open_jobs
+        if job.offset >= min(found.end_offset, first_offset + free_slots):
+            return
+        if found.next_offset < 0 and job.offset >= first_offset:
+            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"topic {job.topic!r} cannot be read now; try again")
+        await at.operate(info, partial(operations.open_through, job, read, found))
 
 
 async def read_letters(
