@@ -101,3 +101,14 @@ def test_a_job_whose_record_was_deleted_is_not_called_unread(start):
         assert (await s.call(drop(6))).states == ["unread"]
 
     assert failure_of(script) is None
+
+
+def test_many_jobs_without_records_leave_time_for_the_one_that_has_one():
+    async def script(s):
+        await s.create()
+        await s.queue("q")
+        jobs = [{"topic": TOPIC, "offset": offset} for offset in range(5, 10_005)]
+        found = await s.call(pb.ChangeJobsRequest(queue="q", action="drop", jobs=jobs), 1.0)
+        assert found.states == ["waiting"] + ["unread"] * 9_999
+
+    assert failure_of(script) is None

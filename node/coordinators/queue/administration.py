@@ -306,8 +306,11 @@ async def change_jobs(at: QueueCoordinator, request: v1.ChangeJobsRequest, timeo
         info, lambda queue: [(job, operations.partition_of(job, queue)) for job in request.jobs]
     )
     if request.action != "release":  # a release is for leased jobs, which are open already
+        jobs_of: dict[QueuePartition, list[v1.QueueOffset]] = {}
         for job, partition in sorted(job_partitions, key=lambda pair: -pair[0].offset):
-            await _open_through(at, info, job, partition, deadline_s)
+            jobs_of.setdefault(partition, []).append(job)
+        for partition, jobs in jobs_of.items():
+            await _open_through(at, info, jobs, partition, deadline_s)
     # A job that the cursor has passed, and that is not open, is done or was given up. Only a dead letter tells which.
     closed = {
         (job.partition, job.offset)
@@ -326,27 +329,28 @@ async def change_jobs(at: QueueCoordinator, request: v1.ChangeJobsRequest, timeo
 
 
 async def _open_through(
-    at: QueueCoordinator, info: QueueInfo, job: v1.QueueOffset, partition: QueuePartition, deadline_s: float
+    at: QueueCoordinator, info: QueueInfo, jobs: list[v1.QueueOffset], partition: QueuePartition, deadline_s: float
 ) -> None:
-    """Move the cursor past a job, because only an open job can be changed.
+    """Move a partition's cursor past these jobs, because only an open job can be changed. The highest comes first.
 
-    The cursor stays below the job only if that has no committed record, or the queue has no room for all up to it.
+    The cursor stays below a job only if that has no committed record, or the queue has no room for all up to it.
     """
-    while partition.cursor <= job.offset and not partition.is_full:
+    while partition.cursor <= jobs[0].offset and not partition.is_full:
         if loop_s() >= deadline_s:
-            text = f"offset {job.offset} of partition {job.partition} of {job.topic!r} was not reached in time"
-            raise PenstockError(Reason.QUEUE_LIMIT, f"{text}; try again")
+            text = f"offset {jobs[0].offset} of partition {partition.index} of {jobs[0].topic!r}"
+            raise PenstockError(Reason.QUEUE_LIMIT, f"{text} was not reached in time; try again")
         read = QueueRead(
             partition, partition.generation, ReadKind.AHEAD, partition.cursor, partition.cursor_epoch, BACKLOG_BYTES
         )
         found = await at.dependencies.reader.read(read._replace(is_backlog=True))
         first_offset = max(partition.cursor, found.log_start_offset)
-        free_slots = info.settings.max_open - partition.queue.open_jobs
-        if job.offset >= min(found.end_offset, first_offset + free_slots):
+        end = min(found.end_offset, first_offset + info.settings.max_open - partition.queue.open_jobs)
+        jobs = [job for job in jobs if partition.cursor <= job.offset < end]
+        if not jobs:
             return
-        if found.next_offset < 0 and job.offset >= first_offset:
-            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"topic {job.topic!r} cannot be read now; try again")
-        await at.operate(info, partial(operations.open_through, job, read, found))
+        if found.next_offset < 0 and jobs[0].offset >= first_offset:
+            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"topic {jobs[0].topic!r} cannot be read now; try again")
+        await at.operate(info, partial(operations.open_through, jobs[0], read, found))
 
 
 async def read_letters(
