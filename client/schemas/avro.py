@@ -220,10 +220,13 @@ def decoder(writer: Any, reader: Any, load: Callable[[Any], Any] | None) -> Deco
             checked_end(writer, data, HEAD_BYTES)
         stream = BytesIO(data)
         stream.seek(HEAD_BYTES)
-        if load is None:
-            return read(stream, writer, reader)
-        # records in a union with several of them come with their names
-        return load(read(stream, writer, reader, return_record_name=True, return_record_name_override=True))
+        try:
+            if load is None:
+                return read(stream, writer, reader)
+            # records in a union with several of them come with their names
+            return load(read(stream, writer, reader, return_record_name=True, return_record_name_override=True))
+        except RecursionError as error:  # From 1.15 on, fastavro's own limit may be reached at 68 levels.
+            raise ValueError(f"it is nested too deeply: {error}") from None
 
     return decode
 

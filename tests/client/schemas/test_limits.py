@@ -45,7 +45,12 @@ CHAIN = record(next=["null", "Node"])
 @pytest.mark.parametrize("reader", [Schema.as_written(), Schema(Node, format="avro"), Schema(record(), format="avro")])
 def test_avro_is_read_up_to_the_limit_of_depth_also_where_a_field_is_skipped(reader):
     decode = reader.decoder(avro(CHAIN))
-    assert decode(chain(MAX_VALUE_DEPTH)) is not None
+    if fastavro.__version_info__ < (1, 15):
+        assert decode(chain(MAX_VALUE_DEPTH)) is not None
+    else:  # Its limit of 200 counts the record, the union and the name of each level.
+        assert decode(chain(67)) is not None
+        with pytest.raises(ValueError, match="nested too deeply: Maximum fastavro reader recursion depth"):
+            decode(chain(MAX_VALUE_DEPTH))
     for levels in (MAX_VALUE_DEPTH + 1, 500_000):
         with pytest.raises(ValueError, match=TOO_DEEP):
             decode(chain(levels))
