@@ -103,16 +103,31 @@ class AuditLog:
         line = json.dumps({"time": time.replace("+00:00", "Z"), **fields}, ensure_ascii=False) + "\n"
         failure = ""
         try:
-            self._rotate()
-        except OSError as error:  # the file that is open takes the line, and grows beyond its limit
-            failure = f"cannot rotate the audit log {self._path}: {error.strerror}"
-        try:
-            self._file.write(line.encode("utf-8", "backslashreplace"))
+            try:
+                self._rotate()
+            except OSError as error:
+                if os.fstat(self._file.fileno()).st_nlink == 0:  # The open file was deleted, so nobody could read it.
+                    raise
+                # The open file takes the line, and grows beyond its limit.
+                failure = f"cannot rotate the audit log {self._path}: {error.strerror}"
+            self._append(line.encode("utf-8", "backslashreplace"))
         except OSError as error:
             failure = f"has lost lines of the audit log {self._path}: {error.strerror}"
         if failure and failure != self.failure:
             _log.error("this node %s", failure)
         self.failure = failure
+
+    def _append(self, line: bytes) -> None:
+        """Write a whole line, or raise OSError. A part that was written is removed, so it spoils no later line."""
+        written = 0
+        try:
+            while written < len(line):
+                written += self._file.write(line[written:])
+        except OSError:
+            if written:
+                with suppress(OSError):
+                    self._file.truncate(self._file.tell() - written)
+            raise
 
     def _rotate(self) -> None:
         """Begin a new file if the open one is full, or has been moved away.

@@ -5,12 +5,14 @@ Each is done to node 2. Node 1 is asked for the health of the cluster, and node 
 
 import asyncio
 import datetime as dt
+import shutil
 import signal
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from urllib.request import urlopen
 
+import grpc
 import pytest
 
 from penstock.chaos.disks import Disks
@@ -19,6 +21,8 @@ from penstock.client import Admin, HealthProblem, Producer
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
+from penstock.v1.topic_service_pb2 import CreateTopicRequest
+from penstock.v1.topic_service_pb2_grpc import TopicServiceStub
 from tests.certificates import YESTERDAY
 from tests.cluster.conftest import CALM
 from tests.cluster.network.securing import Secured
@@ -177,3 +181,20 @@ async def test_a_certificate_that_ends(tmp_path: Path) -> None:
             secured.renew(2)
             report = await admin.health()
             assert not [one for one in (*report.problems, *report.warnings) if one.reason.startswith("CERTIFICATE")]
+
+
+async def test_an_audit_log_whose_folder_was_deleted(tmp_path: Path) -> None:
+    cluster = formatted(tmp_path / "cluster", make_plan(free_ports(6), limits=CALM))
+    (folder := tmp_path / "audit").mkdir()
+    with running(cluster):
+        cluster.kill(2)
+        file = cluster.node_dir(2) / "node.toml"
+        file.write_text(file.read_text().replace("[security]\n", f'[security]\naudit_log = "{folder}/log"\n'))
+        cluster.start([2])
+        await asyncio.to_thread(cluster.wait_serving)
+        shutil.rmtree(folder)
+        async with grpc.aio.insecure_channel(cluster.plan.nodes[1].client) as channel:
+            await TopicServiceStub(channel).CreateTopic(CreateTopicRequest(name="unheard"), timeout=PATIENCE_S)
+        async with Admin(cluster.plan.nodes[0].client) as admin:
+            found = await named(admin, "AUDIT_LOG_FAILING")
+    assert found.message.startswith("broker 2 has lost lines of the audit log ")

@@ -3,6 +3,8 @@
 import errno
 import json
 import os
+import resource
+import shutil
 from pathlib import Path
 
 import pytest
@@ -83,3 +85,27 @@ def test_a_failed_rotation_fails_no_call_and_loses_no_line(full, tmp_path, monke
     assert [events_in(path) for path in sorted(tmp_path.iterdir())] == [["third"], ["second", *meanwhile], ["first"]]
     assert not list(of_audit_log(2, full.failure))
     assert caplog.text.count("cannot rotate the audit log") == 1
+
+
+def test_a_line_that_fits_only_in_part_is_reported_and_spoils_no_other(tmp_path):
+    """The limit on the size of files ends a write early, as a disk does that fills up. Python ignores its signal."""
+    audit, limits = AuditLog(tmp_path / "audit.log", lambda: 0), resource.getrlimit(resource.RLIMIT_FSIZE)
+    audit.changed(ROOT, "first", {"padding": "x" * 10_000_000})  # so that pytest's own files stay below the limit
+    resource.setrlimit(resource.RLIMIT_FSIZE, ((tmp_path / "audit.log").stat().st_size + 30, limits[1]))
+    try:
+        audit.changed(ROOT, "lost", {})
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    assert audit.failure == f"has lost lines of the audit log {tmp_path / 'audit.log'}: File too large"
+    audit.changed(ROOT, "third", {})
+    audit.close()
+    assert events_in(tmp_path / "audit.log") == ["first", "third"]
+
+
+def test_a_line_for_a_file_whose_folder_was_deleted_is_lost(tmp_path):
+    (folder := tmp_path / "logs").mkdir()
+    audit = AuditLog(folder / "audit.log", lambda: 0)
+    shutil.rmtree(folder)
+    audit.changed(ROOT, "lost", {})
+    audit.close()
+    assert audit.failure == f"has lost lines of the audit log {folder / 'audit.log'}: No such file or directory"
