@@ -202,10 +202,11 @@ async def test_a_certificate_is_valid_for_the_hosts_that_grpcio_accepts(
         ):
             # Before 1.78, grpcio ignores the common name beside an alternative name of any kind.
             is_ignored = grpcio.VERSION < (1, 78) and host == "common" and is_accepted
-            for channel in (own,) if is_ignored else (reference, own):
+            channels = (own,) if is_ignored else (reference, own)
+            for channel in channels:
                 call = channel.unary_unary("/t.T/Echo")(b"", timeout=ends.WAIT_S, wait_for_ready=is_accepted)
                 assert await code_of(call) is (Code.OK if is_accepted else Code.UNAVAILABLE)
-        assert service.began == 2 * is_accepted
+        assert service.began == len(channels) * is_accepted
     finally:
         await listener.stop(None)
 
