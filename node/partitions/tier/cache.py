@@ -63,6 +63,8 @@ class _Load:
     until_s: float = float("inf")
     """When the hold or the remembered failure expires."""
     wakes: dict[Wake, None] = field(default_factory=dict)
+    is_wanted: bool = False
+    """Whether a request has asked for the part. If not, it was only read ahead."""
 
 
 @dataclass(slots=True, eq=False)
@@ -119,10 +121,13 @@ class TierCache:
         key, pool = (part.path, part.position), self._directories if part.is_directory else self._blocks
         load = pool.loads.get(key)
         if load is None and not self._make_room(pool, part.length, reader):
-            if wake is not None:
+            if wake is None:
+                return None
+            if not (self._release_read_ahead(reader) and self._make_room(pool, part.length, reader)):
                 self._waiting.setdefault(reader, {})[wake] = None
-            return None
+                return None
         load = load or self._begin(pool, part, reader)
+        load.is_wanted |= wake is not None
         pool.loads.move_to_end(key)
         if load.error is not None:
             raise load.error.with_traceback(None)
@@ -137,6 +142,19 @@ class TierCache:
             return pool.make_room(size) or (pool is self._blocks and pool.used_bytes == self._held_bytes)
         fits = not self._held_bytes or self._held_bytes + size <= HELD_SHARE * pool.limit_bytes
         return fits and self._held[reader] < WINDOW and pool.make_room(size)
+
+    def _release_read_ahead(self, reader: Hashable | None) -> bool:
+        """End a reader's holds of blocks that it has not asked for, and return whether it had any.
+
+        It may never take them: it has moved to another offset, or needs an earlier block first.
+        """
+        if not self._held[reader] or reader in self._waiting:  # A waiting reader is looked at again after `tick`.
+            return False
+        loads = self._blocks.loads.values()
+        unwanted = [load for load in loads if load.reader == reader and load.value is not None and not load.is_wanted]
+        for load in unwanted:
+            self._end_hold(load)
+        return bool(unwanted)
 
     def may_read_ahead(self, reader: Hashable) -> bool:
         """Return whether a reader has room for a block that it has not asked for yet."""

@@ -287,6 +287,23 @@ async def test_rule_99_a_held_block_keeps_out_no_single_read(tmp_path):
     assert cache.get(Part("object", 100, 100, parse), None) == bytes(100)
 
 
+async def test_rule_99_blocks_that_were_read_ahead_give_way_to_the_one_that_their_reader_needs(tmp_path):
+    """As after a seek, or when the block before them was evicted."""
+    (tmp_path / "object").write_bytes(bytes(1_000))
+
+    async def parse(data):
+        return data, len(data)
+
+    for limit_bytes in (1 << 20, 500):  # first its window is full, then the memory
+        cache = TierCache(BackupRepository(str(tmp_path)).store, limit_bytes)
+        for position in range(1, WINDOW + 1):
+            cache.get(Part("object", position, 100, parse), None, "stream")
+        for _ in range(2):
+            await asyncio.gather(*cache._tasks)
+            found = cache.get(Part("object", 0, 100, parse), lambda: None, "stream")
+        assert found == bytes(100)
+
+
 async def test_rule_100_an_object_goes_only_for_a_reason_that_stays_true(tmp_path):
     live, gone = bytes(16), b"g" * 16
     needed, abandoned, running, of_new_partition, of_gone_topic = stored = [
@@ -534,7 +551,14 @@ MUTANTS = {
     ),
     "streams wait for the location": (99, PartitionTier, "read", "if request.reader is None else", "if True else"),
     "a reader has no window": (99, TierCache, "_make_room", " and self._held[reader] < WINDOW", ""),
-    "the cache has no limit": (99, _Pool, "make_room", "return False", "break"),
+    "read-ahead keeps its room": (99, TierCache, "get", "self._release_read_ahead(reader)", "False"),
+    "the cache has no limit": (
+        99,
+        _Pool,
+        "make_room",
+        "is None:\n                return False",
+        "is None:\n                break",
+    ),
     "tiers are pruned by age": (100, backup_plan, "pruning", " and parse_name(name) is None", ""),
     "a running backup is pruned": (100, backup_plan, "unneeded_in_tiers", "name.sequence <= ", "0 <= "),
     "pruning ignores a restore": (100, backup_plan, "unneeded_in_tiers", "if cluster.is_restoring:", "if False:"),
