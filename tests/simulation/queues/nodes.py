@@ -116,7 +116,7 @@ class Node:
     async def _publish(self, request):
         """A call that has left goes on when its coordinator ends."""
         world = self._world
-        await asyncio.shield(world.spawn(self._append_letters(self.image.topic_ids[request.topic], request)))
+        await result_of(world.spawn(self._append_letters(self.image.topic_ids[request.topic], request)))
         await world.travel()
 
     async def _append_letters(self, topic_id, request):
@@ -130,3 +130,9 @@ class Node:
 def _record_of(letter):
     fields = {name: getattr(letter, name) for name in ("key", "value") if letter.HasField(name)}
     return record_pb2.Record(**fields, headers=[{"key": one.key, "value": one.value} for one in letter.headers])
+
+
+async def result_of(task):
+    """Wait as with `asyncio.shield`. From Python 3.14 on, that reports a failure which comes after its caller left."""
+    await asyncio.wait([task])
+    return task.result()

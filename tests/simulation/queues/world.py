@@ -20,7 +20,7 @@ from tests.simulation.queues import counters
 from tests.simulation.queues.audit import JOB_BYTES, Audit
 from tests.simulation.queues.backups import Backup
 from tests.simulation.queues.logs import DataLog, StateLog
-from tests.simulation.queues.nodes import Node
+from tests.simulation.queues.nodes import Node, result_of
 from tests.simulation.queues.plan import SECONDS, options_of
 from tests.simulation.queues.workers import Habits, Worker
 from tests.violation import Violation
@@ -195,7 +195,7 @@ class World:
             self.loop.call_later(self.lag_s(), lambda: self.spawn(self._work(request, timeout_s)))  # a router repeats
         call = self.spawn(self._work(request, timeout_s))
         try:
-            response = await asyncio.shield(call)
+            response = await result_of(call)
         except asyncio.CancelledError:
             self.loop.call_later(self.lag_s(), call.cancel)
             raise
