@@ -1,6 +1,7 @@
 """Fixtures: a reference cluster on the test's event loop, or in a thread of its own for the blocking face."""
 
 import asyncio
+import logging
 import threading
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import asynccontextmanager
@@ -11,10 +12,21 @@ import pytest
 
 from penstock.client import Admin, Consumer, Producer
 from penstock.client.clock import SystemClock
+from tests import grpcio
 from tests.client.reference_server import Cluster, reference_cluster
 
 T = TypeVar("T")
 C = TypeVar("C", Admin, Consumer, Producer)
+
+
+def _is_no_lost_race(line: logging.LogRecord) -> bool:
+    """Before 1.80, grpcio logs an error whenever two event loops of a process wake up for one event."""
+    is_blocked = line.exc_info is not None and line.exc_info[0] is BlockingIOError
+    return not (is_blocked and "PollerCompletionQueue._handle_events" in str(line.msg))
+
+
+if grpcio.VERSION < (1, 80):
+    logging.getLogger("asyncio").addFilter(_is_no_lost_race)
 
 
 @pytest.fixture

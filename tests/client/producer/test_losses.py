@@ -36,9 +36,7 @@ def test_the_same_of_the_blocking_producer(served: ServedCluster, caplog: pytest
         assert isinstance(futures[0].exception(), UnknownTopicError)
         with pytest.raises(UnknownTopicError):
             producer.send_and_wait("nope", b"")
-    # With two event loops in a process, grpcio 1.76 logs an error whenever both wake up for one event.
-    messages = [message for message in caplog.messages if "PollerCompletionQueue._handle_events" not in message]
-    assert messages == [f"{NOBODY.format('4 records')}the producer was closed; {NO_TOPIC}"]
+    assert caplog.messages == [f"{NOBODY.format('4 records')}the producer was closed; {NO_TOPIC}"]
 
 
 async def test_what_is_raised_or_awaited_gives_no_warning(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
