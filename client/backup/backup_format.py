@@ -141,6 +141,9 @@ SEGMENTS = "segments/"
 METADATA = "metadata/"
 TIER = "tier/"
 """The folder of tiers. Versions without tiers do not look into it, so they never prune it."""
+UNFINISHED = ".unfinished"
+"""The suffix of files that are being written. One that an interruption left behind is an unused object."""
+_MANIFEST_PATH = re.compile(rf"{FOLDER}(\d{{4}}-\d\d-\d\dT\d\d-\d\d-\d\d\.\d{{3}}Z){re.escape(SUFFIX)}", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
@@ -239,6 +242,12 @@ def name_at(created_ms: int) -> str:
 def path_of(name: str) -> str:
     """Return where the manifest of a backup is."""
     return FOLDER + name + SUFFIX
+
+
+def backup_at(path: str) -> str | None:
+    """Return the name of the backup whose manifest has this path, or None if no manifest can have it."""
+    match = _MANIFEST_PATH.fullmatch(path)
+    return match[1] if match else None
 
 
 def encode_manifest(manifest: BackupManifest) -> bytes:

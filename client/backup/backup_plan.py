@@ -4,12 +4,16 @@ A "tier" is a partition's segments in tiered storage, listed by an index object.
 to each tier's current index, with a sequence number. Rules are numbered as in docs/replication-rules/tiers.md.
 """
 
+import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
 from penstock.client.backup.backup_format import (
+    METADATA,
     MIN_SEGMENT_BYTES,
+    SEGMENTS,
+    UNFINISHED,
     BackupManifest,
     BackupSegment,
     PartitionBackup,
@@ -24,6 +28,8 @@ KEPT_MS = DAY_MS
 """An object that no backup needs is kept this long, because a backup in progress may need it."""
 MIN_ARCHIVED_BYTES = 128 * 1024
 """By default, S3's lifecycle rules do not archive objects below this size."""
+_CHECKSUM_PATH = re.compile(rf"(?:{SEGMENTS}|{METADATA})[0-9a-f]{{64}}")
+_UNFINISHED_PATH = re.compile(rf"(.+)-[0-9a-f]{{8}}{re.escape(UNFINISHED)}")
 
 
 class StoredObjectInfo(NamedTuple):
@@ -31,6 +37,15 @@ class StoredObjectInfo(NamedTuple):
 
     size: int
     modified_ms: int
+
+
+def is_own_object(path: str) -> bool:
+    """Return whether a backup can have written this path as a segment, metadata or an index, or while writing one.
+
+    All these paths have exactly one slash, so no object of a location within this one has such a path.
+    """
+    final_path = unfinished[1] if (unfinished := _UNFINISHED_PATH.fullmatch(path)) else path
+    return bool(_CHECKSUM_PATH.fullmatch(final_path) or parse_name(final_path))
 
 
 def first_to_be_archived(stored: Mapping[str, StoredObjectInfo]) -> set[str]:
@@ -112,13 +127,13 @@ def pruning(
 ) -> BackupPrunePlan:
     """Keep the last `keep` backups, those in `also`, and all that they need. `stored` lists all but manifests.
 
-    Objects younger than KEPT_MS stay. Tiers are left to `unneeded_in_tiers`.
+    Objects younger than KEPT_MS stay, and so do those of others. Tiers are left to `unneeded_in_tiers`.
     """
     ordered = sorted(manifests, key=lambda manifest: manifest.name)
     names = tuple(one.name for one in ordered[: max(0, len(ordered) - keep)] if one.name not in also)
     needed = {name for manifest in ordered if manifest.name not in names for name in manifest.objects}
     old = (name for name, one in stored.items() if one.modified_ms <= now_ms - KEPT_MS)
-    unneeded = [name for name in old if name not in needed and parse_name(name) is None]
+    unneeded = [name for name in old if name not in needed and is_own_object(name) and parse_name(name) is None]
     return BackupPrunePlan(names, tuple(map(path_of, names)), tuple(sorted(unneeded)))
 
 

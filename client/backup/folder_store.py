@@ -4,19 +4,21 @@ import asyncio
 import errno
 import os
 import secrets
+import stat
 import threading
 from collections.abc import Collection, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 from penstock import _system
+from penstock.client.backup.backup_format import UNFINISHED
 from penstock.client.backup.backup_plan import StoredObjectInfo
 from penstock.client.backup.errors import BackupError, DamagedObjectError
 
-UNFINISHED = ".unfinished"
-"""The suffix of files that are being written. One that an interruption left behind is an unused object."""
 RANGE_READERS = 64
+_NOTHING_THERE = {errno.ENOENT, errno.ENOTDIR, errno.ELOOP}
+"""The errors for a path that does not exist, was deleted meanwhile, or is a link that leads nowhere."""
 
 
 class FolderObjectStore:
@@ -31,13 +33,15 @@ class FolderObjectStore:
         return await asyncio.to_thread(self._list, prefix)
 
     def _list(self, prefix: str) -> dict[str, StoredObjectInfo]:
-        with _named(self._root):
-            objects = {}
-            for path in (self._root / prefix).glob("*"):
-                with suppress(FileNotFoundError):  # it was deleted meanwhile
-                    status = path.stat()
-                    objects[prefix + path.name] = StoredObjectInfo(status.st_size, int(status.st_mtime * 1000))
-            return objects
+        objects = {}
+        # `glob` would take a folder that cannot be read for an empty one, and pruning would then find nothing needed.
+        with _named(self._root), _if_present(), os.scandir(self._root / prefix) as entries:
+            for entry in entries:
+                with _if_present():
+                    status = entry.stat()
+                    if stat.S_ISREG(status.st_mode):
+                        objects[prefix + entry.name] = StoredObjectInfo(status.st_size, int(status.st_mtime * 1000))
+        return objects
 
     async def read(self, name: str) -> bytes:
         """See ObjectStore."""
@@ -118,6 +122,16 @@ def _sync_folder(folder: Path) -> None:
         _system.sync_file(descriptor)
     finally:
         os.close(descriptor)
+
+
+@contextmanager
+def _if_present() -> Iterator[None]:
+    """Skip the rest of the block if its file or folder is not there."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in _NOTHING_THERE:
+            raise
 
 
 @contextmanager

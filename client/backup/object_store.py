@@ -14,7 +14,7 @@ class ObjectStore(Protocol):
     """A store of objects by name. The names have slashes. All methods raise BackupError."""
 
     async def list(self, prefix: str) -> dict[str, StoredObjectInfo]:
-        """Return the objects whose names begin with `prefix`, a name that ends with a slash."""
+        """Return the objects directly below `prefix`, a name that ends with a slash. A bucket may add deeper ones."""
         ...
 
     async def read(self, name: str) -> bytes:

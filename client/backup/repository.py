@@ -2,6 +2,8 @@
 
 The store's address is the "location". If nodes use it as tiered storage, it also holds their "tiers", and only one
 cluster, the owner, may write there. Rules are numbered as in docs/replication-rules/tiers.md.
+
+A location may also hold other locations and other programs' objects. `names` and `objects` leave those out.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -14,18 +16,18 @@ from penstock.client.backup.backup_format import (
     FOLDER,
     METADATA,
     SEGMENTS,
-    SUFFIX,
     TIER,
     BackupManifest,
     BackupSegment,
     LostOffsets,
+    backup_at,
     batches_in,
     gaps,
     lost_with,
     name_of,
     whole_batches,
 )
-from penstock.client.backup.backup_plan import StoredObjectInfo, first_to_be_archived
+from penstock.client.backup.backup_plan import StoredObjectInfo, first_to_be_archived, is_own_object
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError
 from penstock.client.backup.object_store import ObjectStore, open_store
@@ -71,8 +73,7 @@ class BackupRepository:
 
     async def names(self) -> list[str]:
         """Return the names of all backups, the oldest first."""
-        paths = await self.store.list(FOLDER)
-        return sorted(path.removeprefix(FOLDER).removesuffix(SUFFIX) for path in paths if path.endswith(SUFFIX))
+        return sorted(filter(None, map(backup_at, await self.store.list(FOLDER))))
 
     async def held(self) -> dict[str, str]:
         """Return the names of the backups that are never pruned, each with the path of its HELD object."""
@@ -169,8 +170,9 @@ class BackupRepository:
         return None
 
     async def objects(self) -> dict[str, StoredObjectInfo]:
-        """Return all objects but the manifests."""
-        return await self.store.list(SEGMENTS) | await self.store.list(METADATA) | await self.store.list(TIER)
+        """Return all objects that backups have written here, but the manifests."""
+        listed = await self.store.list(SEGMENTS) | await self.store.list(METADATA) | await self.store.list(TIER)
+        return {path: one for path, one in listed.items() if is_own_object(path)}
 
     async def archived(self, needed: Iterable[str], present: Mapping[str, StoredObjectInfo]) -> list[str]:
         """Return the objects that a lifecycle rule of the bucket has archived.

@@ -254,6 +254,8 @@ DELETES_AT_ONCE = 8
 _ARCHIVED = "InvalidObjectState"
 _MISSING = {"NoSuchKey", "NotFound", ""}
 """The codes with which a 404 is about the object."""
+_INVALID_KEY = "Encountered object with invalid path"
+"""The library fails a whole listing with these words if a key has `//`, `/./`, `/../` or a control character."""
 
 _LOG = logging.getLogger("penstock.client")
 _T = TypeVar("_T")
@@ -308,7 +310,23 @@ class S3ObjectStore:
             raise _S3RequestError(self._address, self._failure(error)) from error
 
     async def list(self, prefix: str) -> dict[str, StoredObjectInfo]:
-        """See ObjectStore. After a failure the listing resumes at the last name, unless the store lists unsorted."""
+        """See ObjectStore."""
+        try:
+            return await self._list_all_levels(prefix)
+        except _S3RequestError as error:
+            if _INVALID_KEY not in error.failure.text:
+                raise
+        try:  # The library cannot resume a listing of one level, so that is only the second choice.
+            listing = await self._repeated(partial(self._bucket.list_with_delimiter_async, prefix.rstrip("/")))
+        except _S3RequestError as error:
+            if _INVALID_KEY not in error.failure.text:
+                raise
+            text = "That is another program's object, and the library for S3 cannot list past it: rename it"
+            raise BackupError(f"{error}. {text}") from error
+        return _by_name(listing["objects"])
+
+    async def _list_all_levels(self, prefix: str) -> dict[str, StoredObjectInfo]:
+        """After a failure the listing resumes at the last name, unless the store lists unsorted."""
         objects: dict[str, StoredObjectInfo] = {}
         stream = None
 
@@ -324,10 +342,7 @@ class S3ObjectStore:
             return ()
 
         while items := await self._repeated(portion):
-            objects |= {
-                one["path"]: StoredObjectInfo(one["size"], int(one["last_modified"].timestamp() * 1000))
-                for one in items
-            }
+            objects |= _by_name(items)
         return objects
 
     async def read(self, name: str) -> bytes:
@@ -445,6 +460,10 @@ class S3ObjectStore:
 
     def _failure(self, error: Exception) -> S3Failure:
         return failure_of(str(error), self._endpoint or "Amazon's S3", secrets_in(os.environ))
+
+
+def _by_name(items: Iterable[Any]) -> dict[str, StoredObjectInfo]:
+    return {one["path"]: StoredObjectInfo(one["size"], int(one["last_modified"].timestamp() * 1000)) for one in items}
 
 
 def _ca_bundle_option() -> dict[str, Any]:

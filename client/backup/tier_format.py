@@ -37,7 +37,8 @@ NO_NONCE = bytes(8)
 """The default nonce. A nonce is a writer's random bytes in each object, so no two writers share a name (rule 97)."""
 _BLOCK = struct.Struct(">qqIII")  # a Block
 _ENTRY = struct.Struct(">qqqqiIII16s32s")  # an IndexEntry
-_NAME = re.compile(rf"{TIER}([0-9a-f]{{32}})\.(\d{{1,9}})\.(\d{{1,9}})(\{INDEX_SUFFIX})?\.[0-9a-f]{{64}}")
+_NUMBER = "(0|[1-9][0-9]{0,8})"
+_NAME = re.compile(rf"{TIER}([0-9a-f]{{32}})\.{_NUMBER}\.{_NUMBER}(\{INDEX_SUFFIX})?\.[0-9a-f]{{64}}")
 
 
 class TierObjectName(NamedTuple):

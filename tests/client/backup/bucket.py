@@ -64,8 +64,13 @@ class Bucket:
     def _page(self, query: dict[str, str]) -> str:
         after = query.get("continuation-token") or query.get("start-after", "")
         keys = sorted(key for key in self.objects if key.startswith(query["prefix"]) and key > after)
+        folders = set()
+        if "delimiter" in query:
+            folders = {key[: at + 1] for key in keys if (at := key.find("/", len(query["prefix"]))) >= 0}
+            keys = [key for key in keys if not key.startswith(tuple(folders))]
         form = "<Contents><Key>{}</Key><Size>{}</Size><LastModified>2020-01-01T00:00:00Z</LastModified></Contents>"
         items = "".join(form.format(key, len(self.objects[key])) for key in keys[:PAGE])
+        items += "".join(f"<CommonPrefixes><Prefix>{folder}</Prefix></CommonPrefixes>" for folder in sorted(folders))
         more = f"<NextContinuationToken>{keys[PAGE - 1]}</NextContinuationToken>" if len(keys) > PAGE else ""
         return f"<ListBucketResult>{items}{more}</ListBucketResult>"
 

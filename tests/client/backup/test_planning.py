@@ -104,9 +104,8 @@ def test_compacted_topics_are_read_from_their_start() -> None:
 
 
 def test_young_objects_stay_because_a_backup_may_be_in_progress() -> None:
-    store = {"segments/x": b"", "segments/y": b""}
-    found = stored(store) | {"segments/y": stored(store, 1)["segments/y"]}
-    assert pruning([], 1, found, KEPT_MS) == ((), (), ("segments/x",))
+    old, young = f"segments/{'a' * 64}", f"segments/{'b' * 64}"
+    assert pruning([], 1, stored({old: b""}) | stored({young: b""}, 1), KEPT_MS) == ((), (), (old,))
 
 
 def test_topics_by_patterns() -> None:

@@ -37,8 +37,10 @@ def test_only_a_backup_with_queues_has_the_format_that_older_versions_refuse():
 
 
 def test_pruning_keeps_the_states_of_queues():
-    stored = {METADATA + name: StoredObjectInfo(1, 0) for name in ("m", "state", "former")}
-    assert pruning([WITH_QUEUE], 1, stored, 10**12).objects == (METADATA + "former",)
+    state, former = "a" * 64, "b" * 64
+    manifest = replace(WITH_QUEUE, queues=(replace(WITH_QUEUE.queues[0], state=state),))
+    stored = {METADATA + name: StoredObjectInfo(1, 0) for name in (state, former)}
+    assert pruning([manifest], 1, stored, 10**12).objects == (METADATA + former,)
 
 
 @pytest.mark.parametrize("sizes", [[0], [PAGE_JOBS], [5, PAGE_JOBS + 1, 0, 3], [2 * PAGE_JOBS, 1], [1] * 3000])

@@ -314,8 +314,9 @@ async def test_rule_100_an_object_goes_only_for_a_reason_that_stays_true(tmp_pat
     assert backup_plan.unneeded_in_tiers(stored, {needed}, cluster) == [abandoned, of_gone_topic]
     cluster.is_restoring = True
     assert backup_plan.unneeded_in_tiers(stored, {needed}, cluster) == []
-    old = dict.fromkeys([running, of_new_partition, "tier/left.unfinished"], backup_plan.StoredObjectInfo(1, 0))
-    assert backup_plan.pruning([], 1, old, 10**12).objects == ("tier/left.unfinished",)
+    left = f"{running}-0123abcd.unfinished"
+    old = dict.fromkeys([running, of_new_partition, left], backup_plan.StoredObjectInfo(1, 0))
+    assert backup_plan.pruning([], 1, old, 10**12).objects == (left,)
 
 
 async def test_rule_101_a_damaged_block_is_no_gap(tmp_path):
