@@ -119,11 +119,12 @@ class CopiedBatchWriter:
         """
         await self._pace.admit(PARTITION_ITEMS)
         partition, changed = self._writable(request), asyncio.Event()
-        unsubscribe = partition.on_progress(changed.set)
+        unsubscribe, may_have_trimmed = partition.on_progress(changed.set), False
         try:
             async with asyncio.timeout_at(deadline_s):
                 while True:
                     if self._writable(request).is_all_committed:
+                        may_have_trimmed |= request.log_start_offset > partition.log_start_offset
                         if (result := await self._confirmed(request, deadline_s + END_WAIT_S)) is not None:
                             return result
                     else:
@@ -131,7 +132,8 @@ class CopiedBatchWriter:
                         await wait_with_timeout(changed, LOOK_S)
         except TimeoutError:
             text = f"partition {partition.name}: not enough in-sync replicas have confirmed its end yet; try again"
-            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text) from None
+            reason = Reason.OUTCOME_UNKNOWN if may_have_trimmed else Reason.LEADER_NOT_AVAILABLE
+            raise PenstockError(reason, text) from None
         finally:
             unsubscribe()
 

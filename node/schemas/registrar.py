@@ -305,8 +305,10 @@ class SchemaRegistrar:
         if result is None:
             return None
         schema = self.registry.schemas.get(result.schema_id)
-        version = SubjectVersionInfo(result.schema_version, result.schema_id)
-        return VersionedSchema(version, schema) if schema is not None else None
+        if schema is None:  # the wait for the metadata has timed out, or the schema was deleted since
+            text = f"the schema was registered with id {result.schema_id}, but this node does not show it; try again"
+            raise PenstockError(Reason.OUTCOME_UNKNOWN, text)
+        return VersionedSchema(SubjectVersionInfo(result.schema_version, result.schema_id), schema)
 
     async def _check_allowed(
         self,

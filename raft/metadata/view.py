@@ -11,11 +11,20 @@ import logging
 import threading
 from collections.abc import Callable
 
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import EMPTY_IMAGE, MetadataImage
 
 _log = logging.getLogger("penstock.raft.metadata.view")
 
 Subscriber = Callable[[MetadataImage, MetadataImage], None]
+
+
+class MetadataTimeoutError(PenstockError, TimeoutError):
+    """The timeout of a wait for metadata. If a handler lets it pass, its caller is told OUTCOME_UNKNOWN.
+
+    That is true of every call, also of one that waited for its own change. A handler that knows more catches it.
+    """
 
 
 class MetadataCache:
@@ -88,7 +97,7 @@ class MetadataCache:
         return deleted
 
     async def wait_for(self, version: int, timeout_s: float) -> MetadataImage:
-        """Wait until the image has at least this version. Raises TimeoutError."""
+        """Wait until the image has at least this version. Raises MetadataTimeoutError."""
         if self._image.version < version:
             waiter = asyncio.get_running_loop().create_future()
             entry = (version, waiter)
@@ -96,6 +105,9 @@ class MetadataCache:
             try:
                 async with asyncio.timeout(timeout_s):
                     await waiter
+            except TimeoutError:
+                text = f"this node did not get metadata version {version} in time; it has {self._image.version}"
+                raise MetadataTimeoutError(Reason.OUTCOME_UNKNOWN, text) from None
             finally:
                 if entry in self._waiters:
                     self._waiters.remove(entry)

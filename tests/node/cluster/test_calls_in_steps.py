@@ -65,3 +65,13 @@ async def test_the_outcome_is_unknown(call):
     with pytest.raises(PenstockError, match="none is elected") as raised:
         await call()
     assert raised.value.reason is Reason.OUTCOME_UNKNOWN
+
+
+async def test_a_schema_that_the_metadata_does_not_show_in_time_is_not_reported_as_refused():
+    node = SchemaNode()
+    shown, node.view.publish = node.view.wait_for, lambda _: None
+    node.view.wait_for = lambda version, _: shown(version, 0)
+    with pytest.raises(PenstockError) as raised:
+        await node.register("s", '"int"')
+    assert "s" in node.world.image.schemas.subjects
+    assert raised.value.reason is Reason.OUTCOME_UNKNOWN

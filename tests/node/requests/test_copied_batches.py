@@ -66,6 +66,14 @@ async def test_batches_get_this_leaders_epoch_and_are_counted(leader: Leader) ->
     assert traffic.received_bytes == sum(len(one.payload) for one in read)
 
 
+async def test_a_start_that_is_not_confirmed_in_time_is_not_denied(leader: Leader, monkeypatch) -> None:
+    copying = await leader.begin(stored(0))
+    leader.replicate()
+    await copying
+    monkeypatch.setattr(copied_batches, "END_WAIT_S", 0.01)
+    assert reason(await leader.copy(start=1)) is Reason.OUTCOME_UNKNOWN
+
+
 async def test_a_node_that_stops_serving_after_the_append_does_not_deny_it(leader: Leader) -> None:
     copying = await leader.begin(stored(0))
     leader.is_serving = False

@@ -6,6 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import EMPTY_IMAGE, MetadataImage, TopicConfig, TopicInfo
 from penstock.raft.metadata.view import MetadataCache
 
@@ -71,6 +73,12 @@ async def test_waiting_has_an_end() -> None:
     with pytest.raises(TimeoutError):
         await view.wait_for(1, 0.001)
     assert view._waiters == []
+
+
+async def test_a_timeout_that_no_handler_catches_is_an_unknown_outcome() -> None:
+    with pytest.raises(PenstockError, match="metadata version 1 in time") as caught:
+        await MetadataCache().wait_for(1, 0)
+    assert caught.value.reason is Reason.OUTCOME_UNKNOWN
 
 
 async def test_a_version_never_goes_back() -> None:
