@@ -37,7 +37,7 @@ from penstock.node.partitions.transaction_ports import TransactionKey, Transacti
 from penstock.node.partitions.transactions import has_transactions, visible
 from penstock.node.process.clock import loop_s, monotonic_ms, wall_ms
 from penstock.node.process.counters import NodeCounters, ReplicationWaitTimer, TopicTrafficCounters
-from penstock.protocol.batch import NO_TIMESTAMP, BatchHeader, header_of
+from penstock.protocol.batch import NO_PRODUCER, NO_TIMESTAMP, BatchHeader, header_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.markers import marker
 from penstock.protocol.reasons import Reason
@@ -497,6 +497,12 @@ class Partition:
         with contextlib.suppress(StorageError):  # the log was dropped, or the next read meets the error too
             await self._producers.recall(producer_id, with_end=with_end)
 
+    def original_of(self, header: BatchHeader, leader_epoch: int) -> DuplicateBatch | None:
+        """Return the offsets of the batch that this one repeats, if any. Raises NOT_LEADER, STALE_LEADER_EPOCH."""
+        self._check_leading(leader_epoch)
+        verdict = self._producers.check(header)
+        return verdict if type(verdict) is DuplicateBatch else None
+
     def append_batch(self, request: AppendRequest, done: Done) -> None:
         """Append a batch.
 
@@ -615,7 +621,7 @@ class Partition:
         item = PendingAppend(
             original.base_offset,
             core.acted_epoch,
-            request.now_ms,
+            self._append_time_ms(request, original.base_offset),
             ACKS_ALL,
             duplicate=True,
             done=done,
@@ -627,6 +633,18 @@ class Partition:
             self._succeed([item])
         else:
             self._in_sync.add_waiter(original.last_offset + 1, request.deadline_ms, item)
+
+    def _append_time_ms(self, duplicate: AppendRequest, offset: int) -> int:
+        """Return when the original of a duplicate was appended, or the present time if the log no longer has it.
+
+        The store is read on the loop, because batches are answered in order. A producer has only a few in flight.
+        """
+        batches, log = self.shell.tail.read(offset, offset + 1, 1), self.shell.log
+        # Publish may repeat any number of old batches, and its answer has no time.
+        if batches is None and log is not None and duplicate.header.producer_id > NO_PRODUCER:
+            with contextlib.suppress(StorageError):
+                batches = log.read(offset, offset + 1, 1)
+        return batches[0].append_time_ms if batches else duplicate.now_ms
 
     def _succeed(self, items: list[PendingAppend]) -> None:
         """Answer batches whose acks are met. Transactional ones also wait for their registration (rule 33)."""

@@ -32,7 +32,7 @@ from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.node.process.log_output import RateLimitedLogger
 from penstock.protocol.batch import parse
 from penstock.protocol.batch import read as read_records
-from penstock.protocol.errors import PenstockError
+from penstock.protocol.errors import REUSED_REQUEST_ID, PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.raft.metadata.queues import QueueInfo
@@ -378,7 +378,8 @@ class QueueCoordinator(BaseCoordinator):
         try:
             await self._publish(order)
         except PenstockError as error:
-            refusal = error.with_traceback(None)
+            # A reused id means that an earlier attempt wrote the letters, with contents that have been deleted since.
+            refusal = None if REUSED_REQUEST_ID in error.metadata else error.with_traceback(None)
         self.core.on_parcel(order, refusal)
         self._plan_step()
 

@@ -1,6 +1,7 @@
 """The gRPC call Publish, on any node: builds batches from plain records, and appends them at their partitions' leaders.
 
-A call with a request_id can be repeated safely: partition and producer fields depend on the request alone.
+A call with a request_id can be repeated safely: partition and producer fields depend on the request alone. The
+leader compares a repeat with its log before it answers (`repeats`).
 """
 
 import asyncio
@@ -20,11 +21,12 @@ from penstock.node.process.clock import loop_s, monotonic_ms, wall_ms
 from penstock.node.requests.locator import PartitionLocator, partition_of_topic
 from penstock.node.requests.validation import check_records, check_size
 from penstock.node.services.records.partition_reads import ForwardingPartitionReader
+from penstock.node.services.records.repeats import check_repeat
 from penstock.node.services.records.shared_batches import PublishBatch, PublishBatchAccumulator, Published, Records
 from penstock.node.services.rpc.status import Context
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.batch import NOT_STAMPED, NewRecord, build, header_of, request_stamp
-from penstock.protocol.errors import PenstockError
+from penstock.protocol.errors import REUSED_REQUEST_ID, PenstockError
 from penstock.protocol.keys import partition_of
 from penstock.protocol.limits import MAX_BATCH_RECORDS
 from penstock.protocol.reasons import Outcome, Reason
@@ -112,11 +114,19 @@ def response_of(request: pb.PublishRequest, published: Published) -> pb.PublishR
     return response
 
 
-def merged(groups: Iterable[list[int]], outcomes: "Sequence[pb.PublishResponse | BaseException]") -> pb.PublishResponse:
-    """Return the results in the order of the records. Raises an error if any partition failed."""
+def merged(
+    groups: Iterable[list[int]], outcomes: "Sequence[pb.PublishResponse | BaseException]", *, is_in_doubt: bool
+) -> pb.PublishResponse:
+    """Return the results in the order of the records. Raises an error if any partition failed.
+
+    `is_in_doubt`: a part was sent again after an unknown outcome, so its duplicate may be this call's own effect.
+    """
     failures = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
     if failures:
-        raise _error_of_call(failures, len(outcomes))
+        is_reused = any(isinstance(one, PenstockError) and REUSED_REQUEST_ID in one.metadata for one in failures)
+        has_appended = any(not one.records[0].duplicate for one in outcomes if not isinstance(one, BaseException))
+        # Callers repeat a call with an unknown outcome, so duplicates must not hide a refusal that would never end.
+        raise _error_of_call(failures, len(failures if is_reused and not (has_appended or is_in_doubt) else outcomes))
     placed: dict[int, pb.PublishedRecord] = {}
     for indexes, response in zip(groups, outcomes, strict=True):
         if not isinstance(response, BaseException):
@@ -198,20 +208,18 @@ class PublishHandler:
             groups = self._group(request, records, size, topic)
             deadline = min(deadline, loop_s() + self.limit_s)
             if len(groups) > 1:
-                parts = [
-                    self._publish_part(part_of(request, partition, [records[at] for at in indexes]), topic, deadline)
-                    for partition, indexes in groups.items()
-                ]
-                return merged(groups.values(), await asyncio.gather(*parts, return_exceptions=True))
+                parts = [part_of(request, partition, [records[at] for at in ats]) for partition, ats in groups.items()]
+                batches = [PublishBatch(part, part.records[:], part.ByteSize(), topic, deadline) for part in parts]
+                outcomes = await asyncio.gather(*map(self._publish_part, batches), return_exceptions=True)
+                return merged(groups.values(), outcomes, is_in_doubt=any(batch.is_in_doubt for batch in batches))
             (request.partition,) = groups  # the only partition
             batch = PublishBatch(request, records, size, topic, deadline)
             return response_of(request, await self._share(batch))
         finally:
             self.unanswered.remove(size, is_small=is_small)
 
-    async def _publish_part(self, part: pb.PublishRequest, topic: TopicInfo, deadline: float) -> pb.PublishResponse:
-        batch = PublishBatch(part, part.records[:], part.ByteSize(), topic, deadline)
-        return response_of(part, await self._share(batch))
+    async def _publish_part(self, batch: PublishBatch) -> pb.PublishResponse:
+        return response_of(batch.request, await self._share(batch))
 
     def _passes(self, topic: TopicInfo, records: Records) -> bool:
         """Check the records. Return False if a schema is unknown, which may just not have arrived yet."""
@@ -275,8 +283,9 @@ class PublishHandler:
         attempt = partial(self._once, batch, effect)
         return self._forwarder.retry(attempt, batch.deadline, _ELSEWHERE, effect, batch.refused)
 
-    def _once(self, batch: PublishBatch, effect: Effect, _is_in_doubt: bool) -> Awaitable[Published]:
+    def _once(self, batch: PublishBatch, effect: Effect, is_in_doubt: bool) -> Awaitable[Published]:
         """Begin an attempt, with the node that leads the partition now."""
+        batch.is_in_doubt = is_in_doubt
         topic, info = self._locator.known(batch.topic.topic_id, batch.partition)
         if info.leader != self._node_id:
             return self._pass_on(batch, effect, info)
@@ -370,6 +379,8 @@ class PublishHandler:
             result = await future
         finally:
             del future  # its error refers to this frame, and the cycle would keep the records until a collection
+        if result.duplicate:
+            await check_repeat(partition, result.leader_epoch, header_of(built), request, records)
         return new(Published, (result.base_offset, result.duplicate))
 
 

@@ -41,7 +41,7 @@ class Published(NamedTuple):
 class PublishBatch:
     """The records that one call has for one partition, on their way to its log."""
 
-    __slots__ = ("deadline", "partition", "records", "refusal", "request", "size", "topic")
+    __slots__ = ("deadline", "is_in_doubt", "partition", "records", "refusal", "request", "size", "topic")
     is_shared = False
 
     def __init__(
@@ -59,6 +59,8 @@ class PublishBatch:
         """The deadline, on the loop's clock."""
         self.refusal: tuple[Reason, str] | None = None
         """Why the last attempt had no effect."""
+        self.is_in_doubt = False
+        """Whether an attempt before the present one may have appended the records."""
 
     def take(self) -> Records:
         """Begin an attempt: return the records, which must be sent without any further wait."""

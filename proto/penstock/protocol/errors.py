@@ -12,6 +12,8 @@ from penstock.protocol.reasons import DOMAIN, Outcome, Reason
 
 RETRY_AFTER = "retry_after_ms"
 """Key in the metadata of errors after which the caller should wait this long. RetryInfo says the same."""
+REUSED_REQUEST_ID = "request_id"
+"""Key in the metadata of the error for a Publish whose request_id was used for other records."""
 
 
 class PortableError(Exception):

@@ -218,6 +218,7 @@ class BatchAppended(_message.Message):
     leader_epoch: _builtins.int
     """The epoch of the leader that answers. A duplicate's records may have been appended in an earlier one."""
     append_time_ms: _builtins.int
+    """For a duplicate it is the original's, unless that has been deleted."""
     log_start_offset: _builtins.int
     durability: _common_pb2.Durability.ValueType
     """The weakest level among the replicas that this acknowledgement counts."""
@@ -256,7 +257,10 @@ class PublishRequest(_message.Message):
     server chooses.
     """
     request_id: _builtins.str
-    """Makes the call safe to repeat: the same id within the node's window appends nothing a second time."""
+    """Makes the call safe to repeat: the same id within the node's window appends nothing a second time. A repeat must
+    have the same keys and values in the same order, or the first of them. More or other records for a partition are
+    refused with INVALID_ARGUMENT.
+    """
     expected_offset: _builtins.int
     """Append only if the log ends at this offset. Needs `partition`."""
     @_builtins.property

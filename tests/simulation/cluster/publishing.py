@@ -10,7 +10,7 @@ from unittest import mock
 from penstock.node.services.records import publish
 from penstock.node.services.records.publish import PublishHandler
 from penstock.protocol.calls import answer_of
-from penstock.protocol.errors import PenstockError
+from penstock.protocol.errors import REUSED_REQUEST_ID, PenstockError
 from penstock.protocol.reasons import Outcome as Effect
 from penstock.protocol.reasons import Reason
 from penstock.v1 import producer_service_pb2 as pb
@@ -40,19 +40,26 @@ LIMITS_S = (0.3, 30.0)
 """How long the nodes of a world wait with a call."""
 PATIENCE_S = 4.0
 """How long a call with a request_id is repeated."""
+REUSED_IDS = 4
 
 
 class PublishingClient(ClientProcess):
     """Makes some calls at once, so that they share batches: for one partition, or with keys for several. Some of them
     have a request_id and are repeated, also at other nodes, until there is an answer. Some cannot succeed, some have
-    odd timestamps, and some callers give up: by a deadline, or by cancelling."""
+    odd timestamps, and some callers give up: by a deadline, or by cancelling. In the end, when leaders have changed
+    and logs were cleaned, some ids are used again for other records. `trimmed`: records may have been deleted."""
 
-    def __init__(self, site: Site, topics: Topics, *, per_s: float = 4.0, limit: int = 200) -> None:
+    def __init__(
+        self, site: Site, topics: Topics, *, per_s: float = 4.0, limit: int = 200, trimmed: bool = False
+    ) -> None:
         super().__init__(site)
         self.topics = topics
         self._per_s = per_s
         self._limit = limit
+        self._trimmed = trimmed
         self._count = 0
+        self._acknowledged: list[pb.PublishRequest] = []
+        """The calls with a request_id and a partition that have succeeded."""
         self._stubs: Sequence[producer_service_pb2_grpc.ProducerServiceAsyncStub] = ()
 
     async def work(self) -> None:
@@ -65,6 +72,7 @@ class PublishingClient(ClientProcess):
             calls += [asyncio.create_task(self._publish(request, node)) for request in self._requests()]
         await asyncio.gather(*calls)
         await self.stopping.wait()
+        await asyncio.gather(*map(self._reuse_id, self._acknowledged[:REUSED_IDS]))
         for channel in channels:
             await channel.close()
 
@@ -82,13 +90,27 @@ class PublishingClient(ClientProcess):
                 if rng.random() < 0.1:
                     request.expected_offset = 1
             for key in keys:
-                self._count += 1
-                request.records.add(key=key, value=b"%s-%d" % (self.name.encode(), self._count))
+                request.records.add(key=key, value=self._new_value())
             if rng.random() < 0.3:
                 request.request_id = self._unique()
             elif len(keys) == 1 and rng.random() < 0.1:
                 request.records[0].timestamp_ms = rng.choice((-1, -(2**63)))
             yield request
+
+    def _new_value(self) -> bytes:
+        self._count += 1
+        return b"%s-%d" % (self.name.encode(), self._count)
+
+    async def _reuse_id(self, first: pb.PublishRequest) -> None:
+        """Send new values with the id of a call. The history shows if they are given offsets that they do not have.
+
+        Where records may have been deleted, there is always one more: a leader knows only their number then.
+        """
+        count = len(first.records) + (self._trimmed or self.rng.random() < 0.5)
+        request = pb.PublishRequest.FromString(first.SerializeToString())
+        del request.records[:]
+        request.records.extend(pb.PublishRecord(key=KEYS[0], value=self._new_value()) for _ in range(count))
+        await self._publish(request, self.rng.randrange(len(self._stubs)))
 
     async def _publish(self, request: pb.PublishRequest, node: int) -> None:
         partition = request.partition if request.HasField("partition") else None
@@ -115,6 +137,8 @@ class PublishingClient(ClientProcess):
             for part in parts:
                 if part.outcome is Outcome.FAILED:  # this process may end before the next attempt is answered
                     part.outcome = Outcome.OPEN
+        if outcome is Outcome.ACKED and request.request_id and partition is not None:
+            self._acknowledged.append(request)
         for part in parts:
             part.ended = self.now
             self.trace(part.values, part.outcome.value, part.offsets)
@@ -131,7 +155,10 @@ class PublishingClient(ClientProcess):
         except PenstockError as error:
             for part in parts:
                 part.error = str(error)
-            if error.reason not in EXPLAINED and not (is_wrong and error.reason is Reason.INVALID_TIMESTAMP):
+            is_reused = REUSED_REQUEST_ID in error.metadata and any(
+                first.request_id == request.request_id for first in self._acknowledged
+            )
+            if not (error.reason in EXPLAINED or is_reused or (is_wrong and error.reason is Reason.INVALID_TIMESTAMP)):
                 self.fault(f"publishing {_values(request.records)!r}: {error}", error)
             return Outcome.UNKNOWN if error.outcome is Effect.UNKNOWN else Outcome.FAILED
         placed = iter(response.records)

@@ -1,7 +1,10 @@
-"""Deliberate bugs in Publish, by which one caller or partition decides for others. Whole-system worlds find each."""
+"""Deliberate bugs in Publish: one caller or partition decides for others, or a repeat is not compared with the log.
+
+Whole-system worlds find each.
+"""
 
 from penstock.node.requests import validation
-from penstock.node.services.records import publish, shared_batches
+from penstock.node.services.records import publish, repeats, shared_batches
 from penstock.node.services.records.shared_batches import _SharedPublishBatch
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -48,6 +51,10 @@ def _any_distance(*arguments):
             raise
 
 
+async def _any_repeat(*_):
+    """The log is not asked."""
+
+
 MUTANTS = (
     _mutant(
         "first error counts",
@@ -69,5 +76,19 @@ MUTANTS = (
         "a timestamp that is too far from the others fails all calls of its batch",
         100,
         ((shared_batches, "may_share", _any_timestamp_shares), (publish, "check_records", _any_distance)),
+    ),
+    _mutant(
+        "a repeat is believed",
+        "25",
+        "a call that repeats a request_id is given offsets for all its records, whatever the log has",
+        30,
+        ((publish, "check_repeat", _any_repeat),),
+    ),
+    _mutant(
+        "a repeat is only counted",
+        "25",
+        "other records with the same request_id are duplicates, if they are not more",
+        60,
+        ((repeats, "_stored", lambda _: ()),),
     ),
 )

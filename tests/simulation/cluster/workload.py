@@ -92,7 +92,10 @@ class Workload:
             for i in range(1, options.consumers + 1)
         ]
         self.clients.append(AppendingClient(self._site("a1"), self.topics))
-        self.clients += [PublishingClient(self._site(f"u{i}"), self.topics) for i in range(1, options.publishers + 1)]
+        self.clients += [
+            PublishingClient(self._site(f"u{i}"), self.topics, trimmed=options.cleanup)
+            for i in range(1, options.publishers + 1)
+        ]
         self.members = [self._member(i) for i in range(1, options.members + 1)]
         self.copiers = [CopyingClient(self._site(f"t{i}")) for i in range(1, options.copiers + 1)]
         self.counter = CountingClient(self._site("counter"))

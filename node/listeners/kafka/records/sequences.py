@@ -200,7 +200,7 @@ class TransactionEpochStamper:
                 await partition.recall_producer(producer_id, with_end=True)
         self._check_connection(_ProducerConnection(client_key, arrival.connection), current, arrival)
         if partition.open_transaction(present.producer_id) is None:
-            self._check_first(partition, client_key, present, arrival)
+            self._check_first(partition, header, present, arrival)
         stamped = header._replace(producer_id=present.producer_id, producer_epoch=present.producer_epoch)
         return EpochStampedBatch(stamped, with_stamp(payload, *present))
 
@@ -227,17 +227,21 @@ class TransactionEpochStamper:
         _note(self._taken, sender, present)
 
     def _check_first(
-        self, partition: Partition, client_key: TransactionKey, present: TransactionKey, arrival: BatchArrival
+        self, partition: Partition, header: BatchHeader, present: TransactionKey, arrival: BatchArrival
     ) -> None:
         """Check the first batch of a transaction. It goes on with the sequence of the former one."""
         if (partition.producer_epoch(present.producer_id) or 0) > present.producer_epoch:
             text = f"epoch {present.producer_epoch} of producer {present.producer_id} is over here; try again"
             raise PenstockError(Reason.TRANSACTION_ENDING, text)  # a replaced coordinator has answered
+        client_key = TransactionKey(header.producer_id, header.producer_epoch)
         sequence, expected = arrival.base_sequence, _next_sequence(partition, client_key, present)
         if sequence == expected:
             return
         if expected and is_behind(sequence, expected):
-            raise DuplicateBatchError
+            if is_behind(header.last_sequence, expected):
+                raise DuplicateBatchError
+            text = f"the batch has the sequences {sequence} to {header.last_sequence}, but {expected} follows"
+            raise PenstockError(Reason.OUT_OF_ORDER_SEQUENCE, text)
         if not self._refused_batches.is_next(arrival):
             follows = "what follows is not known" if expected is None else f"{expected} follows"
             raise come_again(f"the batch begins with sequence {sequence}, but {follows}")

@@ -42,20 +42,20 @@ class Stand:
         self.asked += 1
         return CurrentTransaction(self.present, self.committed_since)
 
-    async def send(self, sequence: int, *, refused: bool = False, connection: int = 1) -> list[object]:
-        """Send one record. `refused`: the partition does not take it now."""
+    async def send(self, sequence: int, *, refused: bool = False, connection: int = 1, count: int = 1) -> list[object]:
+        """Send a batch. `refused`: the partition does not take it now."""
         arrival = BatchArrival(ProducerPartition("t", 0, *KEPT), sequence, connection)
         try:
-            return await self._append(arrival, refused=refused)
+            return await self._append(arrival, count, refused=refused)
         except PenstockError:
             self.arrivals.refuse(arrival)
             raise
 
-    async def _append(self, arrival: BatchArrival, *, refused: bool) -> list[object]:
-        plain = build([NewRecord(None, b"v", 0)], stamp=ProducerStamp(*KEPT, arrival.base_sequence))
+    async def _append(self, arrival: BatchArrival, count: int, *, refused: bool) -> list[object]:
+        plain = build([NewRecord(None, b"v", 0)] * count, stamp=ProducerStamp(*KEPT, arrival.base_sequence))
         plain.transactional = True
         header = header_of(plain)
-        payload = to_kafka(plain.SerializeToString(), 0).run()
+        payload = to_kafka(plain.SerializeToString(), count - 1).run()
         header, payload = await self.epochs.stamp("id", self.replica.partition, header, payload, arrival)
         assert check_kafka(payload) == header._replace(records_size=0)
         if refused:
@@ -137,6 +137,17 @@ async def test_rule_45_a_batch_of_a_committed_transaction_does_not_get_into_the_
             await stand.send(late)
     await stand.sent(2)
     assert stand.values() == [0, 1, 2]
+
+
+async def test_a_batch_that_goes_beyond_the_committed_transaction_is_no_duplicate() -> None:
+    """Clients report a duplicate as written."""
+    stand = Stand()
+    assert await stand.tried(0, count=2) is None
+    stand.end()
+    for _ in range(2):
+        assert await stand.tried(0, count=3) is Reason.OUT_OF_ORDER_SEQUENCE
+    await stand.sent(2)
+    assert stand.values() == [0, 2]
 
 
 @pytest.mark.parametrize("is_new_leader", [False, True])

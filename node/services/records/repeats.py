@@ -1,0 +1,80 @@
+"""Compares a Publish that repeats a request_id with what the log has for that id (rule 25 of
+docs/replication-rules.md).
+
+The stamp of a batch stands for the id alone, so a duplicate batch may have other records than its original. A repeat
+is acknowledged only if its records are those of the original, or the first of them. Records are the same if their keys
+and values are: a caller that builds its request anew has new timestamps, and may have new headers for tracing. Of
+records that were deleted, only the number is known. Calls that repeat nothing never get here.
+"""
+
+from collections.abc import Iterator
+
+from penstock.node.partitions import Partition, PartitionReadRequest
+from penstock.node.services.records.shared_batches import Records
+from penstock.protocol.batch import BatchHeader
+from penstock.protocol.errors import REUSED_REQUEST_ID, PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.storage import LogBatch
+from penstock.storage.batch_records import KafkaRecordContent, contents_of
+from penstock.storage.producers import DuplicateBatch
+from penstock.v1 import producer_service_pb2 as pb
+from penstock.v1 import record_pb2
+from penstock.v1.common_pb2 import ISOLATION_READ_UNCOMMITTED
+
+_Content = tuple[bytes | None, bytes | None]
+"""The key and the value of a record."""
+
+
+async def check_repeat(
+    partition: Partition, leader_epoch: int, header: BatchHeader, request: pb.PublishRequest, records: Records
+) -> None:
+    """Check the records of a batch that the partition has acknowledged as a duplicate in this leader epoch.
+
+    Raises INVALID_ARGUMENT if the log has others for the id, and a retriable error if it cannot be read now.
+    """
+    original = partition.original_of(header, leader_epoch)
+    if original is None:
+        raise _not_now(partition)
+    if original.base_offset + len(records) > original.last_offset + 1:
+        raise _reused(partition, request, original, f"this call has {len(records)} for the partition")
+    offset, end = original.base_offset, original.base_offset + len(records)
+    while (offset := max(offset, partition.log_start_offset)) < end:
+        try:
+            batches = await partition.read(PartitionReadRequest(offset, 1, ISOLATION_READ_UNCOMMITTED, leader_epoch))
+        except PenstockError as error:
+            if error.reason not in {Reason.OFFSET_BELOW_START, Reason.RECORDS_LOST}:
+                raise
+            return  # the records have just been deleted, or no replica has them any more
+        if not batches:
+            raise _not_now(partition)
+        for at, content in _stored(batches[0]):
+            if offset <= at < end and content != _content(records[at - original.base_offset]):
+                raise _reused(partition, request, original, f"this call has another key or value for offset {at}")
+        offset = batches[0].last_offset + 1
+
+
+def _stored(batch: LogBatch) -> Iterator[tuple[int, _Content]]:
+    """Yield the records that compaction has left in a batch, with their offsets."""
+    contents = contents_of(batch)
+    for stored in () if contents is None else contents.survivors():
+        record = stored.record
+        yield stored.offset, (record.key, record.value) if isinstance(record, KafkaRecordContent) else _content(record)
+
+
+def _content(record: pb.PublishRecord | record_pb2.Record) -> _Content:
+    return record.key if record.HasField("key") else None, record.value if record.HasField("value") else None
+
+
+def _reused(partition: Partition, request: pb.PublishRequest, original: DuplicateBatch, how: str) -> PenstockError:
+    base, last = original
+    text = (
+        f"partition {partition.name}: request_id {request.request_id!r} was used for the records at offsets {base} to "
+        f"{last}, but {how}. Repeat a call with the same records, and send other records with a new request_id"
+    )
+    place = {"partition": str(request.partition), "base_offset": str(base), "last_offset": str(last)}
+    return PenstockError(Reason.INVALID_ARGUMENT, text, {REUSED_REQUEST_ID: request.request_id, **place})
+
+
+def _not_now(partition: Partition) -> PenstockError:
+    text = f"partition {partition.name}: the records of this request_id cannot be read now; try again"
+    return PenstockError(Reason.LEADER_NOT_AVAILABLE, text)
