@@ -71,8 +71,8 @@ def test_a_seed_is_the_same_world_in_another_process_and_in_another_order() -> N
 
 def _hashes(seeds: Iterable[int], hash_seed: str) -> dict[int, int]:
     """Run seeds in a process of their own, as the runner does."""
-    asked = "".join(json.dumps({"seeds": [seed, seed + 1]}) + "\n" for seed in seeds)
-    command = [sys.executable, "-m", "tests.simulation.runner.worker", "cluster", "100"]
+    asked = "".join(json.dumps({"module": "cluster", "seeds": [seed, seed + 1]}) + "\n" for seed in seeds)
+    command = [sys.executable, "-m", "tests.simulation.runner.worker", "100", "cluster"]
     environment = os.environ | {"PYTHONHASHSEED": hash_seed}
     done = subprocess.run(command, cwd=ROOT, env=environment, input=asked, capture_output=True, text=True, check=True)
     _, *reports = [json.loads(line) for line in done.stdout.splitlines()]

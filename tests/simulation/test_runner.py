@@ -4,6 +4,7 @@ import io
 import itertools
 import json
 import os
+import platform
 import shlex
 import shutil
 import subprocess
@@ -14,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from tests.simulation.runner import found, mutants, progress, replay, sources, tables, toy, worlds
-from tests.simulation.runner.__main__ import seed_range
+from tests.simulation.runner import found, fresh, mutants, progress, replay, sources, tables, toy, worlds
+from tests.simulation.runner.__main__ import parser, seed_range
 from tests.simulation.runner.pool import ROOT
 from tests.simulation.runner.results import SAMPLE, Chunk, Results, Tally, split
 from tests.simulation.runner.shrink import Plan, Shrinker
@@ -143,6 +144,19 @@ def test_worlds_that_cannot_be_loaded_are_told() -> None:
     assert "no worlds named 'nothing'" in unknown.stderr
 
 
+@pytest.mark.parametrize("command", ["simulate --jobs", "simulate --failures", "fresh --jobs", "mutants --jobs"])
+def test_a_number_with_which_nothing_would_run_is_refused(command: str, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit):
+        parser().parse_args([*command.split(), "0"])
+    assert "'0' is not a number of at least 1" in capsys.readouterr().err
+
+
+def test_a_missing_table_of_mutants_is_not_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(mutants, "TABLES", {"toy": MUTANTS, "gone": "tests.simulation.no_such_mutants"})
+    with pytest.raises(ModuleNotFoundError):
+        mutants.chosen(mutants.modules_of(worlds.ALL), None)
+
+
 def test_seeds_are_from_and_to() -> None:
     assert seed_range("3:9") == range(3, 9)
     assert seed_range("7") == range(7, 8)
@@ -221,7 +235,15 @@ def test_the_version_changes_with_the_code(tmp_path: Path) -> None:
     assert version != sources.hash_of(tmp_path, [one, other], ["3.11"])
     files = {str(path.relative_to(ROOT)) for path in sources.files_of(worlds.KINDS["consensus"])}
     assert {"raft/machine.py", "node/partitions/replication/leader.py", "tests/simulation/kernel/loop.py"} <= files
+    assert "tests/storage/integrity.py" in files
+    assert any(name.endswith(".c") for name in files)
     assert not any(name.startswith(f"tests/simulation/{part}") for name in files for part in ("runner", "test_"))
+
+
+def test_worlds_on_another_store_do_not_count_as_done(monkeypatch: pytest.MonkeyPatch) -> None:
+    usual = sources.version_of(worlds.kind_of(TOY))
+    monkeypatch.setenv("SIMULATION_STORE", "another")
+    assert sources.version_of(worlds.kind_of(TOY)) != usual
 
 
 def test_fresh_seeds_are_the_same_until_the_code_changes() -> None:
@@ -235,46 +257,66 @@ def test_each_commit_has_seeds_of_its_own() -> None:
     assert one == sources.seeds_named("0000001" + "b" * 33)
     assert one.stop <= other.start
     assert one.start > sources.fresh_seeds("f" * 16, 1_000_000).stop
+    assert len({sources.seeds_named(f"{commit:07x}").start % 8 for commit in range(8)}) == 8
     assert sources.seeds_of_commit() == sources.seeds_of_commit()
 
 
 # --- fresh worlds -----------------------------------------------------------------------------------------------------
 
 
-def fresh(seeds: str, minutes: float, summary: Path) -> "subprocess.CompletedProcess[str]":
-    return runner("fresh", "--world", TOY, "--seeds", seeds, "--minutes", minutes, "--jobs", 2, "--summary", summary)
+def run_fresh(seeds: str, path: Path, *more: object, world: str = TOY) -> "subprocess.CompletedProcess[str]":
+    return runner("fresh", "--world", world, "--seeds", seeds, "--jobs", 1, "--found", path, *more)
 
 
-def test_a_fresh_world_that_fails_is_told_with_its_replay_and_fails_nothing(tmp_path: Path) -> None:
-    summary = tmp_path / "new" / "summary"
-    done = fresh(f"{toy.LOST}:{toy.SLOW + 1}", 4, summary)
-    assert done.returncode == 0, done.stderr
-    assert f"{TOY}: 51 fresh worlds from seed {toy.LOST} on, 2 failed" in done.stdout
-    text = summary.read_text()
-    assert done.stdout.endswith(text)
-    assert f"{TOY} seed {toy.LOST}: lost: a record, with 2 actions\n" in text
-    assert f"  replay: make replay WORLD={TOY} SEED={toy.LOST}\n  shrunk to 2 actions: make replay PLAN=" in text
-    assert f"{TOY} seed {toy.SLOW}: slow: nothing happened\n" in text
-    assert fresh("1:9", 4, summary).stdout.endswith("\nno fresh world failed\n")
-    assert summary.read_text() == ""
+def toys(*numbers: int) -> list[worlds.Kind]:
+    return [worlds.Kind(f"toy{at}", TOY, seeds=1, chunk=1, least=least) for at, least in enumerate(numbers)]
 
 
-def test_fresh_worlds_end_on_time_though_a_world_does_not(tmp_path: Path) -> None:
-    done = fresh(f"{toy.STUCK}:{toy.STUCK + 1}", 0.01, tmp_path / "summary")
-    assert done.returncode == 0, done.stderr
-    assert f"{TOY}: 0 fresh worlds" in done.stdout
+def test_a_fresh_world_that_fails_fails_the_run_and_is_told_with_its_shrunk_plan(tmp_path: Path) -> None:
+    done = run_fresh(f"{toy.LOST}:{toy.SLOW + 1}", tmp_path, "--minutes", 4)
+    assert done.returncode == 1, done.stderr
+    path = tmp_path / f"lost-{TOY}-{toy.LOST}.json"
+    for told in (
+        f"{TOY}: 51 worlds from seed {toy.LOST} on, 2 failed",
+        f"{TOY} seed {toy.LOST}: lost: a record, with 2 actions\n",
+        f"  replay: make replay WORLD={TOY} SEED={toy.LOST}\n  shrunk to 2 actions: make replay PLAN={path}\n",
+        f"{TOY} seed {toy.SLOW}: slow: nothing happened\n",
+        f"51 fresh worlds, 2 failed, on Python {platform.python_version()}\n",
+    ):
+        assert told in done.stdout
+    assert found.read(path).run().failure == "lost: a record, with 2 actions"
 
 
-def test_pytest_repeats_what_fresh_worlds_found_above_its_closing_line(tmp_path: Path) -> None:
-    summary = tmp_path / "summary"
-    summary.write_text("busy seed 3: lost: a record\n")
-    command = [sys.executable, "-m", "pytest", "--collect-only", "-p", "no:cacheprovider", __file__, "-k", "fresh"]
-    environment = os.environ | {"FRESH_SUMMARY": str(summary)}
-    done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=True, timeout=280)
-    *_, title, told, closing = done.stdout.splitlines()
-    assert "fresh simulated worlds" in title
-    assert told == "busy seed 3: lost: a record"
-    assert "collected" in closing
+@pytest.mark.parametrize("jobs", [1, 2])
+async def test_without_any_time_each_kind_runs_its_number_of_fresh_worlds(
+    jobs: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert await fresh.fresh(toys(7, 1, 30), fresh.Options(range(90), 0, jobs, tmp_path)) == 0
+    assert [line.partition(" (")[0] for line in capsys.readouterr().out.splitlines()] == [
+        "toy0: 7 worlds from seed 0 on, 0 failed",
+        "toy1: 1 worlds from seed 30 on, 0 failed",
+        "toy2: 30 worlds from seed 60 on, 0 failed",
+        f"38 fresh worlds, 0 failed, on Python {platform.python_version()}",
+    ]
+
+
+async def test_a_kind_without_a_fresh_world_fails_the_run(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert await fresh.fresh(toys(1, 1), fresh.Options(range(9), 0, 0, tmp_path)) == 1
+    assert "No world ran of these kinds: toy0, toy1\n" in capsys.readouterr().out
+
+
+def test_a_fresh_world_that_does_not_end_fails_the_run_and_is_its_last(tmp_path: Path) -> None:
+    done = run_fresh(f"{toy.STUCK}:{toy.STUCK + 20}", tmp_path, "--minutes", 0, "--limit-s", 0.1)
+    assert done.returncode == 1, done.stderr
+    assert f"{TOY} seed {toy.STUCK}: stuck" in done.stdout
+    assert "\n1 fresh worlds, 1 failed" in done.stdout
+
+
+def test_fresh_worlds_that_cannot_be_loaded_fail_the_run(tmp_path: Path) -> None:
+    done = run_fresh("0:9", tmp_path, world="tests.simulation.no_such_worlds")
+    assert done.returncode == 2
+    assert "No module named 'tests.simulation.no_such_worlds'" in done.stderr
+    assert "could not be loaded" in done.stderr
 
 
 def test_a_world_that_failed_is_kept_with_its_whole_plan(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -13,6 +13,8 @@ from tests.simulation.runner.pool import CPU_S, NotStartedError
 from tests.simulation.runner.worlds import ALL, kinds_of, processors
 
 RESULTS = Path(".simulation/results.jsonl")
+FOUND = RESULTS.parent / "found"
+NOT_LOADED = 2
 INTERRUPTED = 130
 
 
@@ -28,6 +30,13 @@ def seed_range(text: str) -> range:
     return seeds
 
 
+def positive(text: str) -> int:
+    """Read a number of at least 1."""
+    if not text.isdecimal() or int(text) < 1:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a number of at least 1")
+    return int(text)
+
+
 def parser() -> argparse.ArgumentParser:
     """What can be asked."""
     top = argparse.ArgumentParser(prog="python -m tests.simulation.runner", description=__doc__)
@@ -35,17 +44,18 @@ def parser() -> argparse.ArgumentParser:
     run = commands.add_parser("simulate", help="run many seeds")
     run.add_argument("--seeds", type=seed_range, help="A:B; by default seeds that are this code version's own")
     run.add_argument("--world", default=ALL)
-    run.add_argument("--jobs", type=int, default=processors())
+    run.add_argument("--jobs", type=positive, default=processors())
     run.add_argument("--results", type=Path, default=RESULTS, help="what was run already")
     run.add_argument("--shrink-s", type=float, default=simulate.SHRINK_S, help="for the first failing seed")
     run.add_argument("--limit-s", type=float, default=CPU_S, help="seconds of CPU that one world may take")
-    run.add_argument("--failures", type=int, default=simulate.TOO_MANY, help="end after so many failing seeds")
-    new = commands.add_parser("fresh", help="run worlds that nobody has run before, for some minutes")
-    new.add_argument("--minutes", type=float, default=10.0)
+    run.add_argument("--failures", type=positive, default=simulate.TOO_MANY, help="end after so many failing seeds")
+    new = commands.add_parser("fresh", help="run worlds that nobody has run before")
+    new.add_argument("--minutes", type=float, default=10.0, help="with 0, only the least number of each kind")
     new.add_argument("--world", default=ALL)
     new.add_argument("--seeds", type=seed_range, help="A:B; by default seeds that are this commit's own")
-    new.add_argument("--jobs", type=int, default=processors())
-    new.add_argument("--summary", type=Path, help="write what failed to this file")
+    new.add_argument("--jobs", type=positive, default=processors())
+    new.add_argument("--found", type=Path, default=FOUND, help="the folder for shrunk plans")
+    new.add_argument("--limit-s", type=float, default=CPU_S, help="seconds of CPU that one world may take")
     keep = commands.add_parser("keep", help="keep a world that failed as a test")
     keep.add_argument("--name", required=True, help="what it is, in words joined by -")
     keep.add_argument("--shows", required=True, help="what was wrong, in a sentence")
@@ -60,7 +70,7 @@ def parser() -> argparse.ArgumentParser:
             one.add_argument("--to", type=Path, help="the file to write")
     _add_world(keep)
     table = commands.add_parser("mutants", help="prove that deliberate bugs are found")
-    table.add_argument("--jobs", type=int, default=processors())
+    table.add_argument("--jobs", type=positive, default=processors())
     table.add_argument("--world", default=ALL, help="the mutants of one table")
     table.add_argument("--mutant", help="only those of this name, or that begin with it")
     table.add_argument("--limit-s", type=float, default=mutants.LIMIT_S, help="seconds of CPU that one may take")
@@ -91,7 +101,11 @@ def _run(task: Coroutine[object, object, int]) -> int:
         current = asyncio.current_task()
         assert current is not None
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, current.cancel)
-        return await task
+        try:
+            return await task
+        except* NotStartedError as errors:
+            print(errors.exceptions[0], file=sys.stderr)
+        return NOT_LOADED
 
     try:
         return asyncio.run(stoppable())
@@ -101,8 +115,8 @@ def _run(task: Coroutine[object, object, int]) -> int:
 
 def _run_fresh(arguments: argparse.Namespace) -> int:
     seeds = arguments.seeds or sources.seeds_of_commit()
-    options = fresh.Options(seeds, arguments.minutes, arguments.jobs, RESULTS.parent / "found", arguments.summary)
-    return _run(fresh.fresh(None if arguments.world == ALL else arguments.world, options))
+    options = fresh.Options(seeds, arguments.minutes, arguments.jobs, arguments.found, arguments.limit_s)
+    return _run(fresh.fresh(kinds_of(arguments.world), options))
 
 
 def main() -> int:
@@ -118,20 +132,14 @@ def main() -> int:
         return _run_fresh(arguments)
     if arguments.command == "shrink":
         found = _found(arguments)
-        return _run(
-            replay.shrink(found, arguments.to or RESULTS.parent / "found" / f"{found.name}.json", arguments.seconds)
-        )
+        return _run(replay.shrink(found, arguments.to or FOUND / f"{found.name}.json", arguments.seconds))
     if arguments.command == "mutants":
         wanted = (arguments.jobs, arguments.world, arguments.mutant, arguments.markdown, arguments.limit_s)
         return _run(mutants.prove(mutants.Options(*wanted, arguments.turn)))
     options = simulate.Options(
         arguments.seeds, arguments.jobs, arguments.results, arguments.shrink_s, arguments.limit_s, arguments.failures
     )
-    try:
-        return _run(simulate.simulate(kinds_of(arguments.world), options))
-    except* NotStartedError as errors:
-        print(*errors.exceptions, sep="\n", file=sys.stderr)
-    return 2
+    return _run(simulate.simulate(kinds_of(arguments.world), options))
 
 
 if __name__ == "__main__":

@@ -1,51 +1,30 @@
-"""`make fresh`: for so many minutes, worlds that nobody has run before. It tells what fails, and ends with 0.
+"""`make fresh`: worlds that nobody has run before. It succeeds only if each kind has run, and no world has failed.
 
-The seeds are a commit's own: each new commit is tested with others, and the same one with the same. It ends on time,
-whatever a world does: what is not at its end by then does not count.
+Each kind runs its number of worlds (`Kind.least`), however long they take. While minutes are left, more follow in the
+same proportion. A world that has begun is finished.
 """
 
 import asyncio
+import platform
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.simulation.runner.found import Found
 from tests.simulation.runner.pool import CPU_S, Worker
+from tests.simulation.runner.progress import duration
 from tests.simulation.runner.replay import action_lines, name_of, short, smallest
 from tests.simulation.runner.results import Tally
-from tests.simulation.runner.worlds import KINDS, Kind, kind_of, violation_of
+from tests.simulation.runner.worlds import Kind, kind_of, violation_of
 
-SHARES = {
-    "busy": 18,
-    "cluster": 20,
-    "store": 15,
-    "addresses": 5,
-    "silence": 4,
-    "outcomes": 6,
-    "lasting": 20,
-    "threads": 12,
-    "frail": 10,
-    "copying": 12,
-    "damage": 12,
-    "transactions": 8,
-    "mirror": 10,
-    "queueing": 8,
-    "tiering": 12,
-    "queues": 6,
-    "members": 6,
-    "consensus": 5,
-    "replication": 5,
-    "moving": 5,
-}
-"""Of the time, in proportion."""
 SHRINK_S = 60.0
 """For one failure."""
 SHRUNK = 3
-"""So many failures of a kind of worlds are shrunk at most, of those that violate different things."""
+"""Only the first so many findings of a run are shrunk, since one bug may fail every kind of worlds."""
 SHOWN_SEEDS = 5
-ENDLESS = ("stuck", "process died")
+STUCK = "stuck"
+ENDLESS = (STUCK, "process died")
 """How worlds fail that are not run again to be shrunk: that would take too long, here and for whoever waits."""
 
 
@@ -58,8 +37,7 @@ class Options:
     jobs: int
     folder: Path
     """For shrunk plans."""
-    summary: Path | None = None
-    """A file to write what failed to."""
+    limit_s: float = CPU_S
 
 
 @dataclass
@@ -84,42 +62,44 @@ class Finding:
 
 
 class Fresh:
-    """One run over several kinds of worlds."""
+    """One run over several kinds of worlds, in the same processes."""
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, kinds: Sequence[Kind], options: Options) -> None:
         self._options = options
+        self._tallies = {kind: Tally() for kind in kinds}
+        # Several kinds draw the same faults from the same seed, so each begins at another place.
+        self._places = {kind: len(options.seeds) * at // len(kinds) for at, kind in enumerate(kinds)}
         self._findings: dict[tuple[str, str], Finding] = {}
 
-    async def run(self, shares: Mapping[str, int]) -> None:
-        """Run each kind of worlds for its share of the time, then tell what failed."""
-        ends, left = time.monotonic() + 60 * self._options.minutes, dict(shares)
-        for name, share in shares.items():
-            now = time.monotonic()
-            await self._run_kind(kind_of(name), (ends - now) * share / sum(left.values()))
-            del left[name]
-        text = "".join(f"{line}\n" for line in self._lines())
-        print(text, end="", flush=True)
-        if self._options.summary is not None:
-            self._options.summary.parent.mkdir(parents=True, exist_ok=True)
-            self._options.summary.write_text(text if self._findings else "")
-
-    async def _run_kind(self, kind: Kind, seconds: float) -> None:
-        tally, seeds = Tally(), iter(self._options.seeds)
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds), asyncio.TaskGroup() as lanes:
+    async def run(self) -> bool:
+        """Run the worlds, and tell what became of them, also if interrupted. Return whether all is well."""
+        turns = self._turns(time.monotonic() + 60 * self._options.minutes)
+        try:
+            async with asyncio.TaskGroup() as lanes:
                 for _ in range(self._options.jobs):
-                    lanes.create_task(self._lane(kind, seeds, tally))
-        print(
-            f"{kind.name}: {tally.worlds} fresh worlds from seed {self._options.seeds.start} on, "
-            f"{len(tally.failures)} failed; {tally.rate:.0f} a minute and core",
-            flush=True,
-        )
+                    lanes.create_task(self._lane(turns))
+        finally:
+            print(*self._lines(), sep="\n", flush=True)
+        return not self._findings and not self._missing()
 
-    async def _lane(self, kind: Kind, seeds: Iterator[int], tally: Tally) -> None:
-        async with Worker(kind, CPU_S) as worker:
-            for seed in seeds:
-                report = await worker.run_plan(seed, None)
-                tally.count(report)
+    def _turns(self, ends: float) -> Iterator[tuple[Kind, int]]:
+        """Give the next world to run. It is of the kind that has begun the smallest part of its number."""
+        seeds, begun = self._options.seeds, dict.fromkeys(self._tallies, 0)
+        while left := [kind for kind, number in begun.items() if number < len(seeds)]:
+            kind = min(left, key=lambda kind: begun[kind] / kind.least)
+            # After a stuck world the run has failed, and each further one might take as long.
+            is_stuck = any(violation == STUCK for _, violation in self._findings)
+            if time.monotonic() >= ends and (begun[kind] >= kind.least or is_stuck):
+                return
+            seed = seeds[(self._places[kind] + begun[kind]) % len(seeds)]
+            begun[kind] += 1
+            yield kind, seed
+
+    async def _lane(self, turns: Iterator[tuple[Kind, int]]) -> None:
+        async with Worker(*self._tallies, limit_s=self._options.limit_s) as worker:
+            for kind, seed in turns:
+                report = await worker.run_plan(kind, seed, None)
+                self._tallies[kind].count(report)
                 if report.failure is not None:
                     await self._note(worker, Found("", kind.name, seed, None, report.failure))
 
@@ -128,8 +108,7 @@ class Fresh:
         place = found.world, violation_of(found.violation)
         finding = self._findings.setdefault(place, Finding(found))
         finding.seeds.append(found.seed)
-        many = sum(world == found.world for world, _ in self._findings) > SHRUNK
-        if finding.found is not found or many or place[1] in ENDLESS:
+        if finding.found is not found or len(self._findings) > SHRUNK or place[1] in ENDLESS:
             return
         path = self._options.folder / f"{name_of(found.world, found.seed, found.violation)}.json"
 
@@ -139,19 +118,27 @@ class Fresh:
 
         await smallest(found, worker, SHRINK_S, keep)
 
+    def _missing(self) -> list[str]:
+        """Name the kinds that have run no world."""
+        return [kind.name for kind, tally in self._tallies.items() if not tally.worlds]
+
     def _lines(self) -> Iterator[str]:
-        if not self._findings:
-            yield "no fresh world failed"
-            return
-        yield "Of the simulated worlds that nobody had run before, some failed:"
+        for kind, tally in self._tallies.items():
+            first, took = self._options.seeds[self._places[kind]], duration(tally.cpu_s)
+            ran = f"{tally.worlds} worlds from seed {first} on"
+            yield f"{kind.name}: {ran}, {len(tally.failures)} failed ({took} of CPU)"
+        if missing := self._missing():
+            yield f"No world ran of these kinds: {', '.join(missing)}"
         for finding in self._findings.values():
             yield from finding.lines()
-        yield "They fail only the nightly run. To keep a plan as a test, once the fault is understood:"
-        yield "  make keep PLAN=file NAME=what-it-is SHOWS='what was wrong'"
+        if self._findings:
+            yield "To keep a plan as a test, once the fault is understood:"
+            yield "  make keep PLAN=file NAME=what-it-is SHOWS='what was wrong'"
+        worlds = sum(tally.worlds for tally in self._tallies.values())
+        failed = sum(len(tally.failures) for tally in self._tallies.values())
+        yield f"{worlds} fresh worlds, {failed} failed, on Python {platform.python_version()}"
 
 
-async def fresh(world: str | None, options: Options) -> int:
-    """Run fresh worlds of one kind, or of all; 0 whatever they do."""
-    shares = {world: 1} if world else {name: share for name, share in SHARES.items() if KINDS[name].is_there}
-    await Fresh(options).run(shares)
-    return 0
+async def fresh(kinds: Sequence[Kind], options: Options) -> int:
+    """Run fresh worlds; 1 if one fails, or if a kind has run none."""
+    return 0 if await Fresh(kinds, options).run() else 1

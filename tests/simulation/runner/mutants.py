@@ -13,7 +13,7 @@ from tests.mutation import Mutant
 from tests.simulation.runner.pool import ROOT, Worker, environment
 from tests.simulation.runner.progress import duration
 from tests.simulation.runner.replay import short
-from tests.simulation.runner.tables import TABLES, Outcome, is_there, load, worlds_of
+from tests.simulation.runner.tables import TABLES, Outcome, load, worlds_of
 from tests.simulation.runner.worlds import ALL
 
 LIMIT_S = 1800.0
@@ -67,9 +67,9 @@ class Row:
 
 
 def modules_of(table: str) -> dict[str, str]:
-    """Give the tables by name, or one by its name or its module's dotted name; of `all`, those that are there."""
+    """Give the tables by name, or one by its name or its module's dotted name."""
     if table == ALL:
-        return {name: module for name, module in TABLES.items() if is_there(module)}
+        return TABLES
     if "." not in table and table not in TABLES:
         raise SystemExit(f"no table named {table!r}; there are: {', '.join(TABLES)}, {ALL}")
     return {table: TABLES.get(table, table)}
@@ -93,7 +93,7 @@ async def look_for(table: str, module: str, mutant: Mutant, limit_s: float) -> O
     if outcome.seed is None or worlds is None:
         return outcome
     async with Worker(worlds) as worker:
-        failure = (await worker.run_plan(outcome.seed, None)).failure
+        failure = (await worker.run_plan(worlds, outcome.seed, None)).failure
     if failure is None:
         return outcome
     return replace(outcome, error=f"seed {outcome.seed} fails without it too: {short(failure)}")

@@ -17,8 +17,8 @@ from tests.simulation.runner.worker import READY, Report
 from tests.simulation.runner.worlds import Kind
 
 ROOT = Path(__file__).parents[3]
-CPU_S = 120.0
-"""What one world may take. It is hundreds of times what one takes."""
+CPU_S = 300.0
+"""What one world may take. Most take seconds, and the longest ones with lasting faults about a minute."""
 _LINE_BYTES = 1 << 24
 OnReport = Callable[[range, Report], None]
 
@@ -33,10 +33,10 @@ class NotStartedError(Exception):
 
 
 class Worker:
-    """One process that runs worlds, and its successors. Use as an asynchronous context."""
+    """One process that runs worlds of these kinds, and its successors. Use as an asynchronous context."""
 
-    def __init__(self, kind: Kind, limit_s: float = CPU_S) -> None:
-        self._kind = kind
+    def __init__(self, *kinds: Kind, limit_s: float = CPU_S) -> None:
+        self._modules = [kind.module for kind in kinds]
         self._limit_s = limit_s
         self._process: Process | None = None
 
@@ -54,12 +54,12 @@ class Worker:
                 process.kill()
             await _ended(process)
 
-    async def run(self, seeds: range, on_report: Callable[[Report], None]) -> None:
+    async def run(self, kind: Kind, seeds: range, on_report: Callable[[Report], None]) -> None:
         """Run worlds, one after another."""
         at = 0
         while at < len(seeds):
             todo = seeds[at:]
-            process = await self._ask({"seeds": [todo.start, todo.stop, todo.step]})
+            process = await self._ask({"module": kind.module, "seeds": [todo.start, todo.stop, todo.step]})
             for seed in todo:
                 report = await self._answer(process, seed)
                 at += 1
@@ -67,9 +67,9 @@ class Worker:
                 if self._process is None:
                     break
 
-    async def run_plan(self, seed: int, plan: Sequence[Any] | None) -> Report:
+    async def run_plan(self, kind: Kind, seed: int, plan: Sequence[Any] | None) -> Report:
         """Run one world by a plan, whose actions are given as JSON."""
-        process = await self._ask({"seeds": [seed, seed + 1], "plan": plan})
+        process = await self._ask({"module": kind.module, "seeds": [seed, seed + 1], "plan": plan})
         return await self._answer(process, seed)
 
     async def _ask(self, request: dict[str, Any]) -> Process:
@@ -90,7 +90,7 @@ class Worker:
 
     async def _start(self) -> Process:
         process = self._process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "tests.simulation.runner.worker", self._kind.module, str(self._limit_s)),
+            *(sys.executable, "-m", "tests.simulation.runner.worker", str(self._limit_s), *self._modules),
             cwd=ROOT,
             env=environment(),
             stdin=PIPE,
@@ -103,7 +103,7 @@ class Worker:
         if line.decode().strip() != json.dumps(READY):
             self._process = None
             await _ended(process)
-            raise NotStartedError(f"{self._kind.module} could not be loaded")
+            raise NotStartedError("The worlds could not be loaded. The error is above.")
         return process
 
 
@@ -119,9 +119,9 @@ async def run_chunks(
     """Run all chunks in `jobs` processes, each taking the next one when it has time."""
 
     async def lane() -> None:
-        async with Worker(kind, limit_s) as worker:
+        async with Worker(kind, limit_s=limit_s) as worker:
             for chunk in chunks:
-                await worker.run(chunk, lambda report, chunk=chunk: on_report(chunk, report))  # type: ignore[misc]
+                await worker.run(kind, chunk, lambda report, chunk=chunk: on_report(chunk, report))  # type: ignore[misc]
 
     async with asyncio.TaskGroup() as lanes:
         for _ in range(jobs):

@@ -51,7 +51,7 @@ async def shrink(found: Found, path: Path, seconds: float, limit_s: float = CPU_
     """
     smaller: list[Found] = []
     started = time.monotonic()
-    async with Worker(kind_of(found.world), limit_s) as worker:
+    async with Worker(kind_of(found.world), limit_s=limit_s) as worker:
         how = await smallest(found, worker, seconds, smaller.append)
     if not smaller:
         print(f"{found.world} seed {found.seed}: no failure")
@@ -78,7 +78,7 @@ async def smallest(found: Found, worker: Worker, seconds: float, on_smaller: Cal
     async def fails(plan: tuple[Any, ...]) -> bool:
         nonlocal kind
         data = worlds.to_json(plan)
-        failure = (await worker.run_plan(found.seed, data)).failure
+        failure = (await worker.run_plan(kind_of(found.world), found.seed, data)).failure
         if failure is None or (kind and violation_of(failure) != kind):
             return False
         kind = violation_of(failure)

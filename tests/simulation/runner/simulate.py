@@ -1,6 +1,7 @@
 """`make simulate`: a range of seeds in many processes; what is done is noted, and failures come with their replay."""
 
 import asyncio
+import platform
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -57,6 +58,7 @@ class Run:
     async def run(self) -> bool:
         """Run what is left, then some worlds again, then shrink; True if all is well."""
         where = f"seeds {self.seeds.start}:{self.seeds.stop}, {self._options.jobs} at a time"
+        where += f", on Python {platform.python_version()}"
         print(f"{self.kind.name}: {where}{f', {self._before} done before' if self._before else ''}", flush=True)
         for seed, failure in self.total.failures.items():
             self._tell(seed, failure)
@@ -69,7 +71,7 @@ class Run:
             self._summarize()
         if self.total.failures:
             await self._shrink_first()
-        return alike and not self.total.failures
+        return self.is_complete and alike and not self.total.failures
 
     @property
     def is_complete(self) -> bool:
@@ -186,5 +188,5 @@ class Run:
 
 
 async def simulate(kinds: list[Kind], options: Options) -> int:
-    """Run each sort of worlds; 1 if anything failed."""
+    """Run each sort of worlds; 1 if anything failed, or was not run."""
     return 0 if all([await Run(kind, options).run() for kind in kinds]) else 1

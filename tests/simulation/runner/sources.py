@@ -3,6 +3,7 @@
 import hashlib
 import importlib.metadata
 import importlib.util
+import os
 import platform
 import subprocess
 from collections.abc import Iterable, Iterator, Sequence
@@ -12,22 +13,25 @@ from tests.simulation.runner.pool import ROOT
 from tests.simulation.runner.worlds import KINDS, Kind
 
 PRODUCT = ("proto", "storage", "raft", "client", "node")
-SIMULATION = "tests/simulation"
-REPLICATION = "tests/node/partitions/replication"
-HARNESS = ("tests/violation.py", "tests/waiting.py")
+SOURCES = (".py", ".c", ".h")
+RUNNER = Path(__file__).parent
+VARIABLES = ("SIMULATION_", "LASTING_")
+"""Variables of the environment that change worlds begin with these."""
 _LIBRARIES = ("pysyncobj", "grpcio", "protobuf", "lmdb", "cramjam", "google-crc32c")
 _FRESH_RANGES = 1000
 _FRESH_SEEDS = 1_000_000
-_COMMIT_SEEDS = 100_000
+_COMMIT_SEEDS = 100_003
+"""It is a prime. Many worlds choose their theme by a remainder of the seed, and commits must not all get the same."""
 
 
 def version_of(kind: Kind) -> str:
-    """A hash over all that the worlds' outcome may depend on: product, simulation, interpreter, libraries.
+    """A hash over all that the worlds' outcome may depend on: product, simulation, interpreter, libraries, variables.
 
     Of worlds that are given by their module's dotted name only that module is taken: they are the tests' own.
     """
     libraries = [f"{name} {importlib.metadata.version(name)}" for name in _LIBRARIES]
-    return hash_of(ROOT, files_of(kind), [platform.python_version(), *libraries])
+    variables = sorted(f"{name}={value}" for name, value in os.environ.items() if name.startswith(VARIABLES))
+    return hash_of(ROOT, files_of(kind), [platform.python_version(), *libraries, *variables])
 
 
 def files_of(kind: Kind) -> list[Path]:
@@ -69,7 +73,7 @@ def seeds_of_commit() -> range:
 
 
 def seeds_named(name: str) -> range:
-    """Seeds for a commit: 100,000 from 10,000,000,000 on. `name`: hexadecimal digits, of which the first 7 count."""
+    """Seeds for a commit, above 10,000,000,000. `name`: hexadecimal digits, of which the first 7 count."""
     first = (_COMMIT_SEEDS + int(name[:7], 16)) * _COMMIT_SEEDS
     return range(first, first + _COMMIT_SEEDS)
 
@@ -85,12 +89,9 @@ def fresh_seeds(version: str, count: int) -> range:
 
 def _product(root: Path) -> Iterator[Path]:
     for folder in PRODUCT:
-        yield from (root / folder).rglob("*.py")
-    yield from (root / REPLICATION).glob("*.py")
-    yield from (root / file for file in HARNESS)
-    for path in (root / SIMULATION).rglob("*.py"):
-        parts = path.relative_to(root / SIMULATION).parts
-        if parts[0] != "runner" and not path.name.startswith("test_"):
+        yield from (path for path in (root / folder).rglob("*") if path.suffix in SOURCES)
+    for path in (root / "tests").rglob("*.py"):
+        if path.parent != RUNNER and not path.name.startswith("test_"):
             yield path
 
 

@@ -6,7 +6,6 @@ standard input does: with the runner, however that ended.
 
 import gc
 import importlib
-import importlib.util
 import json
 import logging
 import os
@@ -84,15 +83,6 @@ class Outcome:
     """Golden traces that show it."""
     error: str = ""
     """Why there is no answer."""
-
-
-def is_there(module: str) -> bool:
-    """Tell whether there is such a table."""
-    try:
-        found = importlib.util.find_spec(module) is not None
-    except ModuleNotFoundError:  # nor is its package
-        return False
-    return found and hasattr(load(module), "MUTANTS")
 
 
 def load(module: str) -> Table:

@@ -1,4 +1,4 @@
-"""The process that runs worlds: `python -m tests.simulation.runner.worker MODULE CPU_S`.
+"""The process that runs worlds: `python -m tests.simulation.runner.worker CPU_S MODULE...`.
 
 It is asked on its standard input, a JSON object a line, and answers on its standard output, a JSON array for each
 world. It ends with its input, or when nobody takes its answers: so none is left when the runner is killed.
@@ -94,14 +94,14 @@ def main() -> int:
     """Answer until the input ends."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the runner's affair
     output = own_output()
-    module, limit_s = sys.argv[1], float(sys.argv[2])
-    worlds = kind_of(module).load()
+    limit_s = float(sys.argv[1])
+    loaded = {module: kind_of(module).load() for module in sys.argv[2:]}
     quiet_process()
     try:
         print(json.dumps(READY), file=output, flush=True)
         for line in sys.stdin:
             asked = cast("dict[str, Any]", json.loads(line))
-            data = asked.get("plan")
+            worlds, data = loaded[asked["module"]], asked.get("plan")
             plan = None if data is None else worlds.from_json(data)
             for seed in range(*asked["seeds"]):
                 print(json.dumps(run_one(worlds, seed, plan, limit_s)), file=output, flush=True)

@@ -1,7 +1,6 @@
 """What the runner knows of worlds: the interface of the packages that provide them, and their names."""
 
 import importlib
-import importlib.util
 import os
 import sys
 from collections.abc import Sequence
@@ -61,11 +60,8 @@ class Kind:
     module: str
     seeds: int
     chunk: int
-
-    @property
-    def is_there(self) -> bool:
-        """There is such a package."""
-        return importlib.util.find_spec(self.module) is not None
+    least: int
+    """`make fresh` runs at least so many. Longer runs keep the proportion."""
 
     def load(self) -> Worlds:
         """Import the package."""
@@ -75,26 +71,26 @@ class Kind:
 KINDS = {
     kind.name: kind
     for kind in (
-        Kind("cluster", "tests.simulation.cluster", seeds=600, chunk=20),
-        Kind("busy", "tests.simulation.busy", seeds=400, chunk=10),
-        Kind("threads", "tests.simulation.threads", seeds=200, chunk=10),
-        Kind("frail", "tests.simulation.frail", seeds=200, chunk=10),
-        Kind("addresses", "tests.simulation.addresses", seeds=100, chunk=10),
-        Kind("silence", "tests.simulation.silence", seeds=80, chunk=8),
-        Kind("lasting", "tests.simulation.lasting", seeds=105, chunk=3),
-        Kind("copying", "tests.simulation.copying", seeds=200, chunk=10),
-        Kind("damage", "tests.simulation.damage", seeds=200, chunk=8),
-        Kind("consensus", "tests.simulation.consensus", seeds=6000, chunk=100),
-        Kind("replication", "tests.simulation.replication", seeds=2000, chunk=100),
-        Kind("moving", "tests.simulation.moving", seeds=2000, chunk=100),
-        Kind("store", "tests.simulation.store", seeds=1000, chunk=25),
-        Kind("members", "tests.simulation.members", seeds=2000, chunk=100),
-        Kind("transactions", "tests.simulation.transactions", seeds=3000, chunk=100),
-        Kind("queues", "tests.simulation.queues", seeds=1000, chunk=25),
-        Kind("queueing", "tests.simulation.queues.queueing", seeds=100, chunk=5),
-        Kind("tiering", "tests.simulation.tiering", seeds=100, chunk=5),
-        Kind("outcomes", "tests.simulation.outcomes", seeds=100, chunk=5),
-        Kind("mirror", "tests.simulation.mirror", seeds=200, chunk=10),
+        Kind("cluster", "tests.simulation.cluster", seeds=600, chunk=20, least=8),
+        Kind("busy", "tests.simulation.busy", seeds=400, chunk=10, least=4),
+        Kind("threads", "tests.simulation.threads", seeds=200, chunk=10, least=4),
+        Kind("frail", "tests.simulation.frail", seeds=200, chunk=10, least=3),
+        Kind("addresses", "tests.simulation.addresses", seeds=100, chunk=10, least=3),
+        Kind("silence", "tests.simulation.silence", seeds=80, chunk=8, least=3),
+        Kind("lasting", "tests.simulation.lasting", seeds=105, chunk=3, least=3),
+        Kind("copying", "tests.simulation.copying", seeds=200, chunk=10, least=3),
+        Kind("damage", "tests.simulation.damage", seeds=200, chunk=8, least=4),
+        Kind("consensus", "tests.simulation.consensus", seeds=6000, chunk=100, least=20),
+        Kind("replication", "tests.simulation.replication", seeds=2000, chunk=100, least=20),
+        Kind("moving", "tests.simulation.moving", seeds=2000, chunk=100, least=20),
+        Kind("store", "tests.simulation.store", seeds=1000, chunk=25, least=6),
+        Kind("members", "tests.simulation.members", seeds=2000, chunk=100, least=20),
+        Kind("transactions", "tests.simulation.transactions", seeds=3000, chunk=100, least=20),
+        Kind("queues", "tests.simulation.queues", seeds=1000, chunk=25, least=10),
+        Kind("queueing", "tests.simulation.queues.queueing", seeds=100, chunk=5, least=3),
+        Kind("tiering", "tests.simulation.tiering", seeds=100, chunk=5, least=3),
+        Kind("outcomes", "tests.simulation.outcomes", seeds=100, chunk=5, least=3),
+        Kind("mirror", "tests.simulation.mirror", seeds=200, chunk=10, least=3),
     )
 }
 ALL = "all"
@@ -103,16 +99,15 @@ ALL = "all"
 def kind_of(name: str) -> Kind:
     """Find worlds by name, or by the dotted name of a module that provides them."""
     if "." in name:
-        return Kind(name, name, seeds=200, chunk=10)
+        return Kind(name, name, seeds=200, chunk=10, least=10)
     if name not in KINDS:
         raise SystemExit(f"no worlds named {name!r}; there are: {', '.join(KINDS)}, {ALL}")
     return KINDS[name]
 
 
 def kinds_of(name: str) -> list[Kind]:
-    """As `kind_of`; `all` are those that are there."""
-    every = [kind for kind in KINDS.values() if kind.is_there]
-    return every if name == ALL else [kind_of(name)]
+    """As `kind_of`; `all` gives every kind."""
+    return list(KINDS.values()) if name == ALL else [kind_of(name)]
 
 
 def events_of(result: Result) -> int:
