@@ -100,6 +100,18 @@ def test_changes_and_refusals_are_in_the_audit_log(root: Caller, registry_url: s
     assert "Order" not in str(seen)
 
 
+def test_a_secret_as_the_name_of_a_login_is_not_logged(root: Caller, registry_url: str, secured: DevCluster) -> None:
+    swapped = Caller(root.channel, basic="correct-horse:root").metadata
+    console = ConsoleCaller(f"http://127.0.0.1:{secured.plan.nodes[0].console_port}")
+    assert console.log_in(swapped).status == HttpCaller(registry_url, swapped[0][1]).call("GET", "/mode").status == 401
+    text = (secured.data_dir(1) / "audit.log").read_text()
+    calls = {
+        line["call"] for line in map(json.loads, text.splitlines()) if line.get("why") == "the user does not exist"
+    }
+    assert calls == {"Login", "HTTP"}
+    assert "correct-horse" not in text + secured.log_path(1).read_text()
+
+
 def test_settings_are_in_the_audit_log_from_grpc_and_from_the_console(root: Caller, secured: DevCluster) -> None:
     service, console = (
         TopicServiceStub(root.channel),

@@ -18,7 +18,7 @@ from typing import IO, Any
 
 from penstock.node.guard.access.authorizer import CallerPermissions
 from penstock.node.guard.access.decisions import RequiredPermission
-from penstock.node.guard.access.identity import CallerIdentity
+from penstock.node.guard.access.identity import CallerIdentity, without_tokens
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
@@ -72,7 +72,7 @@ class AuditLog:
         self._refusal((identity.user, identity.host, call, str(need)))
 
     def unknown(self, host: str, call: str, why: str) -> None:
-        """Log that a caller failed to authenticate."""
+        """Log that a caller failed to authenticate. `why` must not quote its credentials: see `logged_text`."""
         key, now_ms = ("", host, call, why), self._wall_ms()
         if key not in self._recent_refusals:
             since_ms, count = self._unknown
@@ -101,6 +101,7 @@ class AuditLog:
     def _write(self, fields: dict[str, Any]) -> None:
         time = datetime.fromtimestamp(self._wall_ms() / 1000, UTC).isoformat(timespec="milliseconds")
         line = json.dumps({"time": time.replace("+00:00", "Z"), **fields}, ensure_ascii=False) + "\n"
+        line = without_tokens(line)  # a caller may give a token by mistake as any name
         failure = ""
         try:
             try:

@@ -11,7 +11,14 @@ from collections import Counter
 from collections.abc import Callable
 from typing import NamedTuple
 
-from penstock.node.guard.access.identity import PREFIX, CallerIdentity, anonymous, identity_by_token
+from penstock.node.guard.access.identity import (
+    PREFIX,
+    CallerIdentity,
+    CredentialsError,
+    anonymous,
+    identity_by_token,
+    without_tokens,
+)
 from penstock.node.guard.access.web_tokens import JwtVerifier
 from penstock.protocol.bearer import MAX_TOKEN
 from penstock.protocol.errors import PenstockError
@@ -24,7 +31,7 @@ MAX_BASIC = 16 * 1024
 """The maximum length in characters of an Authorization header with a password."""
 WEB_TOKEN_START = "eyJ"  # noqa: S105  base64 of {"
 MAX_SHOWN = 100
-"""How many characters of a wrong name appear in errors and in the audit log."""
+"""How many characters of a wrong name appear in the error for the caller."""
 
 
 class Authenticator:
@@ -98,7 +105,13 @@ class Authenticator:
                 return identity
         elif credential := await self._passwords.credential(self._table(), user, password, host):
             return CallerIdentity(user, host, "password", credential=credential)
-        raise _refused(f"user {user[:MAX_SHOWN]!r} does not exist, or has another password")
+        raise self.wrong_password(user)
+
+    def wrong_password(self, user: str) -> CredentialsError:
+        """Return the error for a wrong name or password. Only logs tell which it was, and they name only real users."""
+        name = repr(without_tokens(user)[:MAX_SHOWN])
+        logged = f"user {name} has another password" if user in self._table().users else "the user does not exist"
+        return CredentialsError(f"user {name} does not exist, or has another password", logged)
 
 
 def _refused(text: str) -> PenstockError:

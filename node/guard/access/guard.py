@@ -8,7 +8,7 @@ from penstock.node.guard.access.audit import AuditLog, NoAuditLog, audited
 from penstock.node.guard.access.authentication import Authenticator
 from penstock.node.guard.access.authorizer import Authorizer, CallerPermissions
 from penstock.node.guard.access.decisions import RequiredPermission
-from penstock.node.guard.access.identity import CallerIdentity, anonymous
+from penstock.node.guard.access.identity import CallerIdentity, anonymous, logged_text
 from penstock.protocol.errors import PenstockError
 
 
@@ -38,7 +38,7 @@ class AccessGuard:
             if not admits_everybody:
                 self._authorizer.check_admits(identity)
         except PenstockError as error:
-            self._audit.unknown(shown.host, call, error.message)
+            self._audit.unknown(shown.host, call, logged_text(error))
             self._authorizer.check_current()
             if self._authorizer.enforces:
                 raise

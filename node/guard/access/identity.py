@@ -1,10 +1,13 @@
-"""The identity of a caller, and the tokens that stand for one. Pure."""
+"""The identity of a caller, the tokens that stand for one, and the error for credentials that give none. Pure."""
 
 import base64
 import hashlib
 import hmac
+import re
 from dataclasses import dataclass
 
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.access import AccessControlImage, ScramCredential
 
 ANONYMOUS_USER = "ANONYMOUS"
@@ -37,6 +40,26 @@ def anonymous(host: str) -> CallerIdentity:
     return CallerIdentity(ANONYMOUS_USER, host)
 
 
+class CredentialsError(PenstockError):
+    """A refusal of credentials, with one text for the caller and another for logs.
+
+    Any field of a login may hold a misplaced secret. So only `message`, which the caller gets, may quote one.
+    """
+
+    def __init__(self, message: str, logged: str) -> None:
+        super().__init__(Reason.UNAUTHENTICATED, message)
+        self.logged = logged
+        self.args = (logged,)
+
+    def __str__(self) -> str:
+        return f"{self.reason.name}: {self.logged}"
+
+
+def logged_text(error: PenstockError) -> str:
+    """Return what a log may say about a failed authentication."""
+    return error.logged if isinstance(error, CredentialsError) else error.message
+
+
 # ---- tokens
 #
 # A token is `penstock_`, its id, `_`, and 32 random bytes. Only its hash is stored. Nobody can guess so many bytes,
@@ -45,11 +68,20 @@ def anonymous(host: str) -> CallerIdentity:
 PREFIX = "penstock_"
 SECRET_BYTES = 32
 ID_BYTES = 8
+_ANY_TOKEN = re.compile(
+    rf"({PREFIX}[0-9a-f]{{{2 * ID_BYTES}}}_)[\w-]{{20,}}|(?<![\w-])eyJ[\w-]*+\.eyJ[\w.-]*", re.ASCII
+)
+"""Matches one of the cluster's tokens or a JSON Web Token, also if its end is cut off."""
 
 
 def token_text(token_id: str, secret: bytes) -> str:
     """Return the token as the user gets it."""
     return f"{PREFIX}{token_id}_{base64.urlsafe_b64encode(secret).decode().rstrip('=')}"
+
+
+def without_tokens(text: str) -> str:
+    """Hide the tokens in a text. Of one of the cluster's own, the id stays, by which it can be revoked."""
+    return _ANY_TOKEN.sub(r"\1(hidden)", text)
 
 
 def hash_of(text: str) -> bytes:

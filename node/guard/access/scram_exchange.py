@@ -22,7 +22,11 @@ _BAD_NAME = re.compile(r"=(?!2C|3D)")
 
 
 class LoginError(Exception):
-    """A failed login. The message may be shown to the client."""
+    """A failed login. The message may be shown to the client and be logged, so it quotes nothing of the login."""
+
+
+class WrongProofError(LoginError):
+    """The user does not exist, or the client does not know its password."""
 
 
 class ScramExchange:
@@ -66,7 +70,7 @@ class ScramExchange:
             raise LoginError("the last message of SCRAM does not fit the first ones")
         signed = f"{self._signed_messages},{match[1]}".encode()
         if not self._is_proof(match[4], credential, signed):
-            raise LoginError(f"user {self.user!r} does not exist, or has another password")
+            raise WrongProofError("the user does not exist, or has another password")
         return b"v=" + base64.b64encode(hmac.digest(credential.server_key, signed, self._hash))
 
     def _is_proof(self, text: str, credential: ScramCredential, signed: bytes) -> bool:

@@ -2,7 +2,8 @@
 
 A token must be signed by a key from the configured key file, with that key's algorithm, and never with a shared secret.
 Its issuer, audience and expiry are always checked. The file is read again when it changes; while it is not usable, the
-former keys stay. An error message quotes a token's claims only if its signature is valid.
+former keys stay. An error message quotes a token's claims only if its signature is valid, and logs get no
+part of a token.
 """
 
 import base64
@@ -18,12 +19,10 @@ import jwt
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 
-from penstock.node.guard.access.identity import CallerIdentity
+from penstock.node.guard.access.identity import CallerIdentity, CredentialsError
 from penstock.node.settings.access import WebTokenSettings
-from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_USER_NAME
 from penstock.protocol.printable import printable
-from penstock.protocol.reasons import Reason
 from penstock.protocol.text_files import FileError, read_text
 
 _log = logging.getLogger("penstock.node.guard.access.web_tokens")
@@ -134,13 +133,13 @@ class JwtVerifier:
         try:
             claims = self._claims(text)
         except jwt.PyJWTError as error:
-            raise _refused(f"the JSON Web Token is not valid: {str(error)[:MAX_SHOWN]}") from None
-        problem = _problem_of_parties(claims, settings) or _problem_of_times(claims, self._wall_ms() / 1000)
-        if problem is not None:
-            raise _refused(f"the JSON Web Token is not valid: {problem}")
+            raise _invalid(str(error)[:MAX_SHOWN], "it is malformed") from None
+        _check_parties(claims, settings)
+        _check_times(claims, self._wall_ms() / 1000)
         name = claims.get(settings.user_claim)
         if not isinstance(name, str) or not 0 < len(name) <= MAX_USER_NAME or not name.isprintable():
-            raise _refused(f"the JSON Web Token names no user: {_claim(claims, settings.user_claim)}")
+            text = "the JSON Web Token names no user"
+            raise CredentialsError(f"{text}: {_claim(claims, settings.user_claim)}", text)
         return settings.user_prefix + name, (int(claims["exp"]) + LEEWAY_S) * 1000
 
     def _claims(self, text: str) -> dict[str, Any]:
@@ -163,7 +162,8 @@ class JwtVerifier:
         else:
             cause = f"it names the key {_shown(key_id)}, the node has {_each(key.key_id for key in self._keys)}"
         stale = "" if self._is_file_usable else ". The node cannot use its newest file of keys: its log says why"
-        raise _refused(f"the JSON Web Token is not valid: no key of security.jwt.keys has signed it: {cause}{stale}")
+        unsigned = "no key of security.jwt.keys has signed it"
+        raise _invalid(f"{unsigned}: {cause}{stale}", unsigned + stale)
 
     def _follow(self) -> None:
         """Read the file again if it has changed."""
@@ -190,30 +190,34 @@ class JwtVerifier:
         return stat.st_mtime_ns, stat.st_size, stat.st_ino
 
 
-def _problem_of_parties(claims: Mapping[str, Any], settings: WebTokenSettings) -> str | None:
-    """Return why a token is not from the issuer, or not for this cluster."""
+def _check_parties(claims: Mapping[str, Any], settings: WebTokenSettings) -> None:
+    """Raise UNAUTHENTICATED if a token is not from the issuer, or not for this cluster."""
     if claims.get("iss") != settings.issuer:
-        return f"{_claim(claims, 'iss')}, and security.jwt.issuer is {settings.issuer!r}"
+        text = f"{_claim(claims, 'iss')}, and security.jwt.issuer is {settings.issuer!r}"
+        raise _invalid(text, "it is not from security.jwt.issuer")
     audiences = claims.get(settings.audience_claim)
     if settings.audience in (audiences if isinstance(audiences, list) else [audiences]):
-        return None
+        return
     advice = "; security.jwt.audience_claim can name another claim" if audiences is None else ""
-    return f"{_claim(claims, settings.audience_claim)}, and security.jwt.audience is {settings.audience!r}{advice}"
+    text = f"{_claim(claims, settings.audience_claim)}, and security.jwt.audience is {settings.audience!r}{advice}"
+    raise _invalid(text, f"it is not for security.jwt.audience{advice}")
 
 
-def _problem_of_times(claims: Mapping[str, Any], now_s: float) -> str | None:
-    """Return why a token is not valid at this time."""
+def _check_times(claims: Mapping[str, Any], now_s: float) -> None:
+    """Raise UNAUTHENTICATED if a token is not valid at this time."""
     times = {"nbf": 0, "iat": 0, **claims}
     for name in ("exp", "nbf", "iat"):
         try:
             moment_s = int(times[name])
         except (KeyError, TypeError, ValueError, OverflowError):
-            return f"{_claim(claims, name)}, and must have seconds since 1970 there"
+            text = f"{_claim(claims, name)}, and must have seconds since 1970 there"
+            raise _invalid(text, f"its claim {name!r} is no time") from None
         if name == "exp" and moment_s + LEEWAY_S <= now_s:
-            return f"it has expired at {_time(moment_s)}, and the node's time is {_time(now_s)}"
+            text = f"it has expired at {_time(moment_s)}, and the node's time is {_time(now_s)}"
+            raise _invalid(text, "it has expired")
         if name != "exp" and moment_s - LEEWAY_S > now_s:
-            return f"it holds from {_time(moment_s)} (its claim {name!r}), and the node's time is {_time(now_s)}"
-    return None
+            text = f"it holds from {_time(moment_s)} (its claim {name!r}), and the node's time is {_time(now_s)}"
+            raise _invalid(text, f"its claim {name!r} is in the future")
 
 
 def _claim(claims: Mapping[str, Any], name: str) -> str:
@@ -239,5 +243,5 @@ def _shown(value: object) -> str:
     return text if len(text) <= MAX_SHOWN else f"{text[:MAX_SHOWN]}..."
 
 
-def _refused(text: str) -> PenstockError:
-    return PenstockError(Reason.UNAUTHENTICATED, text)
+def _invalid(told: str, logged: str) -> CredentialsError:
+    return CredentialsError(f"the JSON Web Token is not valid: {told}", f"the JSON Web Token is not valid: {logged}")

@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 from penstock.node.guard.access.audit import NoAuditLog
 from penstock.node.guard.access.authorizer import CallerPermissions
-from penstock.node.guard.access.identity import CallerIdentity, anonymous
-from penstock.node.guard.access.scram_exchange import MECHANISMS, LoginError, ScramExchange
+from penstock.node.guard.access.identity import CallerIdentity, anonymous, logged_text
+from penstock.node.guard.access.scram_exchange import MECHANISMS, LoginError, ScramExchange, WrongProofError
 from penstock.node.listeners.kafka.api import (
     ConnectionState,
     DisconnectError,
@@ -106,9 +106,9 @@ class ConnectionAuthenticator:
                 connection.identity = self._without_login(connection)
             access.authorizer.check_admits(connection.identity)
         except PenstockError as error:
-            access.audit.unknown(connection.host, api, error.message)
+            access.audit.unknown(connection.host, api, logged_text(error))
             if access.authorizer.enforces:
-                raise DisconnectError(f"{api}: {error.message}") from None
+                raise DisconnectError(f"{api}: {logged_text(error)}") from None
             connection.identity = anonymous(connection.host)
         if 0 < connection.identity.expires_ms <= self._wall_ms():
             raise DisconnectError(f"the login of {connection.identity.user!r} has expired")
@@ -170,7 +170,10 @@ class _SaslLogin:
         if self._scram is None:
             self._scram = ScramExchange(self.mechanism, self._credential, secrets.token_urlsafe(24))
             return _SaslStepResult(self._scram.begin(message), None)
-        answer = self._scram.end(message)
+        try:
+            answer = self._scram.end(message)
+        except WrongProofError:
+            raise authenticator.wrong_password(self._scram.user) from None
         return _SaslStepResult(
             answer, CallerIdentity(self._scram.user, host, "password", credential=self._scram.credential)
         )
@@ -246,17 +249,20 @@ async def _failed(error: LoginError | PenstockError, context: RequestContext) ->
     is_final = isinstance(error, LoginError) or error.reason is Reason.UNAUTHENTICATED
     if not (is_final and context.services.access.authorizer.is_current()):
         raise DisconnectError(str(error)) from None  # clients try again then
-    text, services = error.message if isinstance(error, PenstockError) else str(error), context.services
+    text, logged = (error.message, logged_text(error)) if isinstance(error, PenstockError) else (str(error), str(error))
+    services = context.services
     context.connection.state.pop(_LOGIN)
-    services.access.audit.unknown(context.connection.host, "SaslAuthenticate", text)
+    services.access.audit.unknown(context.connection.host, "SaslAuthenticate", logged)
     failures = services.state.get_or_create(_FAILURES, _FailedLoginCount)
     if failures.waiting >= MAX_FAILED:
-        raise DisconnectError(f"too many logins fail: {text}")
+        raise DisconnectError(f"too many logins fail: {logged}")
     failures.waiting += 1
     try:
         await asyncio.sleep(FAILED_S)
     finally:
         failures.waiting -= 1
+    if context.connection.sends_bare_tokens:
+        raise DisconnectError(f"Authentication failed: {logged}")
     return SaslAuthenticateResponse(ErrorCode.SASL_AUTHENTICATION_FAILED, f"Authentication failed: {text}")
 
 
@@ -299,7 +305,7 @@ def as_request(token: memoryview) -> SaslAuthenticateRequest:
 def as_token(response: SaslAuthenticateResponse) -> list[Buffer]:
     """Return the frame that answers a bare token. Raises DisconnectError if the login has failed."""
     if response.error_code:
-        raise DisconnectError(response.error_message or "the login has failed")
+        raise DisconnectError("the login has failed")  # this is logged, and the response's message may quote a secret
     return frames.bare(bytes(response.auth_bytes))
 
 
