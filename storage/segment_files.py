@@ -37,7 +37,7 @@ SLACK_BYTES = 1024 * 1024
 DENIED = "the node's user may not read the file"
 """The message for a file without read permission. That counts as damage, since a repair helps too."""
 _KEY = struct.Struct(">I")
-_NAME = re.compile(r"([0-9]{12,20})\.mdb")
+_NAME = re.compile(r"([0-9]{12}|[1-9][0-9]{12,19})\.mdb")
 _LARGEST_PAGE = 64 * 1024
 _DAMAGE = (*STRUCTURE_ERRORS, lmdb.VersionMismatchError, lmdb.IncompatibleError, DamagedMetaPagesError)
 _SHORTAGES = (errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOLCK)

@@ -8,13 +8,14 @@ touches a process or a file that it did not create.
 
 import fcntl
 import json
+import re
 import shutil
 import signal
 import subprocess
 import sys
 import time
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
@@ -98,6 +99,10 @@ START_MARK = "-- start --"
 """Written to the log before each start of the node."""
 LOG_MAX_BYTES = 32 * 1024 * 1024
 """A larger log is renamed to node.log.1 at the next start."""
+_NODE_FOLDER = re.compile(r"node-([1-9][0-9]*)")
+_NODE_MARKS = ("formatted", "replaced", "node.toml.planned")
+"""Files that show that a node's folder is this module's work. The others have names that people choose too."""
+_NODE_FILES = ("node.toml", "node.toml.former", "node.log", "node.log.1", "process.json", "process.part", *_NODE_MARKS)
 
 
 class DevClusterError(Exception):
@@ -123,11 +128,18 @@ class DevCluster:
 
     @classmethod
     def create(cls, home: Path, plan: ClusterPlan, program: Sequence[str] = PENSTOCKD) -> Self:
-        """Create the folder of a new cluster; `start` formats the nodes. Raises DevClusterError if a cluster exists."""
+        """Create the folder of a new cluster; `start` formats the nodes.
+
+        Raises DevClusterError if a cluster exists, or if formatting would delete files.
+        """
         home.mkdir(parents=True, exist_ok=True)
         if (home / "cluster.json").exists():
             raise DevClusterError(f"{home} already contains a cluster")
         cluster = cls(home, plan, program)
+        for node_id in cluster.node_ids:
+            data_dir = cluster.data_dir(node_id)
+            if not (cluster.node_dir(node_id) / "formatted").exists() and data_dir.is_dir() and any(data_dir.iterdir()):
+                raise DevClusterError(f"{data_dir} is not empty; move it away, or choose another folder")
         cluster.save_plan(plan)
         return cluster
 
@@ -354,21 +366,40 @@ class DevCluster:
     def delete(self) -> None:
         """Stop the nodes and remove all files of this cluster."""
         self.stop()
-        remove(self.home)
+        remove(self.home, self.node_ids)
 
 
-def remove(home: Path) -> None:
-    """Kill the nodes of the cluster in `home` and remove its files, and no others. Works without a readable plan."""
-    folders = [path for path in home.glob("node-[0-9]*") if path.is_dir()]
-    for folder in folders:
-        process = DetachedProcess.load(folder / "process.json")
-        if process is not None:
-            process.send(signal.SIGKILL)
-            while process.is_alive():
-                time.sleep(POLL_S)
-        shutil.rmtree(folder)
-    shutil.rmtree(home / security.FOLDER, ignore_errors=True)
+def remove(home: Path, node_ids: Collection[int] = ()) -> None:
+    """Kill the nodes of the cluster in `home` and remove its files, and no others.
+
+    `node_ids` are those of the plan, if it can be read. Other nodes are recognized by their files.
+    """
+    for folder in list(home.glob("node-*")):
+        name = _NODE_FOLDER.fullmatch(folder.name)
+        if (
+            name
+            and folder.is_dir()
+            and (int(name[1]) in node_ids or any((folder / one).exists() for one in _NODE_MARKS))
+        ):
+            _remove_node(folder)
+    security.remove_certificates(home)
     (home / "cluster.json").unlink(missing_ok=True)
+
+
+def _remove_node(folder: Path) -> None:
+    process = DetachedProcess.load(folder / "process.json")
+    if process is not None:
+        process.send(signal.SIGKILL)
+        while process.is_alive():
+            time.sleep(POLL_S)
+    if (data_dir := folder / "data").is_symlink():
+        data_dir.unlink()
+    elif data_dir.exists():
+        shutil.rmtree(data_dir)
+    for name in _NODE_FILES:
+        (folder / name).unlink(missing_ok=True)
+    with suppress(OSError):  # it stays if people have put files there
+        folder.rmdir()
 
 
 def _check_installed() -> None:

@@ -3,14 +3,22 @@
 The certificates are in a folder beside the nodes' folders. No other module of the local cluster deals with security.
 """
 
+import re
 from collections.abc import Iterable
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import grpc
 
 from penstock.client.certificates.errors import check_installed
-from penstock.client.certificates.names import NodeHostnames, node_settings, user_environment
+from penstock.client.certificates.names import (
+    CLIENT_AUTHORITY,
+    NODE_AUTHORITY,
+    NodeHostnames,
+    node_settings,
+    user_environment,
+)
 from penstock.client.local.plan import ADMINISTRATOR
 from penstock.client.security.credentials import credentials_from
 
@@ -20,6 +28,10 @@ KAFKA_SETTINGS = "kafka.properties"
 LIFETIME = timedelta(days=365)
 """The lifetime of the certificates. Each start of a node renews them."""
 AUTHORITY_LIFETIME = timedelta(days=3650)
+_OWN_FILE = re.compile(
+    rf"(({CLIENT_AUTHORITY}|{NODE_AUTHORITY}|{ADMINISTRATOR}|(node|peer)-[1-9][0-9]*)(-key)?\.pem"
+    rf"|kafka\.pem|{re.escape(KAFKA_SETTINGS)})(\.part)?"
+)
 
 
 def prepare(home: Path, host: str, node_ids: Iterable[int]) -> None:
@@ -36,6 +48,19 @@ def prepare(home: Path, host: str, node_ids: Iterable[int]) -> None:
     ).read_bytes()
     replace_file(path / "kafka.pem", key_and_certificate, 0o600)
     replace_file(path / KAFKA_SETTINGS, _kafka_settings(path).encode(), 0o600)
+
+
+def remove_certificates(home: Path) -> None:
+    """Remove the files that `prepare` has written, and their folder unless it has others."""
+    folder = home / FOLDER
+    # `penstock certificates create` writes the same names for a real cluster, but never this file.
+    if not (folder / KAFKA_SETTINGS).exists():
+        return
+    for path in list(folder.iterdir()):
+        if _OWN_FILE.fullmatch(path.name):
+            path.unlink()
+    with suppress(OSError):
+        folder.rmdir()
 
 
 def _kafka_settings(folder: Path) -> str:

@@ -49,6 +49,13 @@ def test_nothing_is_added_to_a_segment_whose_end_is_damaged(tmp_path: Path, wher
     assert segments.file(2).read_bytes() == content
 
 
+def test_only_names_that_the_store_writes_count_as_segments(tmp_path: Path) -> None:
+    files = SegmentFiles(tmp_path)
+    for path in (files.file(7), files.file(10**12), tmp_path / "0000000000008.mdb", tmp_path / "000000000009.mdb.bak"):
+        path.touch()
+    assert files.lengths().keys() == {7, 10**12}
+
+
 def test_blocks_are_read_by_number_and_no_file_stays_open(tmp_path: Path) -> None:
     segments, length = SegmentFiles(tmp_path), 0
     written = [block(number, size) for number, size in enumerate((0, 1, PAGE, 3_000_000, 5))]

@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from penstock.client.local.cluster import DetachedProcess, DevCluster, DevClusterError, DevNodeState
+from penstock.client.local import security
+from penstock.client.local.cluster import DetachedProcess, DevCluster, DevClusterError, DevNodeState, remove
 from penstock.client.local.plan import ClusterPlan, NodePlan, make_plan, node_config
 from penstock.client.local.ports import free_ports, port_in_use
 from penstock.node.settings import config as node_configuration
@@ -57,6 +58,46 @@ def test_data_and_format_mark_outlive_a_restart_and_go_with_delete(make: Make, t
     cluster.delete()
     assert sorted(path.name for path in tmp_path.iterdir()) == ["not ours"]
     assert not cluster.is_running(1)
+
+
+def put_files(folder: Path, *names: str) -> set[Path]:
+    paths = {folder / name for name in names}
+    for path in paths:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.touch()
+    return paths
+
+
+def files_in(folder: Path) -> set[Path]:
+    return {path for path in folder.rglob("*") if path.is_file()}
+
+
+@pytest.mark.parametrize("has_plan", [True, False])
+def test_only_the_clusters_own_files_are_deleted(make: Make, tmp_path: Path, has_plan: bool) -> None:
+    cluster = make(1)
+    cluster.start()
+    foreign = put_files(
+        tmp_path,
+        *("node-22.1.0/bin/node", "node-1.bak/formatted", "node-01/formatted", "node-2/data/a", "node-2/node.toml"),
+        *("node-1/notes.txt", "node-1/tier/DO-NOT-DELETE.txt", "certificates/ca-key.pem"),
+    )
+    cluster.delete() if has_plan else remove(tmp_path)
+    assert files_in(tmp_path) == foreign
+    assert not cluster.is_running(1)
+
+
+def test_only_the_clusters_own_certificates_are_deleted(make: Make, tmp_path: Path) -> None:
+    security.prepare(tmp_path, "127.0.0.1", [1, 12])
+    foreign = put_files(tmp_path, "certificates/shop-key.pem", "certificates/old/ca.pem")
+    make(1).delete()
+    assert files_in(tmp_path) == foreign
+
+
+def test_a_new_cluster_does_not_format_over_other_data(make: Make, tmp_path: Path) -> None:
+    foreign = put_files(tmp_path, "node-2/data/store/data.mdb")
+    with pytest.raises(DevClusterError, match="node-2/data is not empty"):
+        make(3)
+    assert files_in(tmp_path) == foreign
 
 
 def test_a_voter_with_a_new_disk_joins_and_never_founds_the_cluster_again(make: Make) -> None:
