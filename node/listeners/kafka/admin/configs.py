@@ -298,7 +298,7 @@ def _group_steps(asked: Sequence[incremental.AlterableConfig]) -> list[tuple[str
 def _change_of(topic: TopicInfo, asked: Iterable[tuple[str, str | None]]) -> TopicConfigChange:
     """Return the change. A stored setting without effect may always be written back: old versions did not check it."""
     without_effect = {(name, value) for name, value in topic.config.foreign.items() if name not in SETTINGS}
-    return change((one for one in asked if one not in without_effect), factor_of(topic))
+    return change((one for one in asked if one not in without_effect), factor_of(topic), topic.config)
 
 
 async def _alter(topic: TopicInfo, wanted: TopicConfigChange, context: RequestContext, *, validate_only: bool) -> None:

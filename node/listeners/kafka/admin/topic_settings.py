@@ -230,6 +230,7 @@ SETTINGS: Mapping[str, KafkaConfigMapping] = {
 """The settings that have an effect, by Kafka's names, in the order in which they are shown."""
 RULES = dict(sorted(({name: one.validator for name, one in SETTINGS.items()} | _KAFKA_RULES).items()))
 """All settings that are accepted."""
+_REMOTE = "remote.storage.enable"
 _NAMES = {own: name for name, setting in SETTINGS.items() for own in (setting.field, setting.attribute)}
 _OWN_NAME = re.compile(rf"'[^']*'|\b(?:{'|'.join(_NAMES)})\b")
 """Matches Penstock's name of a setting, or quoted text such as a topic name, which must be left alone."""
@@ -243,21 +244,33 @@ class TopicConfigChange(NamedTuple):
     """Fields of v1.TopicConfig to reset to their defaults, and `name=` for each stored Kafka value to remove."""
 
 
-def change(asked: Iterable[tuple[str, str | None]], replication_factor: int = MAX_INT) -> TopicConfigChange:
+def change(
+    asked: Iterable[tuple[str, str | None]], replication_factor: int = MAX_INT, present: TopicConfig | None = None
+) -> TopicConfigChange:
     """Convert settings to a change. If a name is repeated, the last wins. A setting without a value is reset.
 
-    Raises INVALID_CONFIG.
+    `present` has the settings of the topic, if it exists. Raises INVALID_CONFIG.
     """
     config_change = TopicConfigChange(pb.TopicConfig(), [])
-    for name, value in dict(asked).items():
-        stored_text = None if value is None else checked(name, value)
-        if name in SETTINGS:
+    texts = {name: None if value is None else checked(name, value) for name, value in dict(asked).items()}
+    for name, text in texts.items():
+        stored_text = text
+        if name in SETTINGS and not (name == _REMOTE and _ignores_remote_storage(texts, present)):
             stored_text = _put(config_change, SETTINGS[name], stored_text, replication_factor)
         if stored_text is None:
             config_change.reset.append(f"{name}=")
         else:
             config_change.config.explicit.append(f"{name}={stored_text}")
     return config_change
+
+
+def _ignores_remote_storage(texts: Mapping[str, str | None], present: TopicConfig | None) -> bool:
+    """Return whether remote storage is turned on for a compacted topic. Up to 0.16 that worked, without effect."""
+    if texts[_REMOTE] != "true" or (present is not None and present.remote_storage):
+        return False
+    if "cleanup.policy" in texts:
+        return "compact" in items(texts["cleanup.policy"] or "")
+    return present is not None and present.compacts
 
 
 def _put(
@@ -287,6 +300,8 @@ def value_of(name: str, config: TopicConfig, replication_factor: int) -> str:
     """Return one of SETTINGS as it was set, or the value in effect if the two no longer agree."""
     setting, stored_text = SETTINGS[name], config.foreign.get(name)
     value = getattr(config, setting.attribute)
+    if name == _REMOTE and config.compacts and stored_text == "true":
+        return stored_text
     try:
         if stored_text is not None and _effect(setting, checked(name, stored_text), replication_factor) == value:
             return stored_text

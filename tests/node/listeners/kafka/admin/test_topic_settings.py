@@ -201,3 +201,26 @@ async def test_a_topic_that_cannot_be_made_is_refused_with_what_is_wrong(topic, 
     )
     (result,) = (await create_topics(CreateTopicsRequest([topic], 1000), context)).topics
     assert result.error_code == code
+
+
+REMOTE, COMPACT = ("remote.storage.enable", "true"), ("cleanup.policy", "compact")
+
+
+@pytest.mark.parametrize("steps", [[[REMOTE, COMPACT]], [[COMPACT], [REMOTE]], [[REMOTE, COMPACT], [REMOTE, COMPACT]]])
+def test_remote_storage_of_a_compacted_topic_is_shown_and_has_no_effect(steps):
+    config = initial(change(steps[0]).config, 3)
+    for asked in steps[1:]:
+        wanted = change(asked, 3, config)
+        config = altered(config, wanted.config, wanted.reset, 3)
+    assert (config.compacts, config.remote_storage) == (True, False)
+    assert [(one.value, one.source) for one in shown(config, 3) if one.name == REMOTE[0]] == [("true", OF_TOPIC)]
+    wanted = change([("cleanup.policy", "delete")], 3, config)
+    assert value_of(REMOTE[0], altered(config, wanted.config, wanted.reset, 3), 3) == "false"
+
+
+@pytest.mark.parametrize("asked", [[COMPACT], [REMOTE, COMPACT]])
+def test_a_topic_whose_remote_storage_is_in_effect_cannot_be_compacted(asked):
+    tiered = initial(change([REMOTE]).config, 3)
+    wanted = change(asked, 3, tiered)
+    with pytest.raises(InvalidConfigError, match="both remote_storage and compaction"):
+        altered(tiered, wanted.config, wanted.reset, 3)
