@@ -293,6 +293,17 @@ def _process_start_by_ps(pid: int) -> str | None:
     return None if not state or state.startswith("Z") else started.strip()
 
 
+def command_line(pid: int) -> list[str]:
+    """Return the arguments of a process, its program first; none if they are unknown. `ps` splits them at spaces."""
+    try:
+        if (_PROC / "self/stat").exists():
+            return os.fsdecode((_PROC / f"{pid}/cmdline").read_bytes()).split("\0")[:-1]
+        command = ["/bin/ps", "-ww", "-o", "args=", "-p", str(pid)]
+        return os.fsdecode(subprocess.run(command, capture_output=True, check=False).stdout).split()  # noqa: S603  fixed command
+    except OSError:
+        return []
+
+
 def signal_process(pid: int, started: str, number: signal.Signals) -> bool:
     """Signal a process if it still has this `process_start`, and say whether it had.
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
@@ -25,6 +26,7 @@ from penstock.client.consumer.polling import RecordPoller
 from penstock.client.consumer.processing.core import ProcessingStatistics
 from penstock.client.consumer.processing.options import Handler, Parse, ProcessConfig
 from penstock.client.consumer.processing.policies import DeadLetter, End, Policy, Retry
+from penstock.client.consumer.processing.stops import other_threads
 from penstock.client.consumer.queue.core import AGAIN, DONE, GIVE_UP, UNTOUCHED
 from penstock.client.consumer.queue.reader import JobOrMany
 from penstock.client.consumer.runtime import ConsumerRuntime
@@ -380,12 +382,13 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
             job_timeout_ms=job_timeout_ms,
             stop_timeout_ms=stop_timeout_ms,
         )
+        self.processor.calling_thread = threading.current_thread()
         with nullcontext() if self._group is None else self._group.processing():
             return self._run(self.processor.run(handler, config))
 
     def stop(self) -> None:
         """See penstock.client.Consumer.stop. Any thread may call it, handlers too."""
-        self.processor.stop()
+        self.processor.stop(other_threads)
 
     def statistics(self) -> ProcessingStatistics:
         """See penstock.client.Consumer.statistics. Any thread may call it."""

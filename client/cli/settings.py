@@ -16,7 +16,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 import typer
 
-from penstock.client import Admin, InvalidRequestError
+from penstock.client import Admin, InvalidRequestError, compat
 from penstock.client.cli.options import Format as Format
 from penstock.client.cli.options import ResultFormat as ResultFormat
 from penstock.client.cli.options import SheetFormat as SheetFormat
@@ -176,6 +176,7 @@ def command(
 
         @functools.wraps(function)
         def call(*, context: typer.Context, **arguments: Any) -> int:
+            _check_compat()
             given = {option: arguments.pop(option) for option in accepted}
             settings = replace(_merge(context, given), changes=is_change)
             if settings.format in refused_formats:
@@ -192,6 +193,13 @@ def command(
         return function
 
     return register
+
+
+def _check_compat() -> None:
+    try:
+        compat.is_requested()
+    except InvalidRequestError as error:
+        raise typer.BadParameter(error.message) from None
 
 
 def _merge(context: typer.Context, given: dict[str, Any]) -> Settings:

@@ -174,6 +174,6 @@ class ConsumerBase(Generic[V, K]):
             await self.processor.end()
             await runtime.finish(told=told)
         finally:  # also if this is cancelled
-            self.processor.must_stop = False
+            self.processor.forget_stop()
             with cancelled_afterwards():
                 await runtime.close(leave=leave)

@@ -350,15 +350,16 @@ class Consumer(ConsumerBase[V, K]):
         - `concurrency`: how many handlers run at the same time.
         - `parse`: the handler is called with what this returns for the record. If it raises, the record has failed.
         - `on_failure`: what to do with a record whose handler raises: Stop(), Skip(), Retry(...) or DeadLetter(topic).
-          The default is Stop(); with a queue, it is retries over some minutes until the queue gives the job up.
+          The default is Stop(). With a queue it is retries, until the job becomes a dead letter. If the queue has no
+          dead-letter topic, they never end.
         - `max_in_flight`: the most records that are taken and not committed yet; a crash may repeat that many.
         - `commit_interval_ms`: time between two commits in the background.
         - `keyless`: handle records without a key in the order of their "partition", or in "any" order.
         - `cancel_lost`: cancel asynchronous handlers of partitions that were lost.
         - `tracing`: make a span of OpenTelemetry for each call, which continues the record's trace (docs/tracing.md).
         - `job_timeout_ms`: how long the handler of a queue's job may take. Then a coroutine is cancelled, and the
-          delivery has failed. A thread cannot be cancelled: its job is given up after three times as long. The default
-          is 5 minutes (`max_poll_interval_ms`) plus one lease.
+          delivery has failed. A thread cannot be cancelled: its job is given up after three times as long, if the queue
+          has a dead-letter topic. The default is 5 minutes (`max_poll_interval_ms`) plus one lease.
         - `stop_timeout_ms`: how long running handlers may go on when process() ends. Then coroutines are cancelled,
           threads are left behind, and their records come again. The default is 25,000 with a queue, else no limit.
 
@@ -384,8 +385,9 @@ class Consumer(ConsumerBase[V, K]):
     def stop(self) -> None:
         """End process() gracefully: running handlers finish, and their work is committed. This call does not wait.
 
-        Handlers may call it, also from their threads, and so may signal handlers. If process()
-        is not running, the next one ends at once.
+        Handlers may call it, also from their threads, and so may signal handlers. If process() is not running, the
+        next one ends at once. The exception is a task or thread that calls it after one process(), as in a `finally`,
+        and then starts another: that one works.
         """
         self.processor.stop()
 

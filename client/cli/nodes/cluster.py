@@ -29,13 +29,17 @@ from penstock.client.cli.nodes.health import (
     as_seen_here,
     dev_advice,
     health_table,
+    is_through_tunnel,
     with_advice,
+    with_reach_judged,
     without_controller,
 )
 from penstock.client.cli.nodes.kafka_ports import unreachable_kafka_ports
 from penstock.client.cli.nodes.shared_addresses import shared_address_notes
 from penstock.client.cli.settings import Format, Settings, command, dev_cluster
-from penstock.protocol.address import address_text
+from penstock.client.compat import Former
+from penstock.client.network.connection import parse_bootstrap
+from penstock.protocol.address import address_text, without_protocol
 from penstock.protocol.printable import printable
 from penstock.protocol.reasons import Reason
 
@@ -164,11 +168,11 @@ def health(
 ) -> int:
     """Check that every partition has a leader, is fully replicated, and makes progress. Exit code 10 if not.
 
-    It names nodes that cannot reach each other, or cannot be reached from here. It also warns of slow disks, overload,
-    wrong clocks, expiring certificates, and groups and transactions that stand still. Partitions or nodes with the same
-    problem share a line; --format json lists each. For each problem it says how long it has lasted, what it means for
-    clients, and what helps. Without a controller it says which nodes do not answer, what still works, and what to do
-    first.
+    It names nodes that cannot reach each other, or cannot be reached from here. The latter is only a warning if just
+    the bootstrap address answers, as through a tunnel. It also warns of slow disks, overload, wrong clocks, expiring
+    certificates, and groups and transactions that stand still. Partitions or nodes with the same problem share a line;
+    --format json lists each. For each problem it says how long it has lasted, what it means for clients, and what
+    helps. Without a controller it says which nodes do not answer, what still works, and what to do first.
 
     \b
     Example: penstock cluster health && echo all well
@@ -182,7 +186,10 @@ def health(
             raise with_advice(error) from None
         answering = {one.node_id for one in usage if one.error is None}
         ports = await unreachable_kafka_ports(broker for broker in brokers if broker.node_id in answering)
-        report = as_dev(as_seen_here(report, usage, ports, behind_proxy=behind_proxy), dev_cluster())
+        report = as_seen_here(report, usage, ports, behind_proxy=behind_proxy)
+        bootstrap = [without_protocol(one) for one in parse_bootstrap(settings.servers())]
+        is_tunnel = is_through_tunnel(brokers, usage, bootstrap, settings.addresses)
+        report = as_dev(with_reach_judged(report, only_warns=is_tunnel or Former.ONLY_WARNS.applies), dev_cluster())
         table_of = _each if settings.format is Format.TSV else health_table
         table = table_of(report.problems)
         count = len(table.rows)
@@ -325,6 +332,7 @@ def restart_check(
     target = node_or_machine(node, machine)
     if release and (settings.dry_run or renew):
         raise typer.BadParameter(f"{'--renew' if renew else '--dry-run'} does not apply to --release")
+    reserve = not settings.dry_run and (renew or not Former.ONLY_LOOKS.applies)
 
     async def give_up(admin: Admin) -> int:
         released = await admin.release_downtime(node or 0, machine=machine or "")
@@ -337,10 +345,10 @@ def restart_check(
     async def once(admin: Admin) -> int:
         names: dict[str, Any]
         if isinstance(target, int):
-            check = await admin.check_downtime(target, reserve=not settings.dry_run, renew=renew)
+            check = await admin.check_downtime(target, reserve=reserve, renew=renew)
             subject, names = f"node {target}", {"node_id": target}
         else:
-            check = await admin.check_machine_downtime(target, reserve=not settings.dry_run, renew=renew)
+            check = await admin.check_machine_downtime(target, reserve=reserve, renew=renew)
             node_ids = list(check.machine_nodes)
             subject, names = f"machine {target} with nodes {node_ids}", {"machine": target, "node_ids": node_ids}
         lines = [f"{subject} {'should stay up:' if check.objections else 'may go offline'}"]

@@ -1,12 +1,13 @@
 """Formats the report of `penstock cluster health`: the problems as a table, and the advice for each. Pure."""
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
 from penstock.client import BrokerDescription, BrokerUsage, HealthProblem, HealthReport
 from penstock.client.cli.common.output import OutputTable
 from penstock.client.cli.common.times import duration_text
+from penstock.client.compat import Former
 from penstock.client.errors import RequestTimeoutError, UnavailableError
 from penstock.client.local.cluster import DevCluster
 from penstock.protocol.address import address_text
@@ -74,7 +75,7 @@ def as_seen_here(
     """Add the problems in `more`, and one for each serving node that does not answer from this machine.
 
     A fenced node that answers is reported as cut off, not as down. With `behind_proxy`, a node need not answer at its
-    own address; without that flag, a proxy cannot be told from wrongly advertised addresses.
+    own address.
     """
     errors = {str(one.node_id): one.error if behind_proxy else one.address_error or one.error for one in usage}
     problems = []
@@ -92,6 +93,38 @@ def as_seen_here(
                 problems.append(HealthProblem("BROKER_UNREACHABLE", text, {"node_id": node_id}))
     problems += more
     return replace(report, healthy=report.healthy and not problems, problems=tuple(problems))
+
+
+def is_through_tunnel(
+    brokers: Iterable[BrokerDescription],
+    usage: Iterable[BrokerUsage],
+    bootstrap: Collection[str],
+    address_map: Mapping[str, str],
+) -> bool:
+    """Return whether only the bootstrap address answers, so that the nodes are probably not to blame.
+
+    That address may be a node's own, under any name of its host. Then at least two other nodes must fail, none of which
+    `bootstrap` names: a single one may well be cut off.
+    """
+    failed = {one.node_id for one in usage if isinstance(one.address_error or one.error, UnavailableError)}
+    advertised = {one.node_id: address_text(one.host, one.port) for one in brokers}
+    addresses = {node_id: address_map.get(address, address) for node_id, address in advertised.items()}
+    given = {address_map.get(address, address) for address in bootstrap}
+    answering = [address for node_id, address in addresses.items() if node_id not in failed]
+    if not answering:
+        return True
+    is_bootstrap = answering[0].rpartition(":")[2] in {address.rpartition(":")[2] for address in given}
+    return len(answering) == 1 and is_bootstrap and len(failed) > 1 and given.isdisjoint(map(addresses.get, failed))
+
+
+def with_reach_judged(report: HealthReport, *, only_warns: bool) -> HealthReport:
+    """Make warnings of the nodes that cannot be reached from here, or else say how a script gets that."""
+    unreachable = [one for one in report.problems if one.reason == "BROKER_UNREACHABLE"]
+    others = tuple(one for one in report.problems if one not in unreachable)
+    if only_warns and unreachable:
+        return replace(report, healthy=not others, problems=others, warnings=(*report.warnings, *unreachable))
+    hinted = [replace(one, message=f"{one.message}. {Former.ONLY_WARNS.hint}") for one in unreachable]
+    return replace(report, problems=(*others, *hinted))
 
 
 # ---- The advice for each problem.

@@ -17,7 +17,7 @@ from penstock.client import (
     QueueSettings,
     UnknownQueueError,
 )
-from penstock.client.cli.common.arguments import confirm, confirm_on_terminal, delete_each, each, finish, with_errors
+from penstock.client.cli.common.arguments import confirm, confirm_if_typed, delete_each, each, finish, with_errors
 from penstock.client.cli.common.output import EXIT_OK, OutputTable, ask, say, show
 from penstock.client.cli.common.times import parse_duration
 from penstock.client.cli.queues.queue_text import (
@@ -313,7 +313,7 @@ def alter(  # noqa: PLR0913  the options of the command
         if old_topic and old_topic != new_topic:
             say(f"penstock: `queue retry` will not find the dead letters in {printable(old_topic)}. {RECORDS_MAY_GO}")
             if not settings.dry_run:
-                confirm_on_terminal(settings, "Change the dead-letter topic?")
+                confirm_if_typed(settings, "Change the dead-letter topic?")
         queue_settings = await admin.alter_queue(name, validate_only=settings.dry_run, **changes)
         return _show_settings(settings, name, queue_settings, "could be altered" if settings.dry_run else "altered")
 

@@ -24,7 +24,7 @@ from penstock.client.cli.common.arguments import (
     TopicOption,
     TopicsOption,
     confirm,
-    confirm_on_terminal,
+    confirm_if_typed,
     delete_each,
     each,
     finish,
@@ -292,7 +292,7 @@ def alter(  # noqa: PLR0913  the options of the command
 ) -> int:
     """Change settings of a topic, or its replication factor.
 
-    If the new settings delete records, it says how many at most, and asks on a terminal.
+    If the new settings delete records, it says how many at most. It asks if you have typed it, and never in a script.
 
     \b
     Examples:
@@ -316,7 +316,7 @@ def alter(  # noqa: PLR0913  the options of the command
             say(deleted.text)
         if not settings.dry_run:
             if deleted is not None:
-                confirm_on_terminal(settings, "Deleted records do not come back. Change the settings?")
+                confirm_if_typed(settings, "Deleted records do not come back. Change the settings?")
             changed = await admin.alter_topic(topic_name, values, reset=reset or ())
         _show_changed(settings, changed, "changed", dry="could be changed", more=deleted)
         return EXIT_OK

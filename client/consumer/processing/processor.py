@@ -5,11 +5,13 @@ A consumer has one run at a time, and closing the consumer ends it. The run itse
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+import logging
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple, TypeAlias
 
 from penstock.client.checks import invalid
+from penstock.client.compat import Former
 from penstock.client.consumer.group.options import GroupConfig
 from penstock.client.consumer.listener import RevocationDrainer
 from penstock.client.consumer.processing.calls import HandlerInvoker, TracingHandlerInvoker
@@ -19,6 +21,7 @@ from penstock.client.consumer.processing.options import STOP, Handler, ProcessCo
 from penstock.client.consumer.processing.policies import DeadLetter, end_of
 from penstock.client.consumer.processing.queue_run import Decode, JobProcessingLoop
 from penstock.client.consumer.processing.run import ProcessingLoop, RecordSource
+from penstock.client.consumer.processing.stops import Callers, is_in_signal_handler, other_tasks
 from penstock.client.consumer.queue.reader import QueueReader
 from penstock.client.consumer.runtime import ConsumerRuntime
 from penstock.client.errors import UnknownTopicError
@@ -36,6 +39,7 @@ Commit: TypeAlias = Callable[[Mapping[TopicPartition, CommitPoint]], Awaitable[N
 """The consumer's own commit method, which a subclass may have extended too."""
 END_TIMEOUT_MS = 60_000
 """How long ending process() may take without a group, where there is no rebalance timeout."""
+_LOG = logging.getLogger("penstock.client")
 
 
 class RecordProcessorDependencies(NamedTuple):
@@ -68,6 +72,12 @@ class RecordProcessor:
         self._topic_ids: dict[str, bytes] = {}
         self.must_stop = False
         """`stop` was called, and no run has returned since. Any thread may set it."""
+        self.calling_thread: object = None
+        """The blocking consumer sets this to the thread that calls process()."""
+        self._caller: object = None
+        """The task or thread that has started the present run, or the last one. It is None before the first."""
+        self._stopped_callers: Collection[object] = ()
+        """The callers for whose run a `stop` between two runs counts. The module `stops` explains that."""
 
     @property
     def is_running(self) -> bool:
@@ -98,6 +108,11 @@ class RecordProcessor:
         else:
             make_calls = partial(self._make_invoker, handler, config, queue.config.queue)
             run = JobProcessingLoop(queue, config, make_calls, decode, dependencies.rng)
+        self._caller = self.calling_thread or asyncio.current_task()
+        if Former.FORGETS_STOP.applies:
+            self.forget_stop()
+        elif self._is_stopped():
+            _LOG.info("process() ends at once, because stop() was called before it. %s", Former.FORGETS_STOP.hint)
         self._loop, self._run = asyncio.get_running_loop(), run
         try:
             if letters is not None:
@@ -105,12 +120,13 @@ class RecordProcessor:
             self._stop()
             statistics = await run.run()
         except asyncio.CancelledError:
-            self.must_stop = False
+            self.forget_stop()
             raise
         else:  # after an error the request stays, because programs then call process() again
-            self.must_stop = False
+            self.forget_stop()
             return statistics
         finally:
+            self._stopped_callers = ()
             self._last_statistics, self._run = run.statistics, None
             run.finished.set()
 
@@ -127,14 +143,26 @@ class RecordProcessor:
         self._topic_ids[topic] = known_id  # records may still be handled after the topic was deleted
         return known_id
 
-    def stop(self) -> None:
+    def stop(self, other_callers: Callers = other_tasks) -> None:
         """See Consumer.stop."""
-        self.must_stop = True
+        is_between_runs = self._run is None and self._caller is not None
+        if is_between_runs and not is_in_signal_handler() and (others := other_callers()) is not None:
+            self._stopped_callers = {*self._stopped_callers, *others}
+        else:
+            self.must_stop = True
         if self._run is not None and self._loop is not None:
             call_on(self._loop, self._stop)
 
+    def forget_stop(self) -> None:
+        """Let no earlier `stop` count for the next run."""
+        self.must_stop, self._stopped_callers = False, ()
+
+    def _is_stopped(self) -> bool:
+        return self.must_stop or self._caller in self._stopped_callers
+
     def _stop(self) -> None:
-        if self._run is not None and self.must_stop:
+        if self._run is not None and self._is_stopped():
+            self.must_stop = True
             self._run.stop()
 
     def check_ending(self) -> None:
@@ -154,7 +182,8 @@ class RecordProcessor:
     def _make_invoker(
         self, handler: Handler, config: ProcessConfig, group: str, decode: Decode | None
     ) -> HandlerInvoker:
-        has_deadline = config.stop_timeout_ms is not None or self._dependencies.queue() is not None
+        has_default_deadline = self._dependencies.queue() is not None and not Former.FINISHES.applies
+        has_deadline = config.stop_timeout_ms is not None or has_default_deadline
         arguments = (handler, config.parse, config.concurrency, decode, has_deadline)
         tracing = self._dependencies.tracing() if config.tracing else None
         return HandlerInvoker(*arguments) if tracing is None else TracingHandlerInvoker(tracing, group, *arguments)

@@ -10,10 +10,12 @@ finish, but asynchronous ones are cancelled at once if process() itself was canc
 
 Invariants:
 
-- A delivery counts if its handler has failed or has taken too long, whatever happens to the run. `_stop_at` has
-  the one exception.
+- A delivery counts if its handler has failed or has taken too long, whatever happens to the run. But a worker
+  *keeps* a job that the queue would drop for lack of a dead-letter topic: see `_must_keep`.
 - A job keeps its lease while its handler runs, unless it is given up or the handler is left behind at the end.
 - No job runs twice at a time in this process.
+
+A program for 0.12 can ask for other rules: see `Former`.
 """
 
 import asyncio
@@ -26,13 +28,15 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future
 from contextvars import ContextVar
+from dataclasses import replace
 from typing import TypeAlias
 
 from penstock.client.checks import between, invalid
+from penstock.client.compat import Former
 from penstock.client.consumer.processing.calls import HandlerInvoker, UnwantedError
 from penstock.client.consumer.processing.core import ProcessingCounters, ProcessingStatistics
 from penstock.client.consumer.processing.failures import failure_of, report_skipped, stopped_at
-from penstock.client.consumer.processing.options import CLEANUP_MS, ProcessConfig
+from penstock.client.consumer.processing.options import CLEANUP_MS, MAX_TIMEOUT_MS, STOP, ProcessConfig
 from penstock.client.consumer.processing.policies import (
     DeadLetter,
     Failure,
@@ -48,7 +52,7 @@ from penstock.client.consumer.processing.policies import (
     for_queue,
     reason_of,
 )
-from penstock.client.consumer.queue.core import AGAIN, DONE, GIVE_UP, UNTOUCHED
+from penstock.client.consumer.queue.core import AGAIN, DONE, GIVE_UP, NEVER_MS, UNTOUCHED
 from penstock.client.consumer.queue.jobs import Job, Lease
 from penstock.client.consumer.queue.options import QueueConfig, QueueNeeds
 from penstock.client.consumer.queue.reader import QueueReader
@@ -67,8 +71,9 @@ HUNG_TIMEOUTS = 3
 """A handler that cannot be cancelled counts as hung after this many times `job_timeout_ms`. A slow one has ended by
 then."""
 KEPT_MS = 300_000
-"""The delay of a job that stopped its worker in its last delivery, and is kept because there is no dead-letter
-topic."""
+"""The delay of a job that is kept under a policy. Without a policy, it is the usual delay of a retry."""
+MAX_UNCOUNTED_JOBS = 100_000
+"""For so many kept jobs, a worker remembers the deliveries that the queue has not counted."""
 LOOK_S = 0.1
 """How often running handlers are checked for their timeout."""
 _lease_of_handler: ContextVar[Lease] = ContextVar("lease_of_handler")
@@ -142,7 +147,13 @@ class JobProcessingLoop:
         """Raises InvalidRequestError for settings that no queue can have."""
         if config.commit_interval_ms != ProcessConfig().commit_interval_ms:
             raise invalid("commit_interval_ms cannot be set for a queue: each job is settled when its handler ends")
-        self._policy = for_queue(config.on_failure)
+        if config.on_failure is None and Former.RAISES.applies:
+            config = replace(config, on_failure=STOP)
+        if config.stop_timeout_ms is None and Former.FINISHES.applies:
+            config = replace(config, stop_timeout_ms=MAX_TIMEOUT_MS)
+        self._lets_go = config.job_timeout_ms is None and Former.LETS_GO.applies
+        given = config.on_failure
+        self._policy = given if given is not None and Former.SHORT_WAITS.applies else for_queue(given)
         self._needs = reader.config.needs if config.on_failure is None else needs_of(reader.config, self._policy)
         self._reader = reader
         self._core = reader.core
@@ -152,6 +163,10 @@ class JobProcessingLoop:
         self._rng = rng
         self.counters = ProcessingCounters()
         self._running: dict[Lease, _Handling] = {}
+        self._uncounted: dict[tuple[str, int, int], int] = {}
+        """The failed deliveries of kept jobs that the queue has not counted. Handlers see them in `Job.deliveries`."""
+        self._delayed: dict[Lease, asyncio.TimerHandle] = {}
+        """The kept jobs that wait here, leased, because an old coordinator would deliver them again at once."""
         self._idle: deque[asyncio.Future[None]] = deque()
         self._ended = asyncio.Event()
         self._error: BaseException | None = None
@@ -214,7 +229,8 @@ class JobProcessingLoop:
         """See JobHandlers."""
         if self._ended.is_set():
             return 0
-        return self._core.wanted(self._config.concurrency - len(self._running), self._config.max_in_flight, now_ms)
+        free = self._config.concurrency - len(self._running)
+        return self._core.wanted(free, self._config.max_in_flight + len(self._delayed), now_ms)
 
     def on_jobs(self) -> None:
         """See JobHandlers."""
@@ -290,6 +306,8 @@ class JobProcessingLoop:
         lease, task = job.lease, handling.task
         self._running[lease] = handling
         _lease_of_handler.set(lease)
+        if uncounted := self._uncounted.get(lease.place):
+            job.deliveries = max(job.deliveries, min(job.deliveries + uncounted, self._reader.max_deliveries))
         error: BaseException | None = None
         try:
             await self._call(job, handling)
@@ -298,8 +316,20 @@ class JobProcessingLoop:
         except BaseException as raised:  # noqa: BLE001 - the application's code; see decide
             error = raised
         del self._running[lease]
+        try:
+            if error is not None and self._would_be_dead_letter(handling):
+                await self._reader.ask_settings()  # the dead-letter topic may have been removed since the Take
+        finally:
+            self._settle(handling, error)
+        while task.cancelling():
+            task.uncancel()
+
+    def _settle(self, handling: _Handling, error: BaseException | None) -> None:
+        """Settle a job whose handler has returned, or has raised this error."""
+        job, lease, task = handling.job, handling.job.lease, handling.task
         if error is None:
             self.counters.processed += 1
+            self._uncounted.pop(lease.place, None)
             self._reader.settle(lease, DONE, self._reader.now_ms())
         elif (exiting := _exit_caused_by(lease)) is not None:
             self._on_failure(job, exiting)
@@ -310,14 +340,12 @@ class JobProcessingLoop:
             self.stop()
         else:
             self._on_failure(job, error)
-        while task.cancelling():
-            task.uncancel()
 
     async def _call(self, job: Job, handling: _Handling) -> None:
         """Call the handler. If one for an earlier delivery of the job still runs in this process, wait for it first."""
         # A job's first four fields are its topic, partition, offset and timestamp.
         job_key = (self._reader.config.queue, job[:4])
-        if job_key in _in_handlers:
+        if job_key in _in_handlers and not self._lets_go:
             _LOG.warning("%s waits for the handler of an earlier delivery, which still runs", job.lease)
             while job_key in _in_handlers and not self._ended.is_set():  # noqa: ASYNC110 - it may be of another loop
                 await asyncio.sleep(LOOK_S)
@@ -353,11 +381,13 @@ class JobProcessingLoop:
     def _put_back(self, handling: _Handling, least_delay_ms: int = 0) -> None:
         """Put back a job whose handler was cut short. The delivery counts only if the handler is to blame."""
         job, now_ms = handling.job, self._reader.now_ms()
-        if handling.is_overdue:
+        if not handling.is_overdue:
+            self._reader.settle(job.lease, UNTOUCHED, now_ms, least_delay_ms)
+        elif self._must_keep(job):
+            self._keep(job)
+        else:
             delay_ms = max(least_delay_ms, delay_after(self._policy, job.deliveries, self._rng.random()))
             self._reader.settle(job.lease, AGAIN, now_ms, delay_ms, TOO_LONG)
-        else:
-            self._reader.settle(job.lease, UNTOUCHED, now_ms, least_delay_ms)
 
     def _on_failure(self, job: Job, error: BaseException) -> None:
         """Carry out the policy. A handler that has settled its job can only stop the run."""
@@ -372,14 +402,11 @@ class JobProcessingLoop:
         ):  # a cancellation is no fault of the job
             action = RetryDecision(delay_after(for_queue(None), job.deliveries, chance))
         if not isinstance(action, RetryDecision | Skip | DeadLetter):
-            self._stop_at(lease, failure)
+            self._stop_at(job, failure)
         elif lease.is_settled or lease.is_lost:
             _log_failure(failure, "after it was settled or lost")
         elif isinstance(action, RetryDecision):
-            self.counters.dead_lettered += lease.is_last
-            self.counters.retried += not lease.is_last
-            settle(lease, AGAIN, now_ms, action.delay_ms, reason_of(failure))
-            _log_failure(failure, _describe_outcome(lease, action.delay_ms))
+            self._retry(job, failure, action.delay_ms)
         elif isinstance(action, Skip):
             self.counters.skipped += 1
             settle(lease, DONE, now_ms)
@@ -389,14 +416,30 @@ class JobProcessingLoop:
             settle(lease, GIVE_UP, now_ms, 0, reason_of(failure))
             _log_failure(failure, f"given up, for the dead-letter topic {action.topic!r}")
 
-    def _stop_at(self, lease: Lease, failure: Failure) -> None:
-        """End the run. A program that has chosen to stop rather than drop a job does not lose it."""
-        is_stop_policy = self._config.on_failure is not None and isinstance(end_of(self._policy), Stop)
+    def _retry(self, job: Job, failure: Failure, delay_ms: int) -> None:
+        lease, given = job.lease, self._config.on_failure
+        if self._must_keep(job):
+            self.counters.retried += 1
+            outcome = self._keep(job)
+        else:
+            self.counters.dead_lettered += lease.is_last
+            self.counters.retried += not lease.is_last
+            self._reader.settle(lease, AGAIN, self._reader.now_ms(), delay_ms, reason_of(failure))
+            outcome = _describe_outcome(lease, delay_ms)
+        has_default_waits = self._policy is not given
+        former = Former.RAISES if given is None else Former.SHORT_WAITS if has_default_waits else None
+        _log_failure(failure, outcome, former)
+
+    def _stop_at(self, job: Job, failure: Failure) -> None:
+        """End the run. The job is not lost for that, whatever the policy."""
+        lease, now_ms, reason = job.lease, self._reader.now_ms(), reason_of(failure)
         must_log = self._error is not None or not lease.is_settled  # else the error of process() reports it
-        now_ms, reason = self._reader.now_ms(), reason_of(failure)
-        if lease.is_last and is_stop_policy and not self._reader.has_dead_letter_topic:
-            self._reader.settle(lease, UNTOUCHED, now_ms, KEPT_MS)
-            outcome = f"put back for {KEPT_MS // 1000} s, and not given up, because the queue has no dead-letter topic"
+        if Former.UNCOUNTED.applies:
+            self._reader.settle(lease, UNTOUCHED, now_ms)
+            outcome = "put back"
+        elif self._must_keep(job, is_stopping=True):
+            self.stop()
+            outcome = self._keep(job)
         else:
             if isinstance(failure.error, SystemExit) and not lease.is_last:
                 # With this reason, the queue suspects the job of ending workers, and has it run alone next time.
@@ -404,8 +447,51 @@ class JobProcessingLoop:
             self._reader.settle(lease, AGAIN, now_ms, 0, reason)
             outcome = _describe_outcome(lease, 0)
         if must_log:
-            _log_failure(failure, outcome)
+            _log_failure(failure, outcome, Former.UNCOUNTED)
         self.on_error(stopped_at(failure, ""))
+
+    # -- keeping jobs
+
+    @property
+    def _never_drops(self) -> bool:
+        """Whether the program has not chosen to lose jobs: it has no policy, or one that ends with Stop()."""
+        return isinstance(end_of(self._policy), Stop)
+
+    def _would_be_dead_letter(self, handling: _Handling) -> bool:
+        """Return whether only the queue's dead-letter topic saves this job, whose handler has raised."""
+        lease, has_failed = handling.job.lease, handling.is_overdue or not handling.task.cancelling()
+        is_at_stake = lease.is_last and has_failed and not (lease.is_settled or handling.is_abandoned)
+        return is_at_stake and self._never_drops and self._reader.has_dead_letter_topic
+
+    def _must_keep(self, job: Job, *, is_stopping: bool = False) -> bool:
+        """Return whether a failed delivery must not count, because the queue would drop the job in the end.
+
+        Without a policy, the last delivery is not used at all, since a lease that runs out in it loses the job.
+        """
+        reader = self._reader
+        if reader.has_dead_letter_topic or not (is_stopping or self._never_drops):
+            return False
+        is_nearly_last = job.deliveries + 1 >= reader.max_deliveries or reader.is_coordinator_old
+        return job.lease.is_last or (is_nearly_last and self._config.on_failure is None)
+
+    def _keep(self, job: Job) -> str:
+        """Put a failed job back untouched, with a delay. Return the outcome for the log."""
+        lease, delay_ms = job.lease, KEPT_MS
+        if self._config.on_failure is None:
+            delay_ms = delay_after(self._policy, job.deliveries, self._rng.random())
+            if len(self._uncounted) >= MAX_UNCOUNTED_JOBS:
+                self._uncounted.clear()
+            self._uncounted[lease.place] = self._uncounted.get(lease.place, 0) + 1
+        if self._reader.is_coordinator_old and not self._ended.is_set():
+            lease.extend_until_ms = NEVER_MS
+            self._delayed[lease] = asyncio.get_running_loop().call_later(delay_ms / 1000, self._end_delay, lease)
+        else:
+            self._reader.settle(lease, UNTOUCHED, self._reader.now_ms(), delay_ms)
+        return f"put back for {delay_ms / 1000:g} s, and not given up, because the queue has no dead-letter topic"
+
+    def _end_delay(self, lease: Lease) -> None:
+        self._delayed.pop(lease).cancel()
+        self._reader.settle(lease, UNTOUCHED, self._reader.now_ms())
 
     # -- time limits
 
@@ -420,29 +506,46 @@ class JobProcessingLoop:
             timeouts = (now_ms - lease.began_ms) // self._timeout_ms(lease)
             if timeouts >= 1 and not handling.is_overdue:
                 self._on_overdue(lease, handling)
-            elif timeouts >= HUNG_TIMEOUTS and not handling.is_hung:
+            elif timeouts >= HUNG_TIMEOUTS and not (handling.is_hung or self._lets_go):
                 self._on_hung(lease, handling)
 
     def _on_overdue(self, lease: Lease, handling: _Handling) -> None:
         handling.is_overdue, limit_s = True, self._timeout_ms(lease) / 1000
+        is_kept = self._never_drops and not self._reader.has_dead_letter_topic
         if handling.is_on_loop and self._config.cancel_lost:
             self.counters.lost += not handling.is_reported
             handling.is_reported = True
             handling.interrupt()
-            outcome = "it is cancelled, and the job is " + ("given up" if lease.is_last else "put back")
+            outcome = "it is cancelled, and the job is " + ("given up" if lease.is_last and not is_kept else "put back")
+        elif self._lets_go:
+            self.counters.lost += not handling.is_reported
+            handling.is_reported = True
+            self._put_back(handling)
+            outcome = "it cannot be cancelled, and its lease is ended"
         else:
-            outcome = f"it cannot be cancelled, and the job is given up if it takes {HUNG_TIMEOUTS * limit_s:g} s"
+            end = "keeps its job" if is_kept else f"the job is given up if it takes {HUNG_TIMEOUTS * limit_s:g} s"
+            hint = f". {Former.LETS_GO.hint}" if self._config.job_timeout_ms is None else ""
+            outcome = f"it cannot be cancelled, and {end}{hint}"
         _LOG.warning("the handler of %s has run for %g s (job_timeout_ms): %s", lease, limit_s, outcome)
 
     def _on_hung(self, lease: Lease, handling: _Handling) -> None:
-        """Give the job up, as another delivery would run at the same time. Only a new process frees the thread."""
+        """Give the job up or stay with it, as another delivery would run at the same time.
+
+        Only a new process frees the thread.
+        """
         handling.is_hung = True
         text = f"{TOO_LONG}, and had not ended after {HUNG_TIMEOUTS * self._timeout_ms(lease) / 1000:g} s"
         failure = Failure(handling.job, TimeoutError(text), handling.job.deliveries, "handle")
-        is_held = not (lease.is_settled or lease.is_lost)
-        self.counters.dead_lettered += is_held
-        self._reader.settle(lease, GIVE_UP, self._reader.now_ms(), 0, text)
-        _log_failure(failure, "given up" if is_held else "after it was settled or lost")
+        if lease.is_settled or lease.is_lost:
+            outcome = "after it was settled or lost"
+        elif self._never_drops and not self._reader.has_dead_letter_topic:
+            lease.extend_until_ms = NEVER_MS
+            outcome = "still leased, and not given up, because the queue has no dead-letter topic"
+        else:
+            self.counters.dead_lettered += 1
+            self._reader.settle(lease, GIVE_UP, self._reader.now_ms(), 0, text)
+            outcome = "given up"
+        _log_failure(failure, outcome)
         hung, concurrency = sum(one.is_hung for one in self._running.values()), self._config.concurrency
         if 2 * hung > concurrency:
             self.on_error(stopped_at(failure, f"{hung} of {concurrency} handlers hang: start the program again"))
@@ -454,6 +557,8 @@ class JobProcessingLoop:
         self.stop()
         now_ms, limit_ms = self._reader.now_ms(), self._config.stop_timeout_ms
         self._core.return_unstarted(now_ms)
+        for lease in list(self._delayed):
+            self._end_delay(lease)
         self._reader.plan()
         self._wake(len(self._idle))
         if self._stop_deadline_ms is None:
@@ -476,9 +581,10 @@ class JobProcessingLoop:
         hung = {one.task for one in self._running.values() if one.is_hung}
         if live_workers := set(workers) - hung:
             await asyncio.wait(live_workers, timeout=(until_ms - now_ms()) / 1000)
+        hint = f". {Former.FINISHES.hint}" if self._config.stop_timeout_ms is None else ""
         for handling in self._running.values():
-            if not handling.is_unwanted and not handling.job.lease.is_settled:
-                _LOG.warning("%s has not ended within stop_timeout_ms, and comes again", handling.job.lease)
+            if not handling.is_interrupted and not handling.job.lease.is_settled:
+                _LOG.warning("%s has not ended within stop_timeout_ms, and comes again%s", handling.job.lease, hint)
             handling.interrupt()
         if cancelled := [one.task for one in self._running.values() if one.is_on_loop]:
             await asyncio.wait(cancelled, timeout=CLEANUP_MS / 1000)
@@ -528,5 +634,7 @@ def _describe_outcome(lease: Lease, delay_ms: int) -> str:
     return f"put back for {delay_ms / 1000:g} s" if delay_ms else "put back"
 
 
-def _log_failure(failure: Failure, outcome: str) -> None:
-    _LOG.warning("%s: %s", outcome, HandlerError(failure), exc_info=failure.error)
+def _log_failure(failure: Failure, outcome: str, former: Former | None = None) -> None:
+    """Log a failure. `former` is what a program for 0.12 would have expected."""
+    hint = "" if former is None or former.applies else f". {former.hint}"
+    _LOG.warning("%s: %s%s", outcome, HandlerError(failure), hint, exc_info=failure.error)

@@ -34,6 +34,8 @@ FIND_INTERVAL_MS = 10_000
 """How long a failed node is avoided, and how often the coordinator is looked up. A former coordinator forwards calls
 silently, so no error shows that it has moved."""
 FIND_ATTEMPT_MS = 3_000
+SETTINGS_MS = 1_000
+"""How long a worker that holds jobs waits for its queue's settings."""
 SAY_AFTER_MS = 10_000
 """When calls have failed for this long, one warning is logged."""
 CREATE_ATTEMPTS = 8
@@ -136,6 +138,12 @@ class QueueCoordinatorClient:
     async def settle(self, request: pb.SettleRequest, timeout_ms: int) -> pb.SettleResponse:
         """Make one attempt."""
         return await self._call(_SETTLE, request, pb.SettleResponse, timeout_ms)
+
+    async def settings(self) -> pb.QueueSettings:
+        """Ask for the queue's settings, only briefly."""
+        request, policy = pb.DescribeQueueRequest(queue=self._config.queue), CallRetryPolicy(SETTINGS_MS)
+        described = await self._session.caller.call(_DESCRIBE, request, pb.DescribeQueueResponse, policy)
+        return described.summary.settings
 
     async def _call(self, rpc: Callable[[Any], Any], request: object, returns: type[T], timeout_ms: int) -> T:
         address = self._choose(self._session.clock.monotonic_ms())

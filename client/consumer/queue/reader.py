@@ -53,6 +53,8 @@ ANSWER_MS = 1_000
 """After its timeout, a poll waits this long for the answer to its Take. So even the shortest poll gets jobs."""
 TIMER_MS = 1_000
 """The longest timer that is set, because an event loop's timers stand still while the machine sleeps."""
+OLD_SETTINGS_MS = 10_000
+"""How often a worker asks for its queue's settings if the coordinator is too old to send them with the jobs."""
 _LOG = logging.getLogger("penstock.client")
 
 
@@ -96,6 +98,10 @@ class QueueReader:
         self.now_ms = session.clock.monotonic_ms
         self.has_dead_letter_topic = False
         """Whether the queue has a dead-letter topic, according to the last Take."""
+        self.max_deliveries = 1
+        self.is_coordinator_old = False
+        """It is older than 0.15: it sends neither of these settings, and ignores the delay of an untouched job."""
+        self._ask_settings_ms = 0
         self._session = session
         self._decoding = decoding
         self._timeout_ms = consumer.request_timeout_ms
@@ -453,8 +459,8 @@ class QueueReader:
         _fill(request.settlements, sent)
         sent_ms = self.now_ms()
         response = await self._coordinator.take(request, self._timeout(TAKE_TIMEOUT_MS) + (0 if sent else wait_ms))
-        self._lease_ms, self.has_dead_letter_topic = response.lease.ToMilliseconds(), response.has_dead_letter_topic
         self._on_results(sent, response.results, sent_ms)
+        await self._note_settings(response)
         if owner == self._owner:  # else the cluster was replaced during the call
             jobs, now_ms = jobs_of(response, sent_ms, owner), self.now_ms()
             self.core.has_waiting_suspect = response.suspect and not jobs
@@ -468,6 +474,26 @@ class QueueReader:
                 poll.is_answered = True
         if self._handlers is not None:
             self._handlers.on_jobs()
+
+    async def _note_settings(self, response: pb.TakeResponse) -> None:
+        """Note the queue's settings. For process(), ask an old coordinator, and add its limit to the response."""
+        self._lease_ms, self.is_coordinator_old = response.lease.ToMilliseconds(), not response.max_deliveries
+        if not self.is_coordinator_old:
+            self.max_deliveries, self.has_dead_letter_topic = response.max_deliveries, response.has_dead_letter_topic
+        elif response.jobs and self._handlers is not None:
+            if self.now_ms() >= self._ask_settings_ms:
+                await self.ask_settings()
+            response.max_deliveries = self.max_deliveries
+
+    async def ask_settings(self) -> None:
+        """Renew the queue's settings. Without an answer it counts as having no dead-letter topic: that loses no job."""
+        try:
+            settings = await self._coordinator.settings()
+        except PenstockError:
+            self.has_dead_letter_topic = False
+        else:
+            self.max_deliveries, self.has_dead_letter_topic = settings.max_deliveries, bool(settings.dead_letter_topic)
+            self._ask_settings_ms = self.now_ms() + OLD_SETTINGS_MS
 
     async def _settle(self, sent: Sequence[Settlement]) -> None:
         request = pb.SettleRequest(queue=self.config.queue)

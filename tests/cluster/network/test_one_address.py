@@ -44,11 +44,17 @@ def shared(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def tunnel(tmp_path_factory):
-    """The address of node 1. Each node advertises another one, which leads nowhere."""
+def hidden_nodes(tmp_path_factory):
+    """Each node advertises an address that leads nowhere."""
     port = REFUSING.rpartition(":")[2]
     with advertising(tmp_path_factory.mktemp("tunnel"), lambda _, node: f"127.0.0.{node.node_id}:{port}") as cluster:
-        yield cluster.plan.nodes[0].client
+        yield cluster.plan.nodes
+
+
+@pytest.fixture
+def tunnel(hidden_nodes):
+    """The real address of node 1."""
+    return hidden_nodes[0].client
 
 
 @pytest.fixture(params=["shared", "tunnel"])
@@ -127,12 +133,45 @@ def test_health_is_good_at_a_shared_address_and_names_it(shared, capsys):
     assert "share the address" in note
 
 
-def test_health_blames_addresses_that_lead_nowhere_unless_it_is_told_of_a_proxy(tunnel, capsys):
-    healthy(capsys, "-b", tunnel, "--behind-proxy")
-    assert run(("cluster", "health", "-b", tunnel)) == 10
-    said = capsys.readouterr().out
-    assert "BROKER_UNREACHABLE" in said
-    assert "--behind-proxy" in said
+def unreachable(problems):
+    return [one["metadata"]["node_id"] for one in problems if one["reason"] == "BROKER_UNREACHABLE"]
+
+
+def test_health_warns_of_addresses_that_lead_nowhere_unless_it_is_told_of_a_proxy(tunnel, capsys):
+    assert not unreachable(healthy(capsys, "-b", tunnel, "--behind-proxy")["warnings"])
+    warnings = healthy(capsys, "-b", tunnel)["warnings"]
+    assert unreachable(warnings) == ["1", "2", "3"]
+    assert "--behind-proxy" in warnings[-1]["remedy"]
+
+
+def test_health_fails_if_one_node_is_cut_off_except_for_a_script_of_0_12(hidden_nodes, tunnel, capsys, monkeypatch):
+    two_of_three = ",".join(f"{node.client_advertise}={node.client}" for node in hidden_nodes[:2])
+    arguments = "-b", tunnel, "--address-map", two_of_three
+    monkeypatch.setenv("PENSTOCK_COMPAT", "0.12")
+    assert unreachable(healthy(capsys, *arguments)["warnings"]) == ["3"]
+    monkeypatch.delenv("PENSTOCK_COMPAT")
+    assert run(("cluster", "health", *arguments)) == 10
+    assert "With PENSTOCK_COMPAT=0.12, `cluster health` only warns" in capsys.readouterr().out
+
+
+def test_the_restart_check_of_a_script_for_0_12_reserves_nothing_but_respects_others(shared, capsys, monkeypatch):
+    def check(*arguments):
+        return run(("cluster", "restart-check", *arguments, "-b", shared))
+
+    healthy(capsys, "-b", shared)
+    monkeypatch.setenv("PENSTOCK_COMPAT", "0.12")
+    assert [check(node) for node in "1231"] == [0, 0, 0, 0]
+    assert [check("1", "--renew"), check("2")] == [0, 10]
+    assert "With PENSTOCK_COMPAT=0.12, `cluster restart-check` reserves nothing" in capsys.readouterr().out
+    assert check("1", "--release") == 0
+
+
+@pytest.mark.parametrize(("variable", "last"), [("", ["checked", "commit"]), ("0.12", ["free_bytes", "commit"])])
+def test_the_columns_of_broker_list_for_a_script_of_0_12(shared, capsys, monkeypatch, variable, last):
+    monkeypatch.setenv("PENSTOCK_COMPAT", variable)
+    assert run(("broker", "list", "-b", shared, "--format", "tsv")) == 0
+    header, *rows = [line.split("\t") for line in capsys.readouterr().out.splitlines()]
+    assert (header[-2:], {len(row) for row in rows}) == (last, {len(header)})
 
 
 async def test_a_client_warns_of_an_address_that_only_some_nodes_share(tmp_path, caplog):

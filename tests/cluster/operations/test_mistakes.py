@@ -97,11 +97,25 @@ def test_a_person_is_asked_and_may_say_no(shell, admin, topic, monkeypatch):
         raise typer.Abort
 
     monkeypatch.setattr("sys.stdin.isatty", lambda: True, raising=False)
+    monkeypatch.setattr("penstock.client.cli.common.arguments.is_typed", lambda: True)
     monkeypatch.setattr(typer, "confirm", refuse)
     assert "up to 6 of 10 records" in shell.text("topic", "alter", topic, *A_DAY, code=1)[1]
     assert admin.describe_topic(topic).config.retention_ms is None
     shell("topic", "alter", topic, "--config", f"retention_ms={3 * DAY_MS}")
     assert shell("topic", "alter", topic, *A_DAY, "--yes")["topic"]["config"]["retention_ms"] == DAY_MS
+
+
+@pytest.mark.parametrize(("is_typed", "variable"), [(False, ""), (True, "0.12")])
+def test_a_script_on_a_terminal_is_warned_and_not_asked(shell, admin, topic, monkeypatch, is_typed, variable):
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True, raising=False)
+    monkeypatch.setattr("penstock.client.cli.common.arguments.is_typed", lambda: is_typed)
+    monkeypatch.setenv("PENSTOCK_COMPAT", variable)
+    monkeypatch.setattr(typer, "confirm", lambda question, **_: pytest.fail(question))
+    admin.create_queue(topic, dead_letter_topic=topic)
+    assert "will not find the dead letters" in shell.text("queue", "alter", topic, "--no-dead-letter-topic")[1]
+    assert not admin.describe_queue(topic).summary.settings.dead_letter_topic
+    assert "up to 6 of 10 records" in shell.text("topic", "alter", topic, *A_DAY)[1]
+    assert admin.describe_topic(topic).config.retention_ms == DAY_MS
 
 
 def test_a_partition_without_a_leader_is_not_taken_for_empty(bootstrap, topic):

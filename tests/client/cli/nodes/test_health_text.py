@@ -5,7 +5,14 @@ from dataclasses import replace
 
 import pytest
 
-from penstock.client import BrokerUsage, HealthProblem, HealthReport, RequestTimeoutError, UnavailableError
+from penstock.client import (
+    BrokerDescription,
+    BrokerUsage,
+    HealthProblem,
+    HealthReport,
+    RequestTimeoutError,
+    UnavailableError,
+)
 from penstock.client.cli.nodes import health
 from penstock.client.cli.nodes.health import as_seen_here, health_rows, health_table
 from penstock.protocol.reasons import Reason
@@ -91,3 +98,36 @@ def test_an_address_that_fails_is_a_problem_unless_the_caller_is_behind_a_proxy(
     usage = [BrokerUsage(node_id, 0, 0, 0, address_error=error) for node_id in (1, 2, 3)]
     assert [one.metadata["node_id"] for one in as_seen_here(report, usage).problems] == ["1", "2", "3"]
     assert as_seen_here(report, usage, behind_proxy=True).healthy
+
+
+@pytest.mark.parametrize(
+    ("nodes", "failing", "bootstrap", "is_tunnel"),
+    [
+        (3, {1, 2, 3}, ["localhost:7000"], True),
+        (1, {1}, ["localhost:7000"], True),
+        (3, {2, 3}, ["host:9001"], True),
+        (3, {2, 3}, ["another-name:9001"], True),
+        (3, {3}, ["host:9001"], False),
+        (2, {2}, ["host:9001"], False),
+        (5, {4, 5}, ["host:9001"], False),
+        (3, {2, 3}, ["host:9001", "host:9002"], False),
+        (3, {2, 3}, ["balancer:443"], False),
+    ],
+)
+def test_a_tunnel_is_where_only_the_bootstrap_address_answers(nodes, failing, bootstrap, is_tunnel):
+    error, blank = (
+        UnavailableError(Reason.NOT_SERVING, "refused"),
+        dict.fromkeys(BrokerDescription.__dataclass_fields__),
+    )
+    ids = range(1, nodes + 1)
+    brokers = [BrokerDescription(**blank | {"node_id": one, "host": "host", "port": 9000 + one}) for one in ids]
+    usage = [BrokerUsage(one, 0, 0, 0, address_error=error if one in failing else None) for one in ids]
+    assert health.is_through_tunnel(brokers, usage, bootstrap, {}) is is_tunnel
+
+
+def test_a_tunnel_excuses_no_other_problem():
+    cut, broken = HealthProblem("BROKER_UNREACHABLE", "cut", {}), HealthProblem("LINK_BROKEN", "", {})
+    report = health.with_reach_judged(
+        HealthReport(healthy=False, problems=(broken, cut), metadata_version=1), only_warns=True
+    )
+    assert (report.healthy, report.problems, report.warnings) == (False, (broken,), (cut,))

@@ -1,0 +1,35 @@
+"""Tells a command that a person has typed from one that a script runs, although both have the terminal.
+
+A shell with job control gives a typed command a process group of its own, and puts that in the foreground. A script's
+commands stay in the script's group. But `set -m`, `sudo` and the init of a container make such groups too, so the
+parent must also be a shell that reads its commands from the terminal.
+"""
+
+import os
+import re
+import sys
+from collections.abc import Sequence
+from itertools import pairwise
+
+from penstock._system import command_line
+
+_WITH_VALUE = {"--rcfile", "--init-file", "--init-command", "-o", "+o", "-O", "+O"}
+"""The options of interactive shells that a value follows."""
+
+
+def is_typed() -> bool:
+    """Return whether an interactive shell runs this process in the foreground, and a question would be seen."""
+    if os.name != "posix" or not (sys.stdin.isatty() and sys.stderr.isatty()):
+        return False
+    try:
+        # The leader of a session has got its terminal from `ssh -t`, `docker run -t` or the like, not from a shell.
+        is_job = os.tcgetpgrp(sys.stdin.fileno()) == os.getpid() != os.getsid(0)
+    except OSError:  # the input is not this process's own terminal
+        return False
+    return is_job and is_interactive(command_line(os.getppid()))
+
+
+def is_interactive(arguments: Sequence[str]) -> bool:
+    """Return whether the command line of a shell names neither a script nor a command."""
+    words = [word for before, word in pairwise(arguments) if before not in _WITH_VALUE]
+    return bool(arguments) and all(word.startswith(("-", "+")) and not re.match(r"-[a-z]*c", word) for word in words)

@@ -1,0 +1,111 @@
+"""Which run of process() a stop() ends that comes while none is under way."""
+
+import asyncio
+import contextlib
+import signal
+import threading
+
+import pytest
+
+from penstock.client import Consumer, HandlerError, Producer, blocking
+
+
+@pytest.fixture
+async def consumer(cluster):
+    cluster.create("orders")
+    async with Producer(cluster.bootstrap()) as producer:
+        for _ in range(3):
+            await producer.send("orders", b"")
+    async with Consumer(cluster.bootstrap(), topics=["orders"], start="earliest") as opened:
+        yield opened
+
+
+@pytest.fixture
+def blocking_consumer(served):
+    served.cluster.create("orders")
+    with blocking.Producer(served.cluster.bootstrap()) as producer:
+        for _ in range(3):
+            producer.send("orders", b"")
+    with blocking.Consumer(served.cluster.bootstrap(), topics=["orders"], start="earliest") as opened:
+        yield opened
+
+
+def one_record(consumer):
+    async def handle(_):
+        consumer.stop()
+
+    return consumer.process(handle)
+
+
+def by_signal(consumer):
+    former = signal.signal(signal.SIGUSR1, lambda *_: consumer.stop())
+    try:
+        signal.raise_signal(signal.SIGUSR1)
+    finally:
+        signal.signal(signal.SIGUSR1, former)
+
+
+def by_thread(consumer):
+    thread = threading.Thread(target=consumer.stop)
+    thread.start()
+    thread.join()
+
+
+@pytest.mark.parametrize("start", [lambda run: run, asyncio.create_task], ids=["awaited", "in a task"])
+async def test_process_works_again_after_a_stop_in_a_finally(consumer, start):
+    with pytest.raises(HandlerError):
+        await start(consumer.process(lambda _: 1 / 0))
+    for _ in range(2):
+        consumer.stop()
+        assert (await start(one_record(consumer))).processed == 1
+
+
+def test_so_does_the_blocking_one(blocking_consumer):
+    with pytest.raises(HandlerError):
+        blocking_consumer.process(lambda _: 1 / 0)
+    for _ in range(2):
+        blocking_consumer.stop()
+        assert one_record(blocking_consumer).processed == 1
+
+
+@pytest.mark.parametrize("who", ["signal", "thread", "callback", "task"])
+async def test_a_stop_from_elsewhere_between_two_runs_ends_the_second(consumer, who):
+    async def watch():
+        consumer.stop()
+
+    await one_record(consumer)
+    if who == "callback":
+        asyncio.get_running_loop().call_soon(consumer.stop)
+        await asyncio.sleep(0)
+    elif who == "task":
+        await asyncio.create_task(watch())
+    else:
+        (by_signal if who == "signal" else by_thread)(consumer)
+    assert [(await one_record(consumer)).processed for _ in range(2)] == [0, 1]
+
+
+@pytest.mark.parametrize("stop", [by_signal, by_thread])
+def test_so_it_does_for_the_blocking_consumer(blocking_consumer, stop):
+    one_record(blocking_consumer)
+    stop(blocking_consumer)
+    assert [one_record(blocking_consumer).processed for _ in range(2)] == [0, 1]
+
+
+async def test_a_stop_ends_a_second_run_whose_task_has_not_begun(consumer):
+    await one_record(consumer)
+    running = asyncio.create_task(one_record(consumer))
+    consumer.stop()
+    assert (await running).processed == 0
+
+
+async def test_a_program_for_0_12_has_no_stop_remembered(consumer, monkeypatch):
+    def fail(_):
+        consumer.stop()
+        raise OSError
+
+    monkeypatch.setenv("PENSTOCK_COMPAT", "0.12")
+    consumer.stop()
+    with contextlib.suppress(HandlerError):
+        await consumer.process(fail)
+    assert consumer.statistics().failed == 1
+    assert (await one_record(consumer)).processed == 1
