@@ -378,7 +378,7 @@ class QueueCoordinator(BaseCoordinator):
         try:
             await self._publish(order)
         except PenstockError as error:
-            # A reused id means that an earlier attempt wrote the letters, with contents that have been deleted since.
+            # A reused id means that an earlier attempt wrote the parcel, when it had other letters.
             refusal = None if REUSED_REQUEST_ID in error.metadata else error.with_traceback(None)
         self.core.on_parcel(order, refusal)
         self._plan_step()

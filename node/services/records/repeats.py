@@ -1,10 +1,10 @@
 """Compares a Publish that repeats a request_id with what the log has for that id (rule 25 of
 docs/replication-rules.md).
 
-The stamp of a batch stands for the id alone, so a duplicate batch may have other records than its original. A repeat
-is acknowledged only if its records are those of the original, or the first of them. Records are the same if their keys
-and values are: a caller that builds its request anew has new timestamps, and may have new headers for tracing. Of
-records that were deleted, only the number is known. Calls that repeat nothing never get here.
+The stamp of a batch stands for the id alone, so a duplicate batch may have other records than its original. With as
+many records, it is the same call: a caller that builds its request anew may put the time or its own name into the
+values. With more, the log has no offsets for the rest. With fewer, the offsets are true only if the records have the
+keys and values of the original's first ones, as far as these were not deleted. Only repeats get here.
 """
 
 from collections.abc import Iterator
@@ -35,9 +35,11 @@ async def check_repeat(
     original = partition.original_of(header, leader_epoch)
     if original is None:
         raise _not_now(partition)
-    if original.base_offset + len(records) > original.last_offset + 1:
-        raise _reused(partition, request, original, f"this call has {len(records)} for the partition")
     offset, end = original.base_offset, original.base_offset + len(records)
+    if end == original.last_offset + 1:
+        return
+    if end > original.last_offset + 1:
+        raise _reused(partition, request, original, f"this call has {len(records)} for the partition")
     while (offset := max(offset, partition.log_start_offset)) < end:
         try:
             batches = await partition.read(PartitionReadRequest(offset, 1, ISOLATION_READ_UNCOMMITTED, leader_epoch))
@@ -49,7 +51,7 @@ async def check_repeat(
             raise _not_now(partition)
         for at, content in _stored(batches[0]):
             if offset <= at < end and content != _content(records[at - original.base_offset]):
-                raise _reused(partition, request, original, f"this call has another key or value for offset {at}")
+                raise _reused(partition, request, original, f"this call has fewer, and another one for offset {at}")
         offset = batches[0].last_offset + 1
 
 

@@ -104,9 +104,10 @@ class PublishingClient(ClientProcess):
     async def _reuse_id(self, first: pb.PublishRequest) -> None:
         """Send new values with the id of a call. The history shows if they are given offsets that they do not have.
 
-        Where records may have been deleted, there is always one more: a leader knows only their number then.
+        There is one record more or one fewer. A leader cannot compare fewer with records that may have been deleted.
         """
-        count = len(first.records) + (self._trimmed or self.rng.random() < 0.5)
+        is_more = self._trimmed or len(first.records) == 1 or self.rng.random() < 0.3
+        count = len(first.records) + (1 if is_more else -1)
         request = pb.PublishRequest.FromString(first.SerializeToString())
         del request.records[:]
         request.records.extend(pb.PublishRecord(key=KEYS[0], value=self._new_value()) for _ in range(count))

@@ -87,7 +87,7 @@ MUTANTS = (
     _mutant(
         "a repeat is only counted",
         "25",
-        "other records with the same request_id are duplicates, if they are not more",
+        "other records with the same request_id are duplicates, if they are fewer",
         60,
         ((repeats, "_stored", lambda _: ()),),
     ),

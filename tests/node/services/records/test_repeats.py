@@ -81,13 +81,13 @@ def row(value, key=LEFT, **fields):
 
 A, B, C = row(b"a"), row(b""), row(b"c")
 OTHERS = {
-    "more": [A, B, C],
-    "another value": [A, C],
-    "another key": [A, row(b"", RIGHT)],
-    "no key": [A, row(b"", None)],
-    "a tombstone": [A, row(None)],
-    "another order": [B, A],
-    "only the last": [B],
+    "more": [A, B, C, A],
+    "fewer, with another value": [A, C],
+    "fewer, with another key": [A, row(b"", RIGHT)],
+    "fewer, with no key": [A, row(b"", None)],
+    "fewer, with a tombstone": [A, row(None)],
+    "fewer, in another order": [B, A],
+    "only the last": [B, C],
 }
 
 
@@ -95,20 +95,20 @@ OTHERS = {
 @pytest.mark.parametrize("other", OTHERS)
 async def test_other_records_are_refused(other, is_restarted):
     node = Node()
-    await node.publish(A, B)
+    await node.publish(A, B, C)
     if is_restarted:
         node.restart()
     error = await node.refusal(*OTHERS[other])
     assert error.reason is Reason.INVALID_ARGUMENT
-    assert error.metadata == {"request_id": "id", "partition": "0", "base_offset": "0", "last_offset": "1"}
-    assert await node.publish(A, B) == [(0, 0, True), (0, 1, True)]
-    assert node.ends == [2]
+    assert error.metadata == {"request_id": "id", "partition": "0", "base_offset": "0", "last_offset": "2"}
+    assert await node.publish(A, B, C) == [(0, 0, True), (0, 1, True), (0, 2, True)]
+    assert node.ends == [3]
 
 
 @pytest.mark.parametrize(
     "repeat",
-    [[A, B], [A], [row(b"a", timestamp_ms=5, headers=[{"key": "traceparent"}]), row(None, value_text="")]],
-    ids=["all", "the first", "other timestamps and headers"],
+    [[A, B], [row(b"a, built anew"), B], [A], [row(None, value_text="a", timestamp_ms=5, headers=[{"key": "trace"}])]],
+    ids=["all", "all, with another value", "the first", "the first, with other timestamps and headers"],
 )
 async def test_records_that_the_log_has_are_duplicates(repeat):
     node = Node()
@@ -121,7 +121,7 @@ async def test_a_repeat_is_judged_when_the_first_call_is_committed():
     node = Node()
     first = node.begin(A, B)
     await until(lambda: node.ends == [2], every_s=0.001)
-    same, other = node.begin(A, B), node.begin(A, C)
+    same, other = node.begin(A, B), node.begin(C)
     await until(lambda: len(node.replicas[0].partition._in_sync) == 3, every_s=0.001)
     assert await node.answer(first) == [(0, 0, False), (0, 1, False)]
     assert await node.answer(same) == [(0, 0, True), (0, 1, True)]
@@ -129,20 +129,20 @@ async def test_a_repeat_is_judged_when_the_first_call_is_committed():
         await node.answer(other)
 
 
-@pytest.mark.parametrize("start", [1, 2])
+@pytest.mark.parametrize("start", [1, 3])
 async def test_deleted_records_are_still_counted_and_the_others_compared(start):
     node = Node()
-    await node.publish(A, B)
+    await node.publish(A, B, C)
     node.replicas[0].committer.commit([MoveStart(node.replicas[0].log, 1, start)])
     node.restart()
     assert node.replicas[0].partition.log_start_offset == start
     assert await node.publish(A, B) == [(0, 0, True), (0, 1, True)]
-    await node.refusal(*([A, C] if start == 1 else [A, B, C]))
+    await node.refusal(*([A, C] if start == 1 else [A, B, C, A]))
 
 
 async def test_what_compaction_has_left_is_compared_at_its_offset():
     node = Node()
-    await node.publish(A, B)
+    await node.publish(A, B, C)
     (batch,), tail = await node.replicas[0].read(), node.replicas[0].partition.shell.tail
     tail.reset(0)
     tail.add_batch(sealed(batch, 0, contents_of(batch).survivors()[1:], batch.header))
@@ -185,9 +185,9 @@ async def test_a_record_does_not_get_the_offset_of_one_that_now_belongs_to_an_ad
     assert (await node.refusal(*records)).reason is Reason.OUTCOME_UNKNOWN
 
 
-async def test_dead_letters_count_as_written_if_their_repeat_lacks_contents_that_were_deleted():
+async def test_dead_letters_count_as_written_if_their_repeat_lacks_one_of_them():
     node = Node()
     await node.publish(A, B)
-    coordinator = mock.Mock(_publish=lambda _: node.publish(row(None, None), B))
+    coordinator = mock.Mock(_publish=lambda _: node.publish(B))
     await QueueCoordinator._send(coordinator, "the order")
     coordinator.core.on_parcel.assert_called_once_with("the order", None)
