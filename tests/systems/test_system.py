@@ -5,6 +5,7 @@ import fcntl
 import os
 import random
 import re
+import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -117,6 +118,18 @@ def test_without_proc_a_process_is_known_again_in_another_time_zone(
     monkeypatch.setenv("TZ", "EAST-8")
     assert started
     assert _system.process_start(os.getpid()) == started
+
+
+@pytest.mark.skipif(not Path("/bin/ps").exists(), reason="ps is not installed")
+def test_a_command_line_is_the_same_with_and_without_proc(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    command = ["cat", "-u", "-"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as process:
+        process.stdin.write(b"x")
+        process.stdout.read(1)
+        assert _system.command_line(process.pid) == command
+        monkeypatch.setattr(_system, "_PROC", tmp_path)
+        assert _system.command_line(process.pid) == command
+    assert _system.command_line(process.pid) == []
 
 
 @pytest.mark.parametrize("platform", ["own", "darwin"])

@@ -188,7 +188,7 @@ def health(
         ports = await unreachable_kafka_ports(broker for broker in brokers if broker.node_id in answering)
         report = as_seen_here(report, usage, ports, behind_proxy=behind_proxy)
         bootstrap = [without_protocol(one) for one in parse_bootstrap(settings.servers())]
-        is_tunnel = is_through_tunnel(brokers, usage, bootstrap, settings.addresses)
+        is_tunnel = not behind_proxy and is_through_tunnel(brokers, usage, bootstrap, settings.addresses)
         report = as_dev(with_reach_judged(report, only_warns=is_tunnel or Former.ONLY_WARNS.applies), dev_cluster())
         table_of = _each if settings.format is Format.TSV else health_table
         table = table_of(report.problems)

@@ -292,7 +292,7 @@ def alter(  # noqa: PLR0913  the options of the command
 ) -> int:
     """Change settings of a topic, or its replication factor.
 
-    If the new settings delete records, it says how many at most. It asks if you have typed it, and never in a script.
+    If the new settings delete records, it says how many at most. It asks if you have typed it, but not in a script.
 
     \b
     Examples:
