@@ -32,7 +32,7 @@ class Former(Enum):
     FORGETS_STOP = "`stop()`", "can end the next `process`", "ends only a `process` that is running"
     ONLY_LOOKS = "`cluster restart-check`", "reserves the restart", "reserves nothing"
     ONLY_WARNS = "`cluster health`", "fails if some nodes cannot be reached from here", "only warns of such nodes"
-    ASKS_NOTHING = "`topic alter` or `queue alter`", "asks if an interactive shell has started it", "never asks"
+    ASKS_NOTHING = "`topic alter` or `queue alter`", "asks if it was typed, or has a terminal of its own", "never asks"
     FEWER_COLUMNS = "`broker list`", "has the column `checked` before `commit`", "leaves `checked` out"
 
     @property

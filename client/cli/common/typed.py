@@ -3,6 +3,9 @@
 A shell with job control gives a typed command a process group of its own, and puts that in the foreground. A script's
 commands stay in the script's group. But `set -m`, `sudo` and the init of a container make such groups too, so the
 parent must also be a shell that reads its commands from the terminal.
+
+The leader of a session has a terminal that was made for it alone, as by `kubectl exec -it` or `ssh -t`. Who has asked
+for that terminal cannot be seen from here. It counts as a person, since the questions guard against a loss.
 """
 
 import os
@@ -18,15 +21,14 @@ _WITH_VALUE = {"--rcfile", "--init-file", "--init-command", "-o", "+o", "-O", "+
 
 
 def is_typed() -> bool:
-    """Return whether an interactive shell runs this process in the foreground, and a question would be seen."""
+    """Return whether a person has probably started this process in the foreground, and would see a question."""
     if os.name != "posix" or not (sys.stdin.isatty() and sys.stderr.isatty()):
         return False
     try:
-        # The leader of a session has got its terminal from `ssh -t`, `docker run -t` or the like, not from a shell.
-        is_job = os.tcgetpgrp(sys.stdin.fileno()) == os.getpid() != os.getsid(0)
+        is_job = os.tcgetpgrp(sys.stdin.fileno()) == os.getpid()
     except OSError:  # the input is not this process's own terminal
         return False
-    return is_job and is_interactive(command_line(os.getppid()))
+    return is_job and (os.getsid(0) == os.getpid() or is_interactive(command_line(os.getppid())))
 
 
 def is_interactive(arguments: Sequence[str]) -> bool:

@@ -65,8 +65,9 @@ def test_only_the_foreground_job_of_an_interactive_shell_is_typed(tmp_path):
 
 
 @needs_bash
-def test_the_leader_of_a_session_is_not_typed(tmp_path):
-    assert answers_of(tmp_path, ["bash", "-c", "./probe 0"]) == {"0": "False"}
+@pytest.mark.parametrize(("command", "answer"), [(["./probe", "0"], "True"), (["sh", "-c", "./probe 0; :"], "False")])
+def test_a_command_with_a_terminal_of_its_own_is_typed_and_a_script_with_one_is_not(tmp_path, command, answer):
+    assert answers_of(tmp_path, command) == {"0": answer}
 
 
 @pytest.mark.parametrize("line", ["-bash", "zsh -il", "bash --norc", "bash --init-file /code/rc.sh", "sh -o vi"])
