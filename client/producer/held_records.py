@@ -1,7 +1,7 @@
 """Holds a producer's records until the metadata of their topics is known. Keeps their order and limits their memory.
 
 Owns one task for each topic that is being looked up. Each record is either passed on to its topic's "route" (a
-TopicPartitioner), or its "waiter" (its future or callback) gets an error.
+TopicPartitioner), or its "waiter" (its future or callback) gets an error, at the latest when its time is over.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ from functools import partial
 from typing import Protocol, TypeAlias
 
 from penstock.client.clock import Clock
-from penstock.client.errors import BufferFullError, RecordTooLargeError
+from penstock.client.errors import BufferFullError, RecordTooLargeError, RequestTimeoutError
 from penstock.client.network.catalog import CachedTopicMetadata
 from penstock.client.network.metadata import MetadataUpdater
 from penstock.client.producer.accumulator import Waiter
@@ -23,6 +23,8 @@ from penstock.protocol.reasons import Reason
 
 RECORD_MEMORY = 512
 """Bytes of memory for each held record, without its content."""
+GRACE_MS = 100
+"""A held record fails so long after its deadline, so that a lookup which fails at that deadline can say why."""
 
 Held: TypeAlias = tuple[bytes | None, bytes | None, Headers, int, int | None, Waiter]
 """A held record: value, key, headers, timestamp, partition and waiter."""
@@ -73,6 +75,8 @@ class MetadataWaitQueue:
         self._records: dict[str, deque[tuple[Held, int]]] = {}
         """The held records of each topic, with their delivery deadlines. The time spent here counts towards those."""
         self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._timers: dict[str, asyncio.TimerHandle] = {}
+        """For the deadline of each topic's oldest record."""
         self._awaited: set[str] = set()
         """Topics whose records do not linger, because a caller waits for one of them."""
         self.is_closed = False
@@ -103,11 +107,37 @@ class MetadataWaitQueue:
     def _look_up(self, topic: str) -> None:
         self._tasks[topic] = asyncio.create_task(self._resolve(topic))
         self._tasks[topic].add_done_callback(partial(self._ended, topic))
+        self._set_timer(topic)
+
+    def _set_timer(self, topic: str) -> None:
+        self._stop_timer(topic)
+        left_ms = self._records[topic][0][1] + GRACE_MS - self._clock.monotonic_ms()
+        self._timers[topic] = asyncio.get_running_loop().call_later(max(1, left_ms) / 1000, self._expire, topic)
+
+    def _stop_timer(self, topic: str) -> None:
+        if (timer := self._timers.pop(topic, None)) is not None:
+            timer.cancel()
+
+    def _expire(self, topic: str) -> None:
+        """Fail the records whose time is over, whatever the topic's task waits for. End that if none is left."""
+        text = f"not sent within the delivery timeout: it has waited for the metadata of {topic!r}, or for memory"
+        while (held := self._records.get(topic)) and held[0][1] + GRACE_MS <= self._clock.monotonic_ms():
+            record, _ = held.popleft()
+            self.bytes_held -= _size(record)
+            self._dependencies.refuse(record[-1], RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, text))
+        if self._records.get(topic):
+            self._set_timer(topic)
+        elif topic in self._tasks:
+            self._records.pop(topic, None)
+            self._tasks[topic].cancel()
+        self._dependencies.memory_freed()
 
     def _ended(self, topic: str, task: "asyncio.Task[None]") -> None:
         """Restart a lookup whose task was cancelled from outside, as asyncio.run does at its end."""
         if self._tasks.get(topic) is task:  # it was cancelled before it began
             del self._tasks[topic]
+        if topic not in self._tasks:
+            self._stop_timer(topic)
         if self._records.get(topic) and topic not in self._tasks and not self.is_closed:
             self._look_up(topic)
 
