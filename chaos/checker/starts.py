@@ -20,7 +20,7 @@ from penstock.chaos.checker.writes import FAIL, NEVER, OK, ONCE, UNKNOWN
 
 K = TypeVar("K")
 
-RECORD_BYTES = 512
+RECORD_BYTES = 256
 """The most space that a record takes in a log in addition to its key and value, even alone in its batch."""
 
 

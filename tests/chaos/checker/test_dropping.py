@@ -9,7 +9,7 @@ from tests.chaos.checker.build import Book, kinds
 TWO = "c1/send2.0"
 SIZE = 1_000
 KEPT = 2_000
-"""What retention by size leaves, in these histories. A record counts for SIZE and 512 bytes."""
+"""What retention by size leaves, in these histories. A record counts for SIZE and 256 bytes."""
 
 
 @pytest.fixture
@@ -131,7 +131,16 @@ def test_retention_by_size_takes_too_much(book: Book) -> None:
     book.final(records(4, 6), 6, start=4)
     verdict = book.check()
     assert kinds(verdict) == {"dropped-unasked"}
-    assert "there were 1512 at most" in verdict.anomalies[0].message
+    assert "there were 1256 at most" in verdict.anomalies[0].message
+
+
+@pytest.mark.parametrize(("left", "found"), [(240, set()), (180, {"dropped-unasked"})])
+def test_retention_of_the_scenarios_may_not_leave_a_quarter_less(book: Book, left: int, found: set[str]) -> None:
+    create(book, retention_bytes=256 * 1024)
+    write(book, 250)
+    book.start_offset(250 - left)
+    book.final(records(250 - left, 250), 250, start=250 - left)
+    assert kinds(book.check()) == found
 
 
 def test_a_smaller_size_counts_from_when_it_is_asked_for(book: Book) -> None:
