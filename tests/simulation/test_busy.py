@@ -9,20 +9,15 @@ import pytest
 from tests.simulation import busy
 from tests.simulation.busy import options_of
 from tests.simulation.cluster import rest
-from tests.simulation.cluster.world import World
+from tests.simulation.cluster.world import Result, World
 from tests.simulation.kernel.rpc_channel import SimChannel
 
 SEED = 4
 
 
-def test_a_busy_world_comes_to_rest_and_ends_well() -> None:
-    result = busy.run(SEED)
-    assert result.failure is None, f"replay: make replay WORLD=busy SEED={SEED}"
-    assert result.facts["compactions"]
-
-
-@pytest.mark.long
-def test_a_nodes_session_and_isr_changes_share_no_channel_with_calls_of_clients() -> None:
+@pytest.fixture(scope="module")
+def played() -> tuple[Result, dict[SimChannel, set[str]]]:
+    """The result of a world, and the methods that were called on each of its channels."""
     called: dict[SimChannel, set[str]] = {}
     usual = SimChannel.unary_unary
 
@@ -31,7 +26,17 @@ def test_a_nodes_session_and_isr_changes_share_no_channel_with_calls_of_clients(
         return usual(channel, method, *codec, **named)
 
     with mock.patch.object(SimChannel, "unary_unary", noted):
-        busy.run(SEED)
+        return busy.run(SEED), called
+
+
+def test_a_busy_world_comes_to_rest_and_ends_well(played) -> None:
+    result, _ = played
+    assert result.failure is None, f"replay: make replay WORLD=busy SEED={SEED}"
+    assert result.facts["compactions"]
+
+
+def test_a_nodes_session_and_isr_changes_share_no_channel_with_calls_of_clients(played) -> None:
+    _, called = played
     of_nodes = [methods for channel, methods in called.items() if "Publish" not in methods]  # clients make all stubs
     own = {"Register", "Heartbeat", "Leave", "AlterPartitions", "ReportUnreachable"}
     assert any("Heartbeat" in methods for methods in of_nodes)

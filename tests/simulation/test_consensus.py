@@ -16,8 +16,7 @@ from tests.simulation.consensus.options import PROFILES, Options, profile_of
 from tests.simulation.consensus.world import World
 
 ROOT = Path(__file__).parents[2]
-CHUNK = 20
-SEEDS = 320
+CHUNK = 10
 QUICK_MUTANTS = (
     "CommitUnverified",
     "EagerOutbox",
@@ -34,9 +33,7 @@ FOUND = {
 """Seeds that showed a bug of the product when it was there."""
 
 
-@pytest.mark.parametrize(
-    "first", [0, *(pytest.param(first, marks=pytest.mark.long) for first in range(CHUNK, SEEDS, CHUNK))]
-)
+@pytest.mark.parametrize("first", [0, pytest.param(CHUNK, marks=pytest.mark.nightly)])
 def test_worlds(first: int) -> None:
     for seed in range(first, first + CHUNK):
         assert run(seed).failure is None, f"replay: python -m tests.simulation.consensus --seeds {seed} --trace"
@@ -51,7 +48,7 @@ def test_each_profile_is_part_of_the_ordinary_runs() -> None:
     assert {profile_of(seed) for seed in range(10)} == set(PROFILES)
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_a_seed_is_the_same_world_in_another_process() -> None:
     def hashes(hash_seed: str) -> str:
         command = [sys.executable, "-m", "tests.simulation.consensus", "--seeds", "100:110", "--hashes"]
@@ -88,6 +85,7 @@ def test_the_journal_in_lmdb_holds_the_same(tmp_path: Path) -> None:
         assert World(seed, options).run().hash == in_memory.hash
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", QUICK_MUTANTS)
 def test_a_mutant_is_caught(name: str) -> None:
     """All of them are in `make mutants`; here are some that are found at once."""

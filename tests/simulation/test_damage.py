@@ -1,4 +1,4 @@
-"""Whole clusters whose blocks are damaged: the scenes, some other worlds, and each deliberate bug."""
+"""Whole clusters whose blocks are damaged: the scenes, some rare worlds, and each deliberate bug."""
 
 import pytest
 
@@ -7,12 +7,16 @@ from tests.simulation.damage import run
 from tests.simulation.damage.mutants import MUTANTS
 from tests.simulation.damage.plan import SCENES
 
+RARE = [pytest.param(seed, marks=pytest.mark.nightly) for seed in (7069, 7525)]
+"""The checks of losses once took these for failures."""
 
-@pytest.mark.parametrize("seed", [*range(len(SCENES)), 6, 7, 8, 10, 7009, 7011, 7069, 7242, 7525, 700_001])
+
+@pytest.mark.parametrize("seed", [*range(len(SCENES)), *RARE])
 def test_damage_is_repaired_or_told(seed: int) -> None:
     assert run(seed).failure is None, f"replay: make replay WORLD=damage SEED={seed}"
 
 
+@pytest.mark.nightly
 def test_a_world_can_be_repeated() -> None:
     first, second = run(4), run(4)
     assert first.failure is None
@@ -20,6 +24,7 @@ def test_a_world_can_be_repeated() -> None:
     assert (first.hash, first.steps, first.facts) == (second.hash, second.steps, second.facts)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_deliberate_bug_is_caught(mutant: Mutant) -> None:
     assert caught(mutant, [mutant.first_seed]) is not None

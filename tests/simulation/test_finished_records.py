@@ -413,6 +413,7 @@ def test_rule_82_records_go_when_all_queues_have_finished_them_and_never_before(
     assert failure_of(script) is None
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", MUTANTS)
 def test_each_mutant_of_rule_82_is_caught(name, monkeypatch):
     script, change = MUTANTS[name]
@@ -420,6 +421,7 @@ def test_each_mutant_of_rule_82_is_caught(name, monkeypatch):
     assert "AssertionError" in (failure_of(script) or "")
 
 
+@pytest.mark.nightly
 def test_no_trim_passes_a_queue_in_a_world_with_random_faults():
     with in_small(1):
         result = FinishingWorld(1).run()

@@ -131,6 +131,7 @@ def test_a_consumer_at_a_follower_gets_what_is_committed(script):
     assert RackedWorld(script).run().failure is None
 
 
+@pytest.mark.nightly
 def test_a_deliberate_bug_is_found():
     with CHANGES["high watermark for stable offset"].applied():
         assert "aborted" in RackedWorld(a_transaction_stays_open_and_aborts).run().failure

@@ -19,7 +19,7 @@ def test_a_world_ends_well(worlds: ModuleType, fact: str) -> None:
     assert result.facts[fact]
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "mutant", [pytest.param(mutant, id=mutant.name) for table in (of_frail, of_addresses) for mutant in table.MUTANTS]
 )

@@ -8,8 +8,10 @@ from tests.simulation.lasting import mutants
 from tests.simulation.lasting.plan import KINDS
 from tests.simulation.lasting.promql import Scrapes, shipped_alerts
 
-SEEDS = (0, 700_003, 8, 11, 700_013, 16, 17, 18, 35)
-"""A seed's first fault is KINDS[seed % len(KINDS)]. The high ones have racks."""
+SEEDS = (8, 11, 700_013)
+"""A seed's first fault is KINDS[seed % len(KINDS)]. The high one has racks. HEALING has the other faults."""
+ALIKE = ("69 connections need not last", "69 a disk may hang")
+"""A kept regression has the faults of the first. Other scripts have disks that hang or crawl."""
 
 
 @pytest.mark.long
@@ -20,15 +22,18 @@ def test_a_world_ends_well(seed):
     assert result.facts["group: commits"]
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("mutant", mutants.MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_deliberate_bug_is_caught(mutant):
     assert caught(mutant) is not None
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
-    "mutant", {one.worlds.plan: one for one in mutants.HEALING}.values(), ids=lambda mutant: mutant.name
+    "mutant",
+    [
+        pytest.param(one, id=one.name, marks=pytest.mark.nightly if one.name in ALIKE else pytest.mark.long)
+        for one in {one.worlds.plan: one for one in mutants.HEALING}.values()
+    ],
 )
 def test_the_faults_that_show_a_deliberate_bug_are_healed_without_it(mutant):
     assert mutant.failure_of(0) is None

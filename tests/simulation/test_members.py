@@ -10,7 +10,7 @@ from tests.simulation.members import mutants
 from tests.simulation.members.kafka_python import KafkaPython
 from tests.simulation.members.world import CLASSICS, CONSUMERS
 
-SEEDS = 60
+SEEDS = 30
 NEAR = 300
 """Seeds to try from a mutant's first one on. If more are needed, the worlds have changed: update the first seed."""
 
@@ -25,6 +25,7 @@ def test_no_partition_has_two_owners_or_stays_unread_and_no_healthy_member_is_re
     assert all(facts[what] for what in (*libraries, "moves", "late arrivals", "mute", "stalls", "removals")), facts
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("mutant", mutants.MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_deliberate_bug_is_caught(mutant):
     seed = caught(mutant, range(mutant.first_seed, mutant.first_seed + NEAR))

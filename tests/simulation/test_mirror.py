@@ -139,17 +139,19 @@ def test_a_planned_switch_loses_nothing_and_repeats_nothing_there_and_back():
     assert not facts & {"repeated outputs", "repeated jobs"}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("mutant", mutants.MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_deliberate_bug_is_caught(mutant):
     assert caught(mutant, [mutant.first_seed]) is not None
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", [9050, 9054, 9089, 9097])
 def test_worlds_that_have_failed(seed):
     assert facts_of(seed)
 
 
+@pytest.mark.nightly
 def test_drawn_worlds():
     assert len(SCRIPTS) <= FIRST_DRAWN
     facts = {fact for seed in range(FIRST_DRAWN, FIRST_DRAWN + 4) for fact in facts_of(seed)}

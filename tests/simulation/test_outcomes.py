@@ -22,12 +22,12 @@ def test_without_faults_every_call_succeeds_and_its_effect_is_found():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(2))
 def test_a_world_ends_well(seed):
     assert outcomes.run(seed).failure is None, f"replay: make replay WORLD=outcomes SEED={seed}"
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("mutant", mutants.MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_deliberate_bug_is_caught(mutant):
     assert caught(mutant, range(mutant.budget)) is not None

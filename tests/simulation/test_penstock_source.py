@@ -14,7 +14,7 @@ from penstock.client.tasks import end_tasks
 from tests.simulation.cluster.administering import AdminClient
 from tests.simulation.cluster.world import World
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.nightly
 
 
 async def follow(source, seen):

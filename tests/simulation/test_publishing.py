@@ -7,7 +7,7 @@ from tests.simulation.cluster import run
 from tests.simulation.cluster.publishing_mutants import MUTANTS
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_deliberate_bug_is_found(mutant):
     seed = caught(mutant, range(mutant.budget))

@@ -29,7 +29,7 @@ def test_no_compiled_code_is_left_to_such_a_world(monkeypatch):
     assert not any(is_compiled(base) for kind in classes for base in kind.__mro__)
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("store", ["memory", "lmdb"])
 def test_the_twins_make_the_same_world(monkeypatch, store):
     results = []

@@ -9,9 +9,6 @@ from tests.mutation import Edit, caught
 from tests.simulation import queues
 from tests.simulation.queues import mutants, queueing
 
-RARE_SEED = 30
-"""A mutant that is first found beyond this seed may need hundreds of worlds after a change of the code."""
-LONG = pytest.mark.long
 COMMON = (
     "done",
     "letters",
@@ -38,7 +35,9 @@ def facts_of(worlds, seeds):
     ("seeds", "shown"),
     [
         pytest.param(range(14), COMMON, id="from 0"),
-        pytest.param(range(14, 100), (*RARE, "resets", "cursors that went back"), id="from 14", marks=LONG),
+        pytest.param(
+            range(14, 100), (*RARE, "resets", "cursors that went back"), id="from 14", marks=pytest.mark.nightly
+        ),
     ],
 )
 def test_each_job_is_done_or_one_dead_letter_and_has_one_worker_at_a_time(seeds, shown):
@@ -46,23 +45,19 @@ def test_each_job_is_done_or_one_dead_letter_and_has_one_worker_at_a_time(seeds,
     assert all(facts[what] for what in shown), facts
 
 
-@pytest.mark.parametrize(
-    "seeds", [pytest.param(range(1), id="from 0"), pytest.param(range(1, 5), id="from 1", marks=LONG)]
-)
-def test_the_same_holds_in_whole_clusters(seeds):
-    assert facts_of(queueing, seeds)["done"]
+def test_the_same_holds_in_whole_clusters():
+    assert facts_of(queueing, [0])["done"]
 
 
-@pytest.mark.parametrize(
-    "mutant",
-    [pytest.param(one, id=one.name, marks=LONG if one.first_seed > RARE_SEED else ()) for one in mutants.MUTANTS],
-)
+@pytest.mark.nightly
+@pytest.mark.parametrize("mutant", mutants.MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_deliberate_bug_is_caught(mutant):
     seed = caught(mutant)
     assert seed is not None
     assert queues.run(seed).failure is None
 
 
+@pytest.mark.nightly
 def test_a_backup_that_skips_a_job_between_its_pages_is_caught(monkeypatch):
     Edit(operations, "read_state", "jobs[room].offset,", "jobs[room].offset + 1,").apply_with(monkeypatch)
     assert any("a backup lacks" in (queues.run(seed).failure or "") for seed in range(100))

@@ -17,7 +17,7 @@ import pytest
 
 from tests.simulation.runner import found, fresh, mutants, progress, replay, sources, tables, toy, worlds
 from tests.simulation.runner.__main__ import parser, seed_range
-from tests.simulation.runner.pool import ROOT
+from tests.simulation.runner.pool import ROOT, Worker
 from tests.simulation.runner.results import SAMPLE, Chunk, Results, Tally, split
 from tests.simulation.runner.shrink import Plan, Shrinker
 from tests.simulation.runner.worker import Report
@@ -55,7 +55,7 @@ def noted(path: Path) -> list[tuple[int, int]]:
 # --- runs -------------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_all_seeds_are_run_once_whatever_the_jobs_and_earlier_runs(tmp_path: Path) -> None:
     alone = simulate(tmp_path / "alone", "0:230", jobs=1)
     assert alone.returncode == 0, alone.stdout + alone.stderr
@@ -70,7 +70,7 @@ def test_all_seeds_are_run_once_whatever_the_jobs_and_earlier_runs(tmp_path: Pat
     assert sum(stop - first for first, stop in noted(parts)) == 230
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_a_killed_run_is_taken_up_where_it_was(tmp_path: Path) -> None:
     seeds = f"{toy.KILLS - 40}:{toy.KILLS + 20}"
     killed = simulate(tmp_path, seeds, jobs=1, once=tmp_path / "once")
@@ -82,7 +82,7 @@ def test_a_killed_run_is_taken_up_where_it_was(tmp_path: Path) -> None:
     assert digest(again.stdout) == digest(simulate(tmp_path / "other", seeds).stdout)
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_an_interrupted_run_keeps_what_it_has(tmp_path: Path) -> None:
     seeds = f"{toy.INTERRUPTS - 45}:{toy.INTERRUPTS + 20}"
     stopped = simulate(tmp_path, seeds, jobs=1, once=tmp_path / "once")
@@ -123,6 +123,7 @@ def test_a_run_with_too_many_failures_ends_early(tmp_path: Path) -> None:
     assert "10 worlds of 150, not complete (too many failures), 1 failed" in done.stdout
 
 
+@pytest.mark.nightly
 def test_a_trace_that_is_not_the_same_again_is_a_failure(tmp_path: Path) -> None:
     assert toy.CHANGING % SAMPLE == 0
     done = simulate(tmp_path, f"{toy.CHANGING}:{toy.CHANGING + 3}")
@@ -347,6 +348,7 @@ def make(command: str, stdout: str) -> list[str]:
     return line[3:]
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(shutil.which("make") is None, reason="needs make")
 def test_the_printed_commands_replay_the_failure_and_its_shrunk_plan(tmp_path: Path) -> None:
     done = simulate(tmp_path, f"{toy.LOST}")
@@ -366,6 +368,7 @@ def test_the_printed_commands_replay_the_failure_and_its_shrunk_plan(tmp_path: P
     assert {(action.kind, action.node) for action in kept.actions(toy)} == toy.NEEDED
 
 
+@pytest.mark.nightly
 def test_shrinking_keeps_the_kind_of_failure_and_asks_for_one(tmp_path: Path) -> None:
     whole = tmp_path / "whole.json"
     found.Found("whole", TOY, toy.LOST, None, "", "in words").write(whole)
@@ -384,24 +387,8 @@ def test_shrinking_keeps_the_kind_of_failure_and_asks_for_one(tmp_path: Path) ->
     assert "which world?" in runner("replay").stderr
 
 
-SLOW = {
-    "addresses",
-    "busy",
-    "cluster",
-    "copying",
-    "frail",
-    "lasting",
-    "mirror",
-    "outcomes",
-    "queueing",
-    "threads",
-    "tiering",
-}
-
-
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=[pytest.mark.long] * (name in SLOW)) for name in worlds.KINDS]
-)
+@pytest.mark.nightly
+@pytest.mark.parametrize("name", worlds.KINDS)
 def test_a_real_world_replays_in_another_process_and_by_its_plan_in_a_file(name: str, tmp_path: Path) -> None:
     provider = worlds.kind_of(name).load()
     path = tmp_path / "plan.json"
@@ -412,6 +399,19 @@ def test_a_real_world_replays_in_another_process_and_by_its_plan_in_a_file(name:
     assert one.stdout.splitlines()[:-1] == other.stdout.splitlines()[:-1], one.stderr + other.stderr
     assert f"{name} seed 1: a plan of " in one.stdout
     assert traces[0].read_text() == traces[1].read_text()
+
+
+@pytest.mark.nightly
+async def test_a_world_among_those_of_other_kinds_is_the_same_as_alone() -> None:
+    """`make fresh` runs all kinds in one process, and `make replay` must repeat what fails there."""
+    kinds, seed = worlds.kinds_of(worlds.ALL), 101
+    async with Worker(*kinds) as worker:
+        together = {kind.name: (await worker.run_plan(kind, seed, None)).hash for kind in kinds}
+    alone = {}
+    for kind in kinds:
+        async with Worker(kind) as worker:
+            alone[kind.name] = (await worker.run_plan(kind, seed, None)).hash
+    assert together == alone
 
 
 @pytest.mark.parametrize("needed", [(), (0,), (29,), (3, 7), (0, 15, 29), tuple(range(10, 20)), tuple(range(30))])
@@ -457,6 +457,7 @@ def test_a_violation_is_named_by_what_stands_before_the_colon() -> None:
 # --- mutants ----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.nightly
 def test_a_mutant_that_survives_is_a_failure(tmp_path: Path) -> None:
     path = tmp_path / "table.md"
     done = runner("mutants", "--world", MUTANTS, "--jobs", 2, "--limit-s", "0.3", "--markdown", path)
@@ -479,6 +480,7 @@ def test_a_mutant_that_survives_is_a_failure(tmp_path: Path) -> None:
     assert len(text.splitlines()) == 10
 
 
+@pytest.mark.nightly
 def test_one_mutant_is_found_by_its_name_or_its_beginning() -> None:
     def names(name: str) -> list[str]:
         return [mutant.name for _, _, mutant in mutants.chosen({"toy": MUTANTS}, name)]
@@ -492,16 +494,19 @@ def test_one_mutant_is_found_by_its_name_or_its_beginning() -> None:
     assert "1 of 1 mutants caught" in done.stdout
 
 
+@pytest.mark.nightly
 def test_a_turn_takes_its_part_of_the_mutants() -> None:
     done = runner("mutants", "--world", MUTANTS, "--turn", mutants.TURNS + 1)
     assert "found later" in done.stdout
     assert "1 of 1 mutants caught" in done.stdout
 
 
+@pytest.mark.nightly
 def test_a_killed_runner_leaves_no_mutant(tmp_path: Path) -> None:
     assert runner("mutants", "--world", MUTANTS, once=tmp_path / "once").returncode == -9
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("module", mutants.modules_of(worlds.ALL).values())
 def test_tables_are_complete(module: str) -> None:
     table = tables.load(module)

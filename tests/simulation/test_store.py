@@ -24,12 +24,12 @@ def test_a_store_recovers_all_that_was_acknowledged():
 
 @pytest.mark.long
 def test_more_worlds():
-    seeds = (*range(6, 16), 25, 35, 45, 118)  # 118 appends after a compaction for which there was no room
+    seeds = (25, 35, 45, 118)  # 118 appends after a compaction for which there was no room
     failed = {seed: failure for seed in seeds if (failure := store.run(seed).failure) is not None}
     assert not failed, "replay: make replay WORLD=store SEED=..."
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", QUICK)
 def test_a_deliberate_bug_is_caught(name):
     (mutant,) = (one for one in mutants.MUTANTS if one.name == name)

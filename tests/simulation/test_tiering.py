@@ -1,5 +1,7 @@
 """Whole clusters with tiered topics end well, really read from their tiers, and show deliberate bugs."""
 
+from functools import cache
+
 import pytest
 
 from tests.mutation import caught
@@ -7,24 +9,25 @@ from tests.simulation import tiering
 from tests.simulation.tiering.mutants import MUTANTS
 
 FACTS = ("moves of records off a disk", "reads from the tier", "reads of queues from the tier", "objects deleted")
+SEEDS = (11, 13, 21)
+"""The searches for most deliberate bugs begin at these. The last one ends with a location that stays out of reach."""
+run = cache(tiering.run)
 
 
-def facts_of(seed):
-    result = tiering.run(seed)
-    assert result.failure is None, f"replay: make replay WORLD=tiering SEED={seed}"
-    assert [name for name in FACTS if not result.facts.get(name)] == []
-    return result.facts
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_world_ends_well(seed):
+    assert run(seed).failure is None, f"replay: make replay WORLD=tiering SEED={seed}"
 
 
-@pytest.mark.parametrize("seed", [23])
-def test_records_leave_the_disks_and_are_read_from_the_tier(seed):
-    facts_of(seed)
+def test_records_leave_the_disks_and_are_read_from_the_tier():
+    assert [name for name in FACTS if not any(run(seed).facts.get(name) for seed in SEEDS)] == []
 
 
 def test_health_tells_of_a_fault_that_stays():
-    assert facts_of(21)["TIER_UNREADABLE demanded"]
+    assert run(21).facts["TIER_UNREADABLE demanded"]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_deliberate_bug_is_caught(mutant):
     assert caught(mutant) is not None

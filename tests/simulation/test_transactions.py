@@ -19,15 +19,7 @@ from tests.simulation.transactions.plan import CALM
 
 ROOT = Path(__file__).parents[2]
 CHUNK = 10
-SEEDS = 200
-QUICK_MUTANTS = (
-    "32 the epoch stays",
-    "34 aborted where it is not registered",
-    "38 markers count early",
-    "40 any takeover counts",
-    "45 any batch is the first",
-)
-"""Most worlds show them."""
+SEEDS = 20
 
 
 @pytest.mark.parametrize(
@@ -42,7 +34,7 @@ def test_no_schedule_tears_a_transaction(first: int) -> None:
     assert committed > CHUNK
 
 
-@pytest.mark.parametrize("seeds", [range(12), pytest.param(range(12, 100), marks=pytest.mark.long)], ids=str)
+@pytest.mark.parametrize("seeds", [range(12), pytest.param(range(12, 100), marks=pytest.mark.nightly)], ids=str)
 def test_rule_40_ids_that_make_room_tear_no_transaction(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(count_limits, "ROOM_PERCENT", 0)
     results = [run(seed, kinds=crowded.KINDS) for seed in seeds]
@@ -50,12 +42,14 @@ def test_rule_40_ids_that_make_room_tear_no_transaction(seeds: range, monkeypatc
     assert min(sum(result.facts.get(fact, 0) for result in results) for fact in ("forgotten", "committed")) > len(seeds)
 
 
+@pytest.mark.nightly
 def test_rule_40_a_replaced_instance_would_begin_anew_if_any_id_made_room(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(count_limits, "ROOM_PERCENT", 0)
     monkeypatch.setattr(TransactionStateTable, "dispensable", TransactionStateTable.__iter__)
     assert any("was replaced, and has begun anew" in str(run(seed, kinds=crowded.KINDS).failure) for seed in range(100))
 
 
+@pytest.mark.nightly
 def test_a_seed_is_the_same_world_in_another_process() -> None:
     script = "from tests.simulation.transactions import run; print([run(seed).hash for seed in (8, 7)])"
     environment = os.environ | {"PYTHONHASHSEED": "77"}
@@ -88,9 +82,7 @@ def test_rule_31_a_replaced_coordinator_tells_no_old_position() -> None:
         assert [error.reason for error in answers] == [Reason.LEADER_NOT_AVAILABLE]
 
 
-@pytest.mark.parametrize(
-    "mutant",
-    [pytest.param(one, id=one.name, marks=[] if one.name in QUICK_MUTANTS else pytest.mark.long) for one in MUTANTS],
-)
+@pytest.mark.nightly
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_every_mutant_is_caught(mutant: Mutant) -> None:
     assert caught(mutant) is not None

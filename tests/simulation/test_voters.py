@@ -24,7 +24,7 @@ def world(seed: int, **given: object) -> World:
     return World(seed, replace(options, weights=weights, rewinds=False))
 
 
-@pytest.mark.parametrize("first", [0, pytest.param(1, marks=pytest.mark.long)])
+@pytest.mark.parametrize("first", [0, pytest.param(1, marks=pytest.mark.nightly)])
 def test_a_former_voter_can_be_wiped_at_once(first: int) -> None:
     fulfilled = sum(world(seed).run().wishes.fulfilled for seed in range(first, SEEDS if first else 1))
     assert fulfilled > 0

@@ -45,7 +45,9 @@ def run(seed: int, seconds: float) -> Result:
     return world.run()
 
 
-@pytest.mark.parametrize(("seed", "seconds"), [(1, 0.5), (2, 3.0), (3, 12.0)])
+@pytest.mark.parametrize(
+    ("seed", "seconds"), [(1, 0.5), *(pytest.param(*case, marks=pytest.mark.nightly) for case in ((2, 3.0), (3, 12.0)))]
+)
 def test_clients_go_on_soon_after_the_names_are_right(seed, seconds):
     result = run(seed, seconds)
     assert result.failure is None
@@ -53,6 +55,7 @@ def test_clients_go_on_soon_after_the_names_are_right(seed, seconds):
     assert 0 < result.facts["connections to wrong nodes"] <= 9 * (seconds + 2)  # three clients, three nodes
 
 
+@pytest.mark.nightly
 def test_they_would_not_if_they_kept_their_channels(monkeypatch):
     monkeypatch.setattr(connection, "REPLACE_MISLED_AFTER_S", math.inf)
     assert "late" in str(run(1, 0.5).failure)

@@ -210,7 +210,7 @@ def traced(seed: int, monkeypatch: pytest.MonkeyPatch) -> int:
     return small.scheduler.hash
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_the_same_seed_gives_the_same_trace_in_every_process(monkeypatch: pytest.MonkeyPatch) -> None:
     here = traced(5, monkeypatch)
     assert traced(6, monkeypatch) != here

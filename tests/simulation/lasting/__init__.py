@@ -4,8 +4,7 @@ The nodes have the product's default timeouts. `demands` lists what is asked of 
 
 After some usual faults, the world repairs the core: two of three nodes, or three of five. Each other node may get a
 fault that stays for 45 s, or in a few worlds for 270 s. Clients reach all nodes. `plan` also has the variables of the
-environment that choose a fault. `make simulate` remembers its results whatever these say, so give it another RESULTS
-with them.
+environment that choose a fault.
 """
 
 from tests.simulation.cluster.world import Result

@@ -61,8 +61,8 @@ from tests.storage.support import batch, key, use_small_limits
 
 SHARED_MEMORY = Path("/dev/shm")
 SEEDS = 16
-ORDINARY = 12
-"""The others are long tests."""
+ORDINARY = 4
+"""The others run nightly."""
 STEPS = 50
 LEVELS = ("commit", "interval", "os")
 
@@ -142,7 +142,7 @@ def weak(kind: str, directory: Path, request: pytest.FixtureRequest) -> Iterator
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(ORDINARY), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(ORDINARY, SEEDS))]
+    "seed", [*range(ORDINARY), *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(ORDINARY, SEEDS))]
 )
 def test_disks_in_lockstep(seed: int, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     if seed % 2:
