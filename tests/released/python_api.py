@@ -8,12 +8,14 @@ import dataclasses
 import enum
 import inspect
 import pkgutil
+import re
 import typing
 import warnings
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from importlib import import_module
 from importlib.machinery import ExtensionFileLoader
 from importlib.util import find_spec
+from pathlib import Path
 from types import ModuleType
 from typing import Any, TypeAlias
 
@@ -22,27 +24,45 @@ Api: TypeAlias = dict[str, dict[str, str]]
 
 PUBLIC = ("penstock.client", "penstock.client.blocking", "penstock.testing")
 """Packages whose names are public; below them is what is internal."""
-PUBLIC_WITH_MODULES = ("penstock.protocol", "penstock.v1")
-IMPORTABLE = "penstock.client"
-"""Internal modules of the client are only promised to be importable, and their names from them."""
+STUBS = "penstock.v1"
+PROTOCOL = {
+    "penstock.protocol.batch": (
+        *("BatchHeader", "CorruptBatchError", "InvalidBatchError", "NewRecord", "ProducerStamp"),
+        *("advance_sequence", "build", "crc_of", "header_of", "parse", "read", "seal"),
+    ),
+    "penstock.protocol.compression": ("COMPRESSIONS", "DecompressionError", "compress", "decompress"),
+    "penstock.protocol.errors": ("PenstockError", "from_status"),
+    "penstock.protocol.keys": ("murmur2", "partition_of"),
+    "penstock.protocol.reasons": ("DOMAIN", "Code", "Outcome", "Reason"),
+}
+"""The public part of `penstock.protocol`: what the author of a client needs for batches, keys and errors."""
+FIXTURES = {"penstock.testing.plugin": ("penstock_broker", "penstock_topic")}
+"""The manual shows these without an import, because pytest finds them."""
+IMPORT = re.compile(r"^ *(from penstock[\w.]* import (?:\([^)]*\)|.*))", re.MULTILINE)
 SPECIAL = ("__aenter__", "__aiter__", "__await__", "__enter__", "__iter__", "__len__", "__getitem__", "__contains__")
 KINDS = inspect.Parameter
 """Short for its five kinds."""
 
 
-def record_api() -> Api:
-    """Record the public packages with all members and arguments."""
-    modules = [*PUBLIC, *(name for package in PUBLIC_WITH_MODULES for name in modules_below(package))]
-    return {name: dict(_described(import_module(name))) for name in modules}
+def record_api(checkout: Path) -> Api:
+    """Record what is exported, listed in PROTOCOL, or imported by the manual, with all members and arguments."""
+    names = {name: set(_own_names(import_module(name))) for name in (*PUBLIC, *modules_below(STUBS))}
+    for module, listed in (*PROTOCOL.items(), *_documented(checkout)):
+        names.setdefault(module, set()).update(listed)
+    return {module: dict(_described(import_module(module), sorted(found))) for module, found in names.items()}
 
 
 def record_imports() -> dict[str, list[str]]:
-    """Record the names that the client's modules, the package of the store and the plugin for pytest define."""
-    modules = [name for name in modules_below(IMPORTABLE) if "__main__" not in name]
-    return {
-        name: sorted(_defined(import_module(name)))
-        for name in [*modules, "penstock.storage", "penstock.testing.plugin"]
-    }
+    """Record the names that are only promised to be there."""
+    return {module: list(names) for module, names in FIXTURES.items()}
+
+
+def _documented(checkout: Path) -> Iterator[tuple[str, list[str]]]:
+    """Give the imports in the manual. An ADR is no part of it."""
+    for page in (checkout / "README.md", *sorted((checkout / "docs").rglob("*.md"))):
+        for text in () if page.parent.name == "adr" else IMPORT.findall(page.read_text()):
+            found = typing.cast(ast.ImportFrom, ast.parse(text).body[0])
+            yield str(found.module), [each.name for each in found.names if f"{found.module}.{each.name}" not in PUBLIC]
 
 
 def missing_api(recorded: Api) -> list[str]:
@@ -50,7 +70,7 @@ def missing_api(recorded: Api) -> list[str]:
     missing = []
     for name, described in recorded.items():
         module = import_module(name)
-        today = dict(_described(module))
+        today = dict(_described(module, _own_names(module)))
         for path, was in described.items():
             if problem := difference(was, today.get(path) or _still_there(module, path)):
                 missing.append(f"{name}.{path}: {problem}")
@@ -97,9 +117,12 @@ def _defined(module: ModuleType) -> Iterator[str]:
     return (name for name in bound if not name.startswith("_"))
 
 
-def _described(module: ModuleType) -> Iterator[tuple[str, str]]:
-    own = getattr(module, "__all__", None) or sorted(_defined(module))
-    for name in own:
+def _own_names(module: ModuleType) -> Sequence[str]:
+    return getattr(module, "__all__", None) or sorted(_defined(module))
+
+
+def _described(module: ModuleType, names: Sequence[str]) -> Iterator[tuple[str, str]]:
+    for name in names:
         value = getattr(module, name)
         yield name, _kind(value)
         if inspect.isclass(value) and value.__module__.startswith("penstock.") and not _is_generated(module):
@@ -123,7 +146,7 @@ def _members(owner: type) -> Iterator[tuple[str, str]]:
         value = getattr(owner, name, None)
         yield name, _kind(value, skip_first=is_method) if inspect.isroutine(value) else "attribute"
     for base in owner.__mro__[1:-1]:
-        if base in (tuple, Exception, *vars(import_module(IMPORTABLE)).values()):
+        if base in (tuple, Exception, *vars(import_module("penstock.client")).values()):
             yield f"is {base.__name__}", "base"
 
 

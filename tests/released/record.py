@@ -112,7 +112,7 @@ def record(checkout: Path, folder: Path) -> None:
     (folder / "messages.binpb").write_bytes(messages.record_messages().SerializeToString())
     (folder / "programs.txt").write_text("".join(_examples(checkout)))
     written = {
-        "api.json": python_api.record_api(),
+        "api.json": python_api.record_api(checkout),
         "imports.json": python_api.record_imports(),
         "commands.json": command_lines.record_commands(),
         "data.json": left_data.leave(checkout, folder),

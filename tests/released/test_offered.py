@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+import penstock.client
 from penstock.client.moved import MODULES, NAMES, PACKAGES
 from penstock.node.settings.config import NodeLimits, load
 from tests.released import command_lines, messages, python_api, record
@@ -59,6 +60,39 @@ def test_a_folder_without_a_commit_is_not_recorded(tmp_path: Path) -> None:
 
 def test_the_next_record_will_have_every_setting_of_a_node() -> None:
     assert unrecorded_settings((Path(__file__).parents[2] / "docs/operations/configuration.md").read_text()) == []
+
+
+def test_the_next_record_will_have_only_what_is_exported_listed_or_documented(tmp_path: Path) -> None:
+    (tmp_path / "docs/adr").mkdir(parents=True)
+    (tmp_path / "README.md").write_text("from penstock.client import Producer, blocking\n")
+    (tmp_path / "docs/ports.md").write_text("    from penstock.client.local.ports import (\n free_ports as ports)\n")
+    (tmp_path / "docs/adr/0001.md").write_text("from penstock.client.log_relay import STUCK_MS\n")
+    api = python_api.record_api(tmp_path)
+    modules = {name for name in (*api, *python_api.record_imports()) if not name.startswith("penstock.v1")}
+    assert modules == {*python_api.PUBLIC, *python_api.PROTOCOL, *python_api.FIXTURES, "penstock.client.local.ports"}
+    assert list(api["penstock.client.local.ports"]) == ["free_ports"]
+    assert {name for name in api["penstock.client"] if "." not in name} == set(penstock.client.__all__)
+    assert "acks=..." in api["penstock.client"]["Producer"]
+    assert "Reason.TOPIC_EXISTS" in api["penstock.protocol.reasons"]
+    assert "LZ4_LEVEL" not in api["penstock.protocol.compression"]
+    assert "TopicServiceStub" in api["penstock.v1.topic_service_pb2_grpc"]
+
+
+def test_the_next_record_can_be_made_of_the_manual_and_is_checked(monkeypatch: pytest.MonkeyPatch) -> None:
+    api = python_api.record_api(Path(__file__).parents[2])
+    assert not python_api.missing_imports(python_api.record_imports())
+    monkeypatch.setattr("penstock.protocol.keys.partition_of", lambda key: 0)
+    assert [line.partition(":")[0] for line in python_api.missing_api(api)] == ["penstock.protocol.keys.partition_of"]
+
+
+def test_a_commit_that_lacks_an_internal_name_of_an_earlier_record_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(record, "commit_of", lambda _: "0000000")
+    monkeypatch.setattr(record, "RELEASES", ("11d6817",))
+    monkeypatch.setattr(record, "record", lambda *_: pytest.fail("the commit is being recorded"))
+    monkeypatch.setattr(sys, "path", sys.path.copy())
+    monkeypatch.delattr("penstock.client.log_relay.STUCK_MS")
+    with pytest.raises(record.RefusedError, match=r"offered before:\n11d6817: penstock.client.log_relay.STUCK_MS$"):
+        record.add_release(Path(penstock.__file__).parents[1])
 
 
 def test_every_record_is_of_a_listed_release() -> None:
