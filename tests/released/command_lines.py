@@ -19,11 +19,13 @@ PROGRAMS = {
 
 def record_commands() -> Commands:
     """Record all programs with their commands and options."""
-    return {
-        name: dict(_options(command))
-        for program, module in PROGRAMS.items()
-        for name, command in _commands(program, typer.main.get_command(import_module(module).app))
-    }
+    return {name: dict(_options(command)) for name, command in all_commands()}
+
+
+def all_commands() -> Iterator[tuple[str, Any]]:
+    """Give each command of each program, with its whole name."""
+    for program, module in PROGRAMS.items():
+        yield from _commands(program, typer.main.get_command(import_module(module).app))
 
 
 def missing_commands(recorded: Commands) -> list[str]:

@@ -9,12 +9,12 @@ import pytest
 
 from tests.released.releases import RELEASES
 
-FOLDERS = ("penstock", "proto", "storage", "raft", "client", "node")
+LEFT_OUT = (":!tests", ":!docs")
 
 
 def unpack_code(folder: Path, release: str = RELEASES[0]) -> Path:
     """Write a release's packages, without compiled modules, to a folder. Skips where the history lacks them."""
-    command = ["git", "-C", str(Path(__file__).parents[2]), "archive", release, *FOLDERS]
+    command = ["git", "-C", str(Path(__file__).parents[2]), "archive", release, "--", *LEFT_OUT]
     try:
         archive = subprocess.run(command, capture_output=True, check=True).stdout
     except (OSError, subprocess.CalledProcessError) as error:

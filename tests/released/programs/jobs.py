@@ -1,0 +1,28 @@
+"""What the programs about queues share. It uses only what 0.12 had."""
+
+from cases import BOOTSTRAP, new_topic
+
+from penstock.client import Admin, Consumer
+
+
+async def new_queue(name, *values, has_dead_letters=False, **settings):
+    """Create a queue with a topic of the same name, and these jobs."""
+    await new_topic(name, *values)
+    if has_dead_letters:
+        await new_topic(f"{name}-dead")
+        settings["dead_letter_topic"] = f"{name}-dead"
+    async with Admin(BOOTSTRAP) as admin:
+        await admin.create_queue(name, [name], **settings)
+
+
+def worker(name, **options):
+    return Consumer(BOOTSTRAP, queue=name, topics=[name], **options)
+
+
+async def summary(name):
+    async with Admin(BOOTSTRAP) as admin:
+        return (await admin.describe_queue(name)).summary
+
+
+async def fail(job):
+    raise OSError("the database is down")

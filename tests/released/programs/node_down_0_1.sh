@@ -1,0 +1,7 @@
+# releases: ae17428 3dee5da ab8de40 11d6817
+# cluster: without node 3
+# The check of health fails while replicas are missing.
+. "$(dirname "$0")/cases.sh"
+
+eventually 10 penstock cluster health --format json
+shows '"healthy": false'
