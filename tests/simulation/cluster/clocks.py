@@ -12,6 +12,8 @@ from tests.simulation.kernel.scheduler import Scheduler
 
 EPOCH_S = 1_700_000_000
 """Wall time at which virtual time is 0."""
+AGREEING_S = 120.0
+"""Two clocks agree if each is within a minute of their median (rule 30)."""
 
 
 class ProcessTime:
@@ -20,6 +22,29 @@ class ProcessTime:
     def __init__(self) -> None:
         self.skew_s: dict[str, float] = {}
         """By how much a host's wall clock is wrong; a jump changes it."""
+        self.jumps: list[tuple[str, float]] = []
+        """Each host whose clock has jumped so far, and by how much it was then ahead of the true time."""
+
+    def jump(self, machine: Any, ahead_s: float) -> None:
+        """Set a machine's wall clock so far ahead of the true time."""
+        self.skew_s[machine.host] = machine.clock_skew + ahead_s
+        self.jumps.append((machine.host, ahead_s))
+
+    def believed_s(self) -> tuple[float, float]:
+        """Return by how much a clock that nodes may trust has been behind, and ahead, at most.
+
+        No node may trust a clock that agrees neither with the true time nor with that of another node.
+        """
+        errors_s = [0.0] + [
+            ahead_s
+            for host, ahead_s in self.jumps
+            if any(other != host and abs(ahead_s - by_s) <= AGREEING_S for other, by_s in (("", 0.0), *self.jumps))
+        ]
+        return -min(errors_s), max(errors_s)
+
+    def latest_ms(self, time: float) -> float:
+        """Return the latest wall time that a node may have believed at this time of the world."""
+        return (EPOCH_S + time + self.believed_s()[1]) * 1000
 
     def monotonic_ns(self) -> int:
         return int(asyncio.get_running_loop().time() * 1e9)

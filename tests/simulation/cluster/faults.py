@@ -145,8 +145,7 @@ class Faults:
             machine.process.loop.pause(self._world.scheduler.now + 3.0 * value)
 
     def _clock_jump(self, machine: Machine, value: float) -> None:
-        skew = self._world.time.skew_s
-        skew[machine.host] = machine.clock_skew + (value - 0.5) * 7_000
+        self._world.time.jump(machine, (value - 0.5) * 7_000)
 
     # ---- disks
 

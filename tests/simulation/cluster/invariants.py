@@ -158,11 +158,14 @@ class MarksNeverGoBack(Invariant):
     """A replica's high watermark and log start never go back while it lives, nor does the acted epoch of a disk's log.
 
     Of the high watermark as far as it is durable: what a follower was told in advance of a commit that fails is void.
+    The start that clients hear counts only at leaders: a follower may hear of its leader's local start before it has
+    the first pointer of the tier.
     """
 
     def __init__(self, checks: Any) -> None:
         super().__init__(checks)
         self._marks: dict[Any, tuple[int, int]] = {}
+        self._told_starts: dict[Any, int] = {}
         self._acted: dict[tuple[tuple[int, int], PartitionKey], int] = {}
 
     def on_progress(self, machine: "Machine", partition: Any) -> None:
@@ -174,6 +177,11 @@ class MarksNeverGoBack(Invariant):
         if mark < known[0] or start < known[1]:
             self.breach(f"{partition.key}: node {machine.node_id} went from HW, start {known} to {(mark, start)}")
         self._marks[partition] = (mark, start)
+        if partition.is_leader:
+            told, former = partition.log_start_offset, self._told_starts.get(partition, 0)
+            if told < former:
+                self.breach(f"{partition.key}: leader {machine.node_id} went from the start {former} to {told}")
+            self._told_starts[partition] = told
 
     def on_commit(self, machine: "Machine", outcomes: Sequence[Outcome]) -> None:
         for outcome in outcomes:
@@ -184,7 +192,8 @@ class MarksNeverGoBack(Invariant):
             if log is None or outcome.error is not None:
                 continue
             if isinstance(outcome.write, ResetLog) and machine.broker is not None:
-                self._marks.pop(machine.broker.replicas.find(log.key), None)
+                self._marks.pop(partition := machine.broker.replicas.find(log.key), None)
+                self._told_starts.pop(partition, None)
             place, acted = (machine.disk_id, log.key), log.state.acted_epoch
             if acted < self._acted.get(place, -1):
                 self.breach(f"{log.key}: acted epoch of node {machine.node_id} went back to {acted}")
@@ -323,10 +332,10 @@ class FullStoresStepBack(Invariant):
 
 
 class SessionEnds(Invariant):
-    """A node that is fenced in its present registration soon serves no more, whether or not it hears.
+    """A node that is fenced in its present registration serves no more when its session ends, whether or not it hears.
 
-    Not at once: a deposed controller that does not know it yet may have answered after the next one granted sessions;
-    and one that stood still answers itself once more.
+    The session counts from when a controller has last heard the node. That may be after the fence: a deposed controller
+    that does not know it yet may answer, and one that stood still answers itself once more.
     """
 
     _UNAWARE_MS = 100
@@ -338,11 +347,17 @@ class SessionEnds(Invariant):
         for node_id, node in new.nodes.items():
             known, world = old.nodes.get(node_id), self.checks.world
             if node.fenced and known is not None and not known.fenced:
-                unaware_s = (world.options.election_timeout_max_ms + self._UNAWARE_MS) / 1000
-                grace_s = unaware_s + world.options.session_timeout_ms / 1000
-                world.scheduler.after(grace_s, self._look, world.machines[node_id], node.node_epoch)
+                aware_at = world.scheduler.now + (world.options.election_timeout_max_ms + self._UNAWARE_MS) / 1000
+                for time in (world.scheduler.now, aware_at):
+                    world.scheduler.at(time, self._look, world.machines[node_id], node.node_epoch, aware_at)
 
-    def _look(self, machine: "Machine", node_epoch: int) -> None:
+    def _look(self, machine: "Machine", node_epoch: int, aware_at: float) -> None:
+        world = self.checks.world
+        heard_at = min(world.heard_at.get(machine.node_id, 0.0), aware_at)
+        ends_at = heard_at + (world.options.session_timeout_ms + 1) / 1000  # nodes count whole milliseconds
+        if world.scheduler.now < ends_at:
+            world.scheduler.at(ends_at, self._look, machine, node_epoch, aware_at)
+            return
         broker = machine.broker
         if broker is not None and broker.session.node_epoch == node_epoch and machine.is_serving:
             self.breach(f"node {machine.node_id} was fenced in node_epoch {node_epoch}, and still serves")

@@ -6,25 +6,20 @@ tombstone there, and no record that it superseded is left (rule 19).
 """
 
 from bisect import bisect_left
-from collections.abc import Sequence
-from itertools import takewhile
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from penstock.protocol.batch import NO_PRODUCER
 from penstock.raft.metadata.image import MetadataImage, TopicConfig
 from penstock.storage import Append, Compact, LogBatch, MoveStart, Outcome, PartitionKey, Repair, ResetLog, Truncate
 from penstock.storage.layout import BATCH_ROW_BYTES
 from penstock.storage.producers import ProducerState, advance
-from tests.simulation.cluster.checks import Checks, Invariant, Truth, records_of
-from tests.simulation.cluster.clocks import EPOCH_S
+from tests.simulation.cluster.checks import Checks, Invariant, Known, Truth, records_of
 from tests.simulation.cluster.history import Content, Row, Spot, TimeFound
 from tests.violation import Violation
 
 if TYPE_CHECKING:
     from tests.simulation.cluster.machine import Held, Machine
-
-CLOCKS_AGREE_MS = 60_000
-"""Wall clocks that differ by less are believed (cluster.clock_trust)."""
 
 
 class NothingOwedIsGone(Invariant):
@@ -32,7 +27,7 @@ class NothingOwedIsGone(Invariant):
 
     Of each key, among the records below the replica's end (as far as it agrees with what is committed) the latest one
     is there, or a later one is committed that the replica does not have yet, or it is a tombstone and no record of the
-    key is there.
+    key is there. No record is gone that is younger than min_compaction_lag_ms.
     """
 
     def on_commit(self, machine: "Machine", outcomes: Sequence[Outcome]) -> None:
@@ -66,6 +61,7 @@ class NothingOwedIsGone(Invariant):
         """What is not there and ought to be, or is there and ought not to be."""
         start, end = held.log_start_offset, min(held.log_end_offset, truth.end)
         present: dict[bytes | None, int] = {}
+        there: set[int] = set()
         for batch in held.batches:
             if batch.base_offset >= end:
                 break
@@ -75,6 +71,9 @@ class NothingOwedIsGone(Invariant):
             if truth.differs(batch):
                 return f"{batch.base_offset} to {batch.last_offset} is not what was committed"
             present.update((known.key, known.offset) for known in records_of(batch) if known.offset >= start)
+            there.update(known.offset for known in records_of(batch))
+        if young := self._too_young(truth, (at for at in range(max(start, truth.start), end) if at not in there)):
+            return f"{young} is compacted, and younger than min_compaction_lag_ms"
         for key, offsets in truth.offsets.items():
             place = bisect_left(offsets, end)
             if not place or offsets[place - 1] < start or present.get(key) == offsets[place - 1]:
@@ -93,13 +92,24 @@ class NothingOwedIsGone(Invariant):
                     return f"{latest} is gone {left_s} s too early"
         return ""
 
+    def _too_young(self, truth: Truth, gone: Iterable[int]) -> Known | None:
+        world, configs = self.checks.world, self.checks.configs.get(truth.key.topic_id, ())
+        lag_ms = min((config.min_compaction_lag_ms for config in configs if config.compacts), default=0)
+        if not lag_ms:
+            return None
+        newest_ms = world.time.latest_ms(world.scheduler.now) - lag_ms
+        return next((known for known in _records_at(truth, gone) if known.time_ms > newest_ms), None)
+
     def _stays_until(self, truth: Truth, offset: int) -> float:
-        """When a tombstone may go; nothing is known where a clock has jumped."""
-        world = self.checks.world
-        if any(world.time.skew_s[machine.host] != machine.clock_skew for machine in world.machines.values()):
-            return 0.0
-        kept_ms = min(config.delete_retention_ms for config in self.checks.configs[truth.key.topic_id])
-        return truth.committed_at(offset) + kept_ms / 1000
+        """When a tombstone may go. It may be found by a clock that is behind, and removed by one that is ahead."""
+        configs = self.checks.configs[truth.key.topic_id]
+        kept_ms = min(config.delete_retention_ms for config in [one for one in configs if one.compacts] or configs)
+        return truth.committed_at(offset) + kept_ms / 1000 - sum(self.checks.world.time.believed_s())
+
+
+def _records_at(truth: Truth, offsets: Iterable[int]) -> Iterable[Known]:
+    """The log of a mirror has offsets without a record."""
+    return (truth.records[offset] for offset in offsets if offset in truth.records)
 
 
 def _changes(outcome: Outcome) -> bool:
@@ -139,17 +149,51 @@ def _misplaced(held: "Held") -> str:
     return ""
 
 
+class Retention(NamedTuple):
+    """What a topic's settings keep, and the last time of the world at which a node could act on them."""
+
+    time_ms: int | None
+    size_bytes: int
+    until: float
+
+
 class StartsMoveForAReason(Invariant):
     """A log begins at most where somebody asked for, or where retention allows, and never above what is committed.
 
-    Retention by size keeps retention_bytes at least; by time it drops what is older by the true time, about.
+    Retention by size keeps retention_bytes at least. By age it drops only what is older than retention_ms by the true
+    time, or by a wrong clock that nodes may trust. Former settings allow what they allowed while some node had them.
     """
+
+    def __init__(self, checks: Checks) -> None:
+        super().__init__(checks)
+        self._views: dict[str, MetadataImage] = {}
+        """By host, of the processes that run."""
+        self._former: dict[bytes, dict[TopicConfig, float]] = {}
+        """By topic, the settings that have left a node's view, and when they did so last."""
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
         for topic_id, topic in new.topics.items():
             known = self.checks.configs.setdefault(topic_id, [])
             if topic.config not in known:
                 known.append(topic.config)
+
+    def on_view(self, machine: "Machine", old: MetadataImage, new: MetadataImage) -> None:
+        self._views[machine.host] = new
+        if new.topics is not old.topics:
+            self._leave(old)
+
+    def on_lost(self, machine: "Machine") -> None:
+        if (view := self._views.pop(machine.host, None)) is not None:
+            self._leave(view)
+
+    def _leave(self, view: MetadataImage) -> None:
+        for topic_id, topic in view.topics.items():
+            self._former.setdefault(topic_id, {})[topic.config] = self.checks.world.scheduler.now
+
+    def settings_of(self, topic_id: bytes) -> dict[TopicConfig, float]:
+        """Return all settings that a node has had for a topic, each with the last time at which one had them."""
+        present = (view.topics[topic_id].config for view in self._views.values() if topic_id in view.topics)
+        return self._former.get(topic_id, {}) | dict.fromkeys(present, self.checks.world.scheduler.now)
 
     def on_commit(self, machine: "Machine", outcomes: Sequence[Outcome]) -> None:
         for outcome in outcomes:
@@ -165,28 +209,45 @@ class StartsMoveForAReason(Invariant):
             self.breach(f"{key}: node {machine.node_id} begins at {start}, committed is {truth.end}")
         if start > allowed:
             self.checks.count("retained")
-            left = self._left(key, start)
-            configs = [config for config in self.checks.configs.get(key.topic_id, ()) if config.deletes]
-            if not any(self._allows(config, key, start, left) for config in configs):
-                self.breach(f"{key}: node {machine.node_id} begins at {start}, {left} bytes are left: {configs}")
+            retentions = retentions_of(self.settings_of(key.topic_id))
+            if known := self.unexplained(truth, range(allowed, start), retentions):
+                now = self.checks.world.scheduler.now
+                self.breach(f"{key}: node {machine.node_id} begins at {start} at {now:.3f}, past {known}: {retentions}")
         truth.start = max(truth.start, start)
 
-    def _left(self, key: PartitionKey, start: int) -> int:
-        """How many bytes from there on are committed: the next leader may not have what is not."""
-        batches = reversed(self.checks.truth(key).batches)
-        left = takewhile(lambda batch: batch.last_offset >= start, batches)
-        return sum(BATCH_ROW_BYTES + len(batch.payload) for batch in left)
+    def unexplained(self, truth: Truth, gone: range, retentions: Sequence[Retention]) -> Known | None:
+        """Return the first of the records that none of the retentions may drop."""
+        by_size = max((_start_by_size(truth, one) for one in retentions if one.size_bytes), default=0)
+        left = _records_at(truth, range(max(gone.start, by_size), gone.stop))
+        latest_ms = self.checks.world.time.latest_ms
+        ends_ms = [latest_ms(one.until) - one.time_ms for one in retentions if one.time_ms is not None]
+        if ends_ms:
+            left = self.with_an_age(truth, (known for known in left if known.time_ms >= max(ends_ms)))
+        return next(iter(left), None)
 
-    def _allows(self, config: TopicConfig, key: PartitionKey, start: int, left: int) -> bool:
-        compacted = _ever_compacted(self.checks, key.topic_id)
-        if config.retention_bytes and (compacted or left >= config.retention_bytes):
-            return True
-        if config.retention_time_ms is None:
-            return False
-        now_ms = (EPOCH_S + self.checks.world.scheduler.now) * 1000
-        gone = [batch for batch in self.checks.truth(key).batches if batch.last_offset < start]
-        newest_ms = max((batch.max_time_ms for batch in gone), default=0)
-        return compacted or newest_ms + config.retention_time_ms < now_ms + CLOCKS_AGREE_MS
+    def with_an_age(self, truth: Truth, records: Iterable[Known]) -> Iterable[Known]:
+        """Return those that retention must have looked at. Compaction may have taken the others before."""
+        gone = may_be_gone(self.checks, truth)
+        return (known for known in records if known.offset not in gone)
+
+
+def retentions_of(settings: dict[TopicConfig, float]) -> list[Retention]:
+    """Return the retentions of those settings that delete."""
+    return [Retention(one.retention_time_ms, one.retention_bytes, at) for one, at in settings.items() if one.deletes]
+
+
+def _start_by_size(truth: Truth, retention: Retention) -> int:
+    """Return the highest start that leaves enough of what is committed: the next leader may not have what is not.
+
+    Batches count as they were written. Compaction only makes them smaller.
+    """
+    size_bytes = 0
+    for batch in reversed(truth.batches):
+        if truth.committed_at(batch.base_offset) <= retention.until:
+            size_bytes += BATCH_ROW_BYTES + len(batch.payload)
+        if size_bytes >= retention.size_bytes:
+            return batch.base_offset
+    return 0
 
 
 class TrimsLast(Invariant):

@@ -22,8 +22,8 @@ KEYS = (0, 1, 1, 2, 2, 2, 3)
 KEY_LIFE = 9
 """A key is written a few times and then never again; it often ends with a tombstone."""
 TOMBSTONES = 0.35
-SETTLE_GRACE_S = 3.0
-"""A record is settled within its delivery timeout and this."""
+SETTLE_GRACE_S = 0.25
+"""A record is settled at most so long after its delivery timeout, or after its process stood still beyond that."""
 
 
 def producer_options(rng: random.Random) -> ProducerOptions:
@@ -68,7 +68,6 @@ class ProducingClient(ClientProcess):
         self._count = 0
         self._open: dict[bytes, Sent] = {}
         """Not settled yet, oldest first."""
-        self._overdue: Sent | None = None
 
     async def work(self) -> None:
         options = self._given or producer_options(self.rng)
@@ -123,7 +122,7 @@ class ProducingClient(ClientProcess):
             return
         if sent.outcome is not Outcome.OPEN:
             self.fault(f"{sent.value!r} was settled twice")
-        if self.now > sent.began + producer.config.delivery_timeout_ms / 1000 + SETTLE_GRACE_S:
+        if self._is_overdue(producer, sent):
             self.fault(f"{sent.value!r}, sent at {sent.began:.3f}, is settled only now")
         self._open.pop(sent.value, None)
         sent.ended = self.now
@@ -143,10 +142,12 @@ class ProducingClient(ClientProcess):
     def _look_after(self, producer: Producer) -> None:
         self.look_after([*producer._dispatcher._tasks, *producer._session.metadata._tasks])
         oldest = next(iter(self._open.values()), None)
-        if oldest is not None and self.now > oldest.began + producer.config.delivery_timeout_ms / 1000 + SETTLE_GRACE_S:
-            if oldest is self._overdue:  # it was so at the last look too: no matter of a process that stood still
-                self.fault(f"{oldest.value!r}, sent at {oldest.began:.3f}, is not settled")
-            self._overdue = oldest
+        if oldest is not None and self._is_overdue(producer, oldest):
+            self.fault(f"{oldest.value!r}, sent at {oldest.began:.3f}, is not settled")
+
+    def _is_overdue(self, producer: Producer, sent: Sent) -> bool:
+        due = max(sent.began + producer.config.delivery_timeout_ms / 1000, self.loop.paused_until)
+        return self.now > due + SETTLE_GRACE_S
 
     async def _close(self, producer: Producer) -> None:
         self._look_after(producer)

@@ -10,7 +10,9 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
+from penstock.node.cluster.controller.core import ControllerCore
 from penstock.node.settings.config import Endpoint
 from penstock.raft.journal import RaftJournal
 from penstock.raft.transport import DEAD_S
@@ -100,6 +102,8 @@ class World:
         self.faults = Faults(self)
         self.refused_at: dict[str, float] = {}
         """When each host has last refused a node's probe."""
+        self.heard_at: dict[int, float] = {}
+        """When a controller has last taken a heartbeat or a registration of each node."""
         self.is_healed = False
         """The faults are over: whatever ends is started again."""
 
@@ -173,7 +177,7 @@ class World:
         failure = None
         small = cleaning.in_small() if self.options.cleanup else contextlib.nullcontext()
         frail = frailty.in_place(self) if self.options.frail else contextlib.nullcontext()
-        with clocks.in_place(self.time, self.scheduler), small, frail, self._logs():
+        with clocks.in_place(self.time, self.scheduler), small, frail, self._noting_who_is_heard(), self._logs():
             try:
                 self._run()
             except Violation as error:
@@ -253,6 +257,21 @@ class World:
             if process is not None:
                 process.loop.close()
             machine.disk.crash()
+
+    @contextlib.contextmanager
+    def _noting_who_is_heard(self) -> Iterator[None]:
+        heartbeat, registered = ControllerCore.on_heartbeat, ControllerCore.on_registered
+
+        def on_heartbeat(core: ControllerCore, image: Any, request: Any, *more: Any) -> Any:
+            self.heard_at[request.node_id] = self.scheduler.now
+            return heartbeat(core, image, request, *more)
+
+        def on_registered(core: ControllerCore, image: Any, node_id: int, *more: Any) -> None:
+            self.heard_at[node_id] = self.scheduler.now
+            registered(core, image, node_id, *more)
+
+        with mock.patch.multiple(ControllerCore, on_heartbeat=on_heartbeat, on_registered=on_registered):
+            yield
 
     @contextlib.contextmanager
     def _logs(self) -> Iterator[None]:

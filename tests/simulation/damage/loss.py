@@ -2,7 +2,7 @@
 
 import asyncio
 
-from penstock.client import Consumer, PenstockError
+from penstock.client import Consumer, PenstockError, TopicPartition
 from penstock.protocol.reasons import Reason
 from tests.simulation.cluster.checks import records_of
 from tests.simulation.cluster.history import Row, Spot
@@ -19,19 +19,18 @@ NOT_AFTER_GIVING_UP = (OneValueAnOffset, ProducersMatchTheLog)
 
 
 class SkippingReader(ClientProcess):
-    """Reads each partition up to its end, and goes on behind the ranges that it is told are lost."""
+    """Reads partitions up to their ends, and goes on behind the ranges that it is told are lost."""
 
-    def __init__(self, site, topics):
+    def __init__(self, site, places):
         super().__init__(site)
-        self._topics = topics
+        self._places = places
         self.read, self.skipped = {}, {}
         """By topic and partition: key and value by offset, and offsets."""
 
     async def work(self):
-        for name, count in self._topics.counts.items():
-            for index in range(count):
-                while not await self._read(name, index):
-                    await self.pause(0.1)
+        for name, index in self._places:
+            while not await self._read(name, index):
+                await self.pause(0.1)
 
     async def _read(self, name, index):
         read, skipped = self.read[name, index], self.skipped[name, index] = {}, set()
@@ -39,9 +38,8 @@ class SkippingReader(ClientProcess):
         consumer._dependencies = self.dependencies()
         await consumer.open()
         try:
-            await consumer.assign_topics([name], "earliest")
-            partition = next(each for each in consumer.assignment() if each.partition == index)
-            consumer.pause(*(each for each in consumer.assignment() if each != partition))
+            partition = TopicPartition(name, index)
+            await consumer.assign({partition: "earliest"})
             end = (await consumer.end_offsets([partition]))[partition]
             await asyncio.sleep(0.5)  # the consumer fetches ahead, up to the loss
             while consumer.position(partition) < end:
@@ -90,8 +88,7 @@ class LossWorld(DamageWorld):
             return None if probe.done or is_waiting else f"client {probe.name}"
 
         self._await(unwritten, "not going on beside the loss")
-        if probe.done:  # otherwise a new leader cannot tell readers where its log ends (rule 12)
-            self._read_around_the_loss()
+        self._read_around_the_loss(list(probe.left))
         self.scheduler.run_until(self.scheduler.now + LEFT_ALONE_S)
         if (left := self.lost()) != self._lost:
             raise Violation(f"OnlyOperatorsGiveUp: lost were {self._lost}, now {left}")
@@ -100,11 +97,15 @@ class LossWorld(DamageWorld):
         self._await(lambda: None if probe.done else f"client {probe.name}", "not going on after giving up")
         self._finish()
 
-    def _read_around_the_loss(self):
-        ends = {key: self.checks.truth(key).end for key in self.checks.partitions()}
-        reader = self._run_client(SkippingReader(self.workload._site("skipper"), self.workload.topics))
-        for key, end in ends.items():
-            place, lost = (self.checks.image.topics[key.topic_id].name, key.partition), self._lost.get(key, set())
+    def _read_around_the_loss(self, waiting):
+        """Where writes are `waiting`, a new leader cannot tell readers where its log ends (rule 12)."""
+        topics = self.checks.image.topics
+        keys = {(topics[key.topic_id].name, key.partition): key for key in self.checks.partitions()}
+        ends = {place: self.checks.truth(key).end for place, key in keys.items() if place not in waiting}
+        reader = self._run_client(SkippingReader(self.workload._site("skipper"), list(ends)))
+        for place, end in ends.items():
+            key = keys[place]
+            lost = self._lost.get(key, set())
             read, skipped = reader.read[place], reader.skipped[place]
             batches = self.checks.truth(key).batches
             truth = {one.offset: (one.key, one.value) for batch in batches for one in records_of(batch)}

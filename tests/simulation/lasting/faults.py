@@ -20,7 +20,7 @@ from functools import partial
 from penstock.raft.metadata.image import OFFSETS_TOPIC, QUEUES_TOPIC, TRANSACTIONS_TOPIC
 from tests.simulation.kernel.network import Firewall
 from tests.simulation.lasting.clients import ORDERS
-from tests.simulation.lasting.plan import COPIES, EVERY_LINK_KIND, UNSTEADY_LINK_KINDS
+from tests.simulation.lasting.plan import COPIES, EVERY_LINK_KIND
 
 COORDINATED = {"group": OFFSETS_TOPIC, "queue": QUEUES_TOPIC, "transactions": TRANSACTIONS_TOPIC}
 FIREWALLS = {
@@ -62,16 +62,14 @@ class LastingFaults:
         self.twins = []
         self.dead_links = []
         """Hosts (from, to) between which nothing passes."""
+        self.unsteady_ends = set()
+        """The hosts at both ends of the links that work in part."""
         self.told = []
         self.are_on = False
 
     @property
     def need_sync(self):
         return any(fault.kind in COPIES for fault in self._faults)
-
-    @property
-    def have_unsteady_links(self):
-        return any(fault.kind in UNSTEADY_LINK_KINDS for fault in self._faults)
 
     def take_snapshots(self):
         self._snapshots = {node_id: machine.snapshot() for node_id, machine in self._world.nodes.items()}
@@ -116,6 +114,7 @@ class LastingFaults:
         peer = others[fault.peer % len(others)]
         way = (peer, machine.host) if fault.way == "in" else (machine.host, peer)
         if unsteady := getattr(self, f"_{fault.kind}", None):
+            self.unsteady_ends.update(way)
             return f"{'>'.join(way)} {unsteady(way, value)}"
         firewall = FIREWALLS.get(fault.kind)
         if firewall is not None:

@@ -161,6 +161,7 @@ class Oracle(SteadyClient):
         """
         world = self.world
         pairs = [(asked, machine) for asked in world.core for machine in world.nodes.values()]
+        before = {asked: world.truth.sound_view(asked) for asked in world.core}
         answers = await asyncio.gather(
             *(self._ask(asked, "CheckDowntime", pb.CheckDowntimeRequest(node_id=one.node_id)) for asked, one in pairs)
         )
@@ -170,8 +171,14 @@ class Oracle(SteadyClient):
             self.trace("restart-check", asked.host, machine.host, objections)
             if not objections:
                 allowed[machine] = None
-            elif world.lasting.have_unsteady_links:  # either end may be at fault, and both work part of the time
+            elif self._may_be_careful(asked, before[asked]):
                 continue
             elif machine not in world.core and world.truth.core_has_all_of(machine):
                 self._breach("H3-stay-up", f"{asked.host} says that {machine.host} should stay up: {objections}")
         return list(allowed)
+
+    def _may_be_careful(self, asked, view_before):
+        """Nobody can tell which end of an unsteady link is at fault, so the sound one may be out, or hear nothing."""
+        ends = self.world.lasting.unsteady_ends
+        is_whole = view_before is not None and view_before == self.world.truth.sound_view(asked)
+        return asked.host in ends or (bool(ends) and not is_whole)

@@ -56,6 +56,16 @@ class Truth:
         infos = (info for topic in self._world.checks.image.topics.values() for info in topic.partitions)
         return all(self.is_covered(info.replicas) for info in infos if machine.node_id in info.replicas)
 
+    def sound_view(self, machine):
+        """Return a node's metadata version and term if it knows a controller and sees the core in sync, else None."""
+        if not machine.is_serving or machine.broker.raft.leader is None:
+            return None
+        image, core = machine.broker.image, {one.node_id for one in self._world.core}
+        infos = (info for topic in image.topics.values() for info in topic.partitions)
+        if any(image.nodes[one].fenced for one in core) or any(core & ({*one.replicas} - {*one.isr}) for one in infos):
+            return None
+        return image.version, machine.broker.raft.term
+
     def _is_demanded(self, activity, *more):
         image = self._world.checks.image
         infos = (image.partition(image.topic_ids[name], at) for name, at in activity.needs)

@@ -60,7 +60,6 @@ class Audit:
         self.promotions = {}
         """By token: the job that has drawn it."""
         self.accepts_gaps = False
-        self.has_right_clocks = all(action.kind != "clock_jump" for action in world.plan)
         self._moved = {}
         """By group and copy: the offset with which it has moved."""
 
@@ -75,6 +74,11 @@ class Audit:
         """Return the copy of a partition of the source, or None."""
         topic = self.topics.get(source.topic.name)
         return next((copy for copy in topic.copies if copy.source is source), None) if topic else None
+
+    @property
+    def has_right_clocks(self):
+        """No clock has jumped yet. The age of a report goes by its coordinator's clock, trusted or not."""
+        return not self._world.time.jumps
 
     def could_know(self, since):
         """No client can tell a deposed leader's end from the true one while the other brokers do not answer."""

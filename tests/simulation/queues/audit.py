@@ -22,6 +22,9 @@ from tests.violation import Violation
 NEVER = 1 << 62
 JOB_BYTES = 20_000
 """Worlds put this in the place of MAX_JOB_BYTES."""
+ROUNDING_S = 0.002
+LEASE_LATE_S = 0.35
+"""A lease ends at most so long after its time, beside the commits that it waits for: its grace, and one tick."""
 
 
 class Open(NamedTuple):
@@ -85,18 +88,24 @@ class Account:
 
 
 class Audit:
-    """Is told all that is committed. `is_removed(topic_id, partition, offset)`: whether cleanup may have taken it."""
+    """Is told all that is committed. `is_removed(topic_id, partition, offset)`: whether cleanup may have taken it.
 
-    def __init__(self, scheduler, is_removed):
+    `believed_s()`: by how much a clock that a coordinator may trust has been behind, and ahead.
+    """
+
+    def __init__(self, scheduler, is_removed, believed_s=lambda: (0.0, 0.0)):
         self._scheduler = scheduler
         self._is_removed = is_removed
+        self._believed_s = believed_s
         self.images = [EMPTY_IMAGE]
         self.records = defaultdict(Records)
         self.accounts = {}
         self.facts = Counter()
         self.progress = 0
         """Grows with each change of a cursor or an entry."""
-        self.has_right_clocks = True
+        self.step_s = None
+        """The longest step of the coordinator. None: it may stall, or be replaced, which prolongs leases."""
+        self._stepped_at = []
         self.may_reset = False
         self.tables = defaultdict(QueueLogTable)
         """By partition of __queues: its whole history, as the product reads it."""
@@ -177,6 +186,7 @@ class Audit:
     def on_step(self, index, value):
         """A record of a partition of __queues is committed."""
         self.tables[index].apply(value)
+        self._stepped_at.append(self._scheduler.now)
         record = pb.QueueLogRecord.FromString(value)
         image = self.images[bisect_right(self.images, record.metadata_version, key=lambda one: one.version) - 1]
         numbers = set()
@@ -296,6 +306,10 @@ class Audit:
         delivery, now = account.deliveries[offset][old.lease], self._scheduler.now
         if delivery.until > now and (offset, old.worker) not in account.changed:
             self.breach("LeaseHolds", f"{account}: {old.worker} loses {offset} {delivery.until - now:.3f} s early")
+        if self.step_s is not None and (over_s := now - delivery.written - delivery.duration_s) > LEASE_LATE_S:
+            steps = len(self._stepped_at) - bisect_right(self._stepped_at, now - over_s)
+            if over_s > LEASE_LATE_S + steps * self.step_s:
+                self.breach("LeaseEnds", f"{account}: {old.worker} keeps {offset} for {over_s:.3f} s too long")
         self.facts["expiries"] += not delivery.word
         if delivery.not_before and now < delivery.began + delivery.duration_s:
             account.not_before[offset] = delivery.not_before
@@ -341,9 +355,11 @@ class Audit:
         self.facts["leases"] += 1
         if entry.deliveries > settings.max_deliveries:
             self.breach("Deliveries", f"{account}: {offset} has delivery {entry.deliveries}")
-        due = max(record.due_ms / 1000 - EPOCH_S, account.not_before.pop(offset, 0.0))
+        behind_s, ahead_s = self._believed_s()
+        # One coordinator notes the end of a back-off by its clock, and the next one may judge it by another.
+        due = max(record.due_ms / 1000 - EPOCH_S, account.not_before.pop(offset, 0.0) - behind_s) - ahead_s
         self.facts["delays"] += due > 0
-        if due > now + 0.002 and self.has_right_clocks and (offset, "retry") not in account.changed:
+        if due > now + ROUNDING_S and (offset, "retry") not in account.changed:
             self.breach("NothingEarly", f"{account}: {offset} is given {due - now:.3f} s early")
         for other, state in account.entries.items() if settings.ordered and record.key is not None else ():
             is_alike = other != offset and other < account.cut_at and account.records.jobs[other].key == record.key

@@ -64,6 +64,7 @@ class World:
         self.loop = SimLoop(self.scheduler, "all", lambda: 1e-5)
         self.loop.after_turn = self._look_at_errors
         self.audit = Audit(self.scheduler, self._is_removed)
+        self.audit.step_s = None if self.options.slow_share else 1.25 * self.options.lag_s  # a commit and its answer
         self.state = StateLog(self)
         self.logs, self.nodes, self._workers = {}, [], {}
         self.is_calm = False
@@ -312,11 +313,13 @@ class World:
 
     def _replace(self, rng):
         old, error = self.nodes[-1], PenstockError(Reason.NOT_COORDINATOR, "another node leads")
+        self.audit.step_s = None
         self.nodes.append(Node(self, len(self.nodes) + 1))
         self.loop.call_later(rng.choice((0.0, 0.1, 2.0)) * rng.random(), old.coordinator.close, error)
         self.audit.facts["replaced coordinators"] += 1
 
     def _refuse(self, rng):
+        self.audit.step_s = None
         self.state.refuses_until = self.scheduler.now + 2 * rng.random()
 
     def _outage(self, rng):

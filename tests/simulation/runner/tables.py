@@ -53,6 +53,7 @@ TABLES = {
     "queues": "tests.simulation.queues.mutants",
     "tiering": "tests.simulation.tiering.mutants",
     "mirror": "tests.simulation.mirror.mutants",
+    "tolerances": "tests.simulation.tolerances.mutants",
 }
 
 

@@ -1,16 +1,10 @@
 """The invariants of tiers. They look at the pointers, the disks and the location whenever one of these changes."""
 
-from itertools import takewhile
-
 from penstock.client.backup.backup_format import batches_in, name_of
 from penstock.client.backup.tier_format import TierIndex, parse_name
 from penstock.storage import MoveStart, PartitionKey, ResetLog
-from penstock.storage.layout import BATCH_ROW_BYTES
 from tests.simulation.cluster import kept
 from tests.simulation.cluster.checks import Invariant
-from tests.simulation.cluster.clocks import EPOCH_S
-
-CLOCK_JUMP_MS = 3_100
 
 
 def pointer_of(image, key):
@@ -29,8 +23,14 @@ def _changed_pointers(old, new):
 class StartsMoveForAReason(kept.StartsMoveForAReason):
     """The start that clients hear passes only what a trim or the retention allows (rules 93, 94 and 96).
 
-    It keeps the highest such start in `truth.start`. The disks may drop more, up to the end of the tier.
+    It keeps the highest such start in `truth.start`. The disks may drop more: what the local retention allows, up to
+    the end of the tier.
     """
+
+    def __init__(self, checks):
+        super().__init__(checks)
+        self._local_starts = {}
+        """For each partition, the highest start that a disk has had."""
 
     def on_image(self, old, new):
         super().on_image(old, new)
@@ -38,9 +38,8 @@ class StartsMoveForAReason(kept.StartsMoveForAReason):
             if former is not None and _goes_back(former, pointer):
                 self.breach(f"{key}: the pointer goes back from {_range(former)} to {_range(pointer)}")
             is_next = former is not None and new.version == old.version + 1
-            self._allow(
-                key, pointer.start_offset, "the pointer", [new.topics[key.topic_id].config] if is_next else None
-            )
+            settings = {new.topics[key.topic_id].config: self.checks.world.scheduler.now} if is_next else None
+            self._allow(key, pointer.start_offset, "the pointer", settings)
 
     def on_progress(self, machine, partition):
         if partition.is_leader and partition.tier is not None:
@@ -54,34 +53,37 @@ class StartsMoveForAReason(kept.StartsMoveForAReason):
                     self._allow(log.key, start, f"the disk of node {machine.node_id}")
                 elif start > pointer.start_offset:
                     self.checks.count("moves of records off a disk")
+                    self._allow_locally(log.key, start, machine)
 
-    def _allow(self, key, start, whose, configs=None):
-        """`configs`: the settings by which it was decided. None: any that the topic has had."""
+    def _allow_locally(self, key, start, machine):
+        truth = self.checks.truth(key)
+        gone = range(max(self._local_starts.get(key, 0), truth.start, truth.trim_asked), start)
+        self._local_starts[key] = max(gone.start, start)
+        settings = self.settings_of(key.topic_id).items()
+        retentions = [kept.Retention(one.local_retention_ms, one.local_retention_bytes, at) for one, at in settings]
+        if known := self.unexplained(truth, gone, retentions):
+            self.breach(f"{key}: the disk of node {machine.node_id} begins at {start}, past {known}: {retentions}")
+
+    def _allow(self, key, start, whose, settings=None):
+        """`settings`: those by which it was decided. None: any that a node has had."""
         truth = self.checks.truth(key)
         if key.topic_id not in self.checks.image.topics:
             truth.start = max(truth.start, start)
         if start <= truth.start:
             return
-        configs = configs or self.checks.configs[key.topic_id]
         if start > truth.end:
             self.breach(f"{key}: {whose} begins at {start}, committed is {truth.end}")
         elif start > truth.trim_asked:
             self.checks.count("retained")
-            if not any(self._retention_allows(config, truth, start) for config in configs):
-                limits = [(config.retention_time_ms, config.retention_bytes) for config in configs]
-                self.breach(f"{key}: {whose} begins at {start}, not {truth.start}; the retention is {limits}")
+            retentions = kept.retentions_of(settings or self.settings_of(key.topic_id))
+            if known := self.unexplained(truth, range(max(truth.start, truth.trim_asked), start), retentions):
+                self.breach(f"{key}: {whose} begins at {start}, past {known}: {retentions}")
         truth.start = start
 
-    def _retention_allows(self, config, truth, start):
-        world = self.checks.world
-        left = takewhile(lambda batch: batch.last_offset >= start, reversed(truth.batches))
-        if 0 < config.retention_bytes <= sum(BATCH_ROW_BYTES + len(batch.payload) for batch in left):
-            return True
-        committed = world.audit.records[truth.key].jobs
-        gone = (at for at in range(max(truth.start, truth.trim_asked), start) if at in committed)
-        newest_ms = max((truth.records[at].time_ms for at in gone), default=0)
-        now_ms = (EPOCH_S + world.scheduler.now) * 1000 + (0 if world.audit.has_right_clocks else CLOCK_JUMP_MS)
-        return config.retention_time_ms is not None and newest_ms + config.retention_time_ms <= now_ms
+    def with_an_age(self, truth, records):
+        """A tier has neither markers nor the records of aborted transactions."""
+        committed = self.checks.world.audit.records[truth.key].jobs
+        return (known for known in records if known.offset in committed)
 
 
 def _goes_back(former, pointer):

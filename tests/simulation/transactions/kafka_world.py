@@ -205,7 +205,7 @@ class KafkaWorld(World):
             self.loop.run(self.do_start, CALM)
             first = len(self.attempts)
             self._calm("a new producer cannot commit", partial(self._has_committed, first))
-        self._calm("a transaction never ends", self._is_quiet)
+        self._await_ends()
         self.loop.run(self._compare)
 
     def _has_committed(self, first: int) -> bool:

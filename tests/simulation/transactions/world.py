@@ -30,7 +30,10 @@ PARTS, GROUP_PART = 3, 2
 """Each transaction has a part in each output, 0 and 1, and in the group."""
 CALM_ROUNDS = 60
 """Without faults everything has ended after so many."""
+ROUND_S = 4.0
 TIMEOUT_MS = 20_000
+LATE_ROUNDS = 2
+"""Without faults a transaction is seen open for at most so many rounds after its timeout."""
 _HOW = {
     True: transaction_service_pb2.TRANSACTION_OUTCOME_COMMIT,
     False: transaction_service_pb2.TRANSACTION_OUTCOME_ABORT,
@@ -336,10 +339,10 @@ class World(Servers):
         self.copies = []
         for log in self.logs:
             self.loop.run(self.forget, log)
-        self._calm("a transaction never ends", self._is_quiet)
+        self._await_ends()
         for place in (0, 1) if self.in_group else (0,):
             self.commit(place)
-        self._calm("a transaction never ends", self._is_quiet)
+        self._await_ends()
         for output in self.observer.outputs:
             positions = sorted(work.position for work in output.works)
             if positions != list(range(self.observer.offset)):
@@ -363,8 +366,23 @@ class World(Servers):
             self._turn()
             if self.loop.run(is_done):
                 return
-            self.wait(4.0)
+            self.wait(ROUND_S)
         raise Violation(f"stuck: {what}")
+
+    def _await_ends(self) -> None:
+        """No program does anything, so each open transaction must time out."""
+        seen_at: dict[tuple[int, int], float] = {}
+
+        def have_ended() -> bool:
+            coordinator, now = self.transactions.leader.service, self.scheduler.now
+            for one in coordinator.summaries() if coordinator.state.value == "active" else ():
+                if one.state == transaction_service_pb2.TRANSACTION_STATE_OPEN:
+                    open_s = now - seen_at.setdefault((one.producer_id, one.producer_epoch), now)
+                    if open_s > TIMEOUT_MS / 1000 + LATE_ROUNDS * ROUND_S:
+                        raise Violation(f"late: the transaction of {one.transactional_id} is open for {open_s:.0f} s")
+            return self._is_quiet()
+
+        self._calm("a transaction never ends", have_ended)
 
     def _is_quiet(self) -> bool:
         """All transactions have ended, everywhere."""

@@ -55,7 +55,7 @@ class QueueFaults(Faults):
     def _clock_jump(self, machine, value):
         """Back or ahead, and by more than nodes tolerate."""
         side = 1 if int(1_000 * value) % 2 else -1
-        self._world.time.skew_s[machine.host] = machine.clock_skew + side * (100 + 3_000 * value)
+        self._world.time.jump(machine, side * (100 + 3_000 * value))
 
     def _worker(self, value):
         return self._world.workers[int(100 * value) % len(self._world.workers)]
@@ -94,8 +94,7 @@ class QueueWorld(World):
     def __init__(self, seed, plan, **more):
         super().__init__(seed, plan, **more)
         self.faults = QueueFaults(self)
-        self.audit = Audit(self.scheduler, self._is_removed)
-        self.audit.has_right_clocks = all(action.kind != "clock_jump" for action in plan)
+        self.audit = Audit(self.scheduler, self._is_removed, self.time.believed_s)
         self.checks._on_image.append(lambda _, new: self.audit.images.append(new))
         self.checks._on_extended.append(self._on_extended)
         self.workload.reader.skipped |= {JOBS, LETTERS}
