@@ -1,7 +1,7 @@
 """Deliberate bugs that overstep a tolerance of an oracle at the scale of its world. That oracle must notice each."""
 
 from penstock.client import Consumer
-from penstock.client.producer.accumulator import PendingBatch
+from penstock.client.producer.sequencing import InFlightBatchWindow
 from penstock.node.cluster.controller.heartbeats import NodeSessionTable
 from penstock.node.cluster.session.core import BrokerLifecycleCore
 from penstock.node.coordinators.group.membership.member_session import MemberSession
@@ -100,7 +100,7 @@ MUTANTS = [
         "25",
         "a record fails 600 ms after its delivery timeout",
         (scenes.a_producer_that_is_cut_off, "ClientFault"),
-        Edit(PendingBatch, "__init__", "= deadline_ms", "= deadline_ms + 600"),
+        Edit(InFlightBatchWindow, "expire", "deadline_ms <= now_ms", "deadline_ms + 600 <= now_ms", times=2),
     ),
     _mutant(
         "a node serves a third longer",
