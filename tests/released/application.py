@@ -1,11 +1,13 @@
 """An application that writes to a topic and reads it as a group of two, with the Penstock that is imported.
 
 `python application.py BOOTSTRAP TOPIC` obeys lines of its input. `more`: it answers when it has written and read some
-more. `end`: it stops writing, reads the rest, and says what was acknowledged and what it read, as JSON. It handles no
-error of its clients: whichever it gets ends it.
+more at full speed, and then writes only a few records a second. `hurry`: the same, but it stays at full speed. `end`:
+it stops writing, reads the rest, and says what was acknowledged and what it read, as JSON. It handles no error of its
+clients: whichever it gets ends it.
 """
 
 import asyncio
+import contextlib
 import json
 import sys
 
@@ -13,6 +15,7 @@ from penstock.client import Consumer, Producer
 
 IN_FLIGHT = 50
 MORE = 200
+PAUSE_S = 0.5
 
 
 class Application:
@@ -23,15 +26,19 @@ class Application:
         self.written: dict[str, tuple[int, int]] = {}
         self.read: dict[tuple[int, int], str] = {}
         self.is_writing = True
+        self.hurries = asyncio.Event()
         self.moved = asyncio.Condition()
 
     async def write(self, producer: Producer, lane: int) -> None:
-        """Write one record after the other."""
+        """Write one record after the other. Without a hurry only the first lane writes, with pauses."""
         while self.is_writing:
             value = f"{lane}-{len(self.written)}"
             delivery = await (await producer.send(self.topic, value.encode(), key=value.encode()))
             self.written[value] = (delivery.partition, delivery.offset)
             await self._note()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(None if lane else PAUSE_S):
+                    await self.hurries.wait()
 
     async def consume(self, consumer: Consumer) -> None:
         """Read as a member of the group."""
@@ -60,10 +67,14 @@ class Application:
 
 async def obey(application: Application, writing: "list[asyncio.Task[None]]") -> None:
     """Answer the lines of standard input."""
-    while (await asyncio.to_thread(sys.stdin.readline)).strip() == "more":
+    while (word := (await asyncio.to_thread(sys.stdin.readline)).strip()) in {"more", "hurry"}:
+        application.hurries.set()
         await application.more()
+        if word == "more":
+            application.hurries.clear()
         print("done", flush=True)
     application.is_writing = False
+    application.hurries.set()
     await asyncio.gather(*writing)
     await application.rest()
     read = [[*place, value] for place, value in application.read.items()]

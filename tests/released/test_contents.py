@@ -2,7 +2,6 @@
 
 import contextlib
 import shutil
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -17,66 +16,53 @@ from tests.released.left_data import CALM, FOR_EVER_MS, segments, unpack, unpack
 from tests.released.releases import LATER, SINCE_MIRRORS, SINCE_TIERS, read
 
 
-@pytest.fixture(scope="module", params=LATER)
-def release(request: pytest.FixtureRequest) -> str:
-    return request.param
-
-
-@pytest.fixture(scope="module")
-def boot(release: str, request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with running(unpack(tmp_path_factory.mktemp("released"), release)) as cluster:
-        yield cluster.bootstrap
-    if not request.session.testsfailed:
-        shutil.rmtree(cluster.home)
-
-
 def check(bootstrap: str, recorded: dict[str, Any]) -> None:
     found = contents.describe(bootstrap)
     assert {name: found.get(name, "missing") for name in recorded} == recorded
 
 
-@pytest.mark.parametrize("node", [1, 2, 3])
-def test_each_store_opens_with_all_logs_up_to_their_ends(release: str, tmp_path: Path, node: int) -> None:
-    ends = [found for name, found in read(release, "data.json").items() if name.endswith(" latest")]
-    with contextlib.closing(Store.open(unpack(tmp_path, release).data_dir(node) / "store", node_id=node)) as store:
-        topics: dict[object, list[int]] = {}
-        for log in sorted(store.logs(), key=lambda log: log.key.partition):
-            topics.setdefault(log.key.topic_id, []).append(log.state.log_end_offset)
-            assert not list(log.open_transactions())
+@pytest.mark.parametrize("release", LATER)
+def test_each_store_opens_with_all_logs_up_to_their_ends(release: str, tmp_path: Path) -> None:
+    cluster, recorded = unpack(tmp_path, release), read(release, "data.json")
+    ends = [found for name, found in recorded.items() if name.endswith(" latest")]
     assert len(ends) >= 5
-    assert not [found for found in ends if found not in topics.values()]
+    for node in cluster.node_ids:
+        assert segments(cluster, node) or release not in SINCE_MIRRORS
+        with contextlib.closing(Store.open(cluster.data_dir(node) / "store", node_id=node)) as store:
+            topics: dict[object, list[int]] = {}
+            for log in sorted(store.logs(), key=lambda log: log.key.partition):
+                topics.setdefault(log.key.topic_id, []).append(log.state.log_end_offset)
+                assert not list(log.open_transactions())
+        assert not [found for found in ends if found not in topics.values()]
 
 
-@pytest.mark.parametrize("recent", SINCE_MIRRORS)
-def test_a_record_has_segments_a_queue_and_a_mirror(recent: str, tmp_path: Path) -> None:
-    cluster, recorded = unpack(tmp_path, recent), read(recent, "data.json")
-    assert all(segments(cluster, node_id) for node_id in cluster.node_ids)
+@pytest.mark.parametrize("release", SINCE_MIRRORS)
+def test_a_record_has_a_queue_and_a_mirror(release: str) -> None:
+    recorded = read(release, "data.json")
     assert all(recorded[f"queue work {count} live"] for count in ("done", "leased", "put_back", "delayed", "given_up"))
     assert recorded["mirror mirrored states live"]
 
 
 @pytest.mark.long
-def test_everything_is_there_and_writing_goes_on(release: str, boot: str) -> None:
+@pytest.mark.parametrize("release", LATER)
+def test_everything_is_there_and_writing_goes_on(release: str, tmp_path: Path) -> None:
     recorded = read(release, "data.json")
-    check(boot, recorded)
-    with blocking.Producer(boot, transactional_id="sums") as producer, producer.transaction() as transaction:
-        assert transaction.send("sums", b"more", partition=0).result().offset == recorded["topic sums latest"][0]
-    if release in SINCE_MIRRORS:
-        queue_contents.work_off(boot, is_restored=False)
-        mirror_contents.copy_more(boot)
-    if release in SINCE_TIERS:  # so `check` has read the tier
-        with blocking.Admin(boot) as admin:
+    with running(unpack(tmp_path, release)) as cluster, blocking.Admin(boot := cluster.bootstrap) as admin:
+        check(boot, recorded)
+        with blocking.Producer(boot, transactional_id="sums") as producer, producer.transaction() as transaction:
+            assert transaction.send("sums", b"more", partition=0).result().offset == recorded["topic sums latest"][0]
+        if release in SINCE_MIRRORS:
+            queue_contents.work_off(boot, is_restored=False)
+            mirror_contents.copy_more(boot)
+        if release in SINCE_TIERS:  # so `check` has read the tier
             assert min(tier_contents.local_starts(admin)) > recorded["topic tiered earliest"][0]
-
-
-@pytest.mark.long
-def test_every_setting_of_a_topic_is_taken(boot: str) -> None:
-    with blocking.Admin(boot) as admin:
         admin.create_topic("again", 1, 3, contents.TOPIC_SETTINGS)
         assert admin.describe_topic("again").config == admin.describe_topic("settings").config
+    shutil.rmtree(cluster.home)
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("release", LATER)
 def test_the_backup_is_restored_whole(
     release: str, request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, tmp_path: Path
 ) -> None:

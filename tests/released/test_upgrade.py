@@ -6,7 +6,7 @@ import json
 import os
 import sys
 import zlib
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 from types import SimpleNamespace
@@ -38,6 +38,8 @@ from tests.waiting import poll_until
 APPLICATION = str(Path(__file__).with_name("application.py"))
 LINE_BYTES = 1 << 28
 STOP_S = 90.0
+Work = Callable[[str], Awaitable[list[str]]]
+"""Sends a word to all applications, and gives their answers."""
 
 
 class Place(NamedTuple):
@@ -90,15 +92,18 @@ async def compare(cluster: DevCluster, topic: str, told: dict[str, Any]) -> None
     assert read == {(place.partition, offset): value for place, rows in found.items() for offset, value in rows}
 
 
-async def stop(cluster: DevCluster, admin: Admin, node_id: int) -> None:
-    """Stop the node as the documentation says."""
+async def stop(cluster: DevCluster, work: Work, node_id: int) -> None:
+    """Stop the node as the documentation says. It hands over its leaderships while applications are at full speed."""
     await healthy(cluster)
+    async with Admin(cluster.bootstrap) as admin:
 
-    async def may_stop() -> bool:
-        return not (await admin.check_downtime(node_id)).objections
+        async def may_stop() -> bool:
+            return not (await admin.check_downtime(node_id)).objections
 
-    await poll_until(may_stop)
+        await poll_until(may_stop)
+    await work("hurry")
     assert await asyncio.to_thread(cluster.stop, [node_id], STOP_S) == []
+    await work("more")
 
 
 async def start(cluster: DevCluster, node_id: int, program: Sequence[str]) -> None:
@@ -107,14 +112,14 @@ async def start(cluster: DevCluster, node_id: int, program: Sequence[str]) -> No
     await asyncio.to_thread(cluster.wait_serving)
 
 
-async def upgrade(cluster: DevCluster, admin: Admin, node_id: int) -> None:
-    await stop(cluster, admin, node_id)
+async def upgrade(cluster: DevCluster, work: Work, node_id: int) -> None:
+    await stop(cluster, work, node_id)
     await start(cluster, node_id, PENSTOCKD)
 
 
-async def go_back(cluster: DevCluster, admin: Admin, node_id: int, former: Sequence[str]) -> None:
+async def go_back(cluster: DevCluster, work: Work, node_id: int, former: Sequence[str]) -> None:
     """The former version refuses the migrated store, and copies everything to an empty disk."""
-    await stop(cluster, admin, node_id)
+    await stop(cluster, work, node_id)
     store = cluster.data_dir(node_id) / "store"
     before = await asyncio.to_thread(digests, store)
     with pytest.raises(DevClusterError, match=r"has format 6, .* up to \d; start it with the version that wrote"):
@@ -179,20 +184,20 @@ async def test_no_application_notices_an_upgrade_and_every_record_stays_in_its_p
 
             await work()
             for node_id in (1, 2):
-                await upgrade(cluster, admin, node_id)
+                await upgrade(cluster, work, node_id)
                 await work()
             await check_level_15(cluster, is_reached=release in SINCE_TIERS)
             if release in SINCE_MIRRORS:  # The former version reads the disk that today's has written.
                 await do_a_job(cluster)
-                await stop(cluster, admin, 2)
+                await stop(cluster, work, 2)
                 await start(cluster, 2, former)
             else:
                 await check_refusals(cluster)
-                await go_back(cluster, admin, 2, former)  # possible while one node has the former version
+                await go_back(cluster, work, 2, former)  # possible while one node has the former version
             await work()
             assert await has_uuid() == (release in SINCE_MIRRORS)
             for node_id in (2, 3):
-                await upgrade(cluster, admin, node_id)
+                await upgrade(cluster, work, node_id)
                 await work()
             await poll_until(has_uuid)
             await admin.set_quota({"producer_byte_rate": 1e9}, client_id="")
