@@ -2,9 +2,10 @@
 docs/replication-rules.md).
 
 The stamp of a batch stands for the id alone, so a duplicate batch may have other records than its original. With as
-many records, it is the same call: a caller that builds its request anew may put the time or its own name into the
-values. With more, the log has no offsets for the rest. With fewer, the offsets are true only if the records have the
-keys and values of the original's first ones, as far as these were not deleted. Only repeats get here.
+many records and the same keys, it is the same call: a caller that builds its request anew may put the time or its own
+name into the values. The keys matter because a call that has more records in all may still have as many for this
+partition. With fewer records, the values must be those of the original's first ones too. With more, the log has no
+offsets for the rest. Of records that were deleted, only the number is known. Only repeats get here.
 """
 
 from collections.abc import Iterator
@@ -36,8 +37,7 @@ async def check_repeat(
     if original is None:
         raise _not_now(partition)
     offset, end = original.base_offset, original.base_offset + len(records)
-    if end == original.last_offset + 1:
-        return
+    compared = slice(1 if end == original.last_offset + 1 else 2)  # the key, or the value too
     if end > original.last_offset + 1:
         raise _reused(partition, request, original, f"this call has {len(records)} for the partition")
     while (offset := max(offset, partition.log_start_offset)) < end:
@@ -50,8 +50,8 @@ async def check_repeat(
         if not batches:
             raise _not_now(partition)
         for at, content in _stored(batches[0]):
-            if offset <= at < end and content != _content(records[at - original.base_offset]):
-                raise _reused(partition, request, original, f"this call has fewer, and another one for offset {at}")
+            if offset <= at < end and content[compared] != _content(records[at - original.base_offset])[compared]:
+                raise _reused(partition, request, original, f"this call has another record for offset {at}")
         offset = batches[0].last_offset + 1
 
 

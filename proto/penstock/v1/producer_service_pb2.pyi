@@ -258,8 +258,8 @@ class PublishRequest(_message.Message):
     """
     request_id: _builtins.str
     """Makes the call safe to repeat: the same id within the node's window appends nothing a second time. A repeat with
-    more records for a partition is refused with INVALID_ARGUMENT, and so is one with fewer that are not the first
-    ones of the original.
+    more records or other keys for a partition is refused with INVALID_ARGUMENT, and so is one with fewer that are not
+    the first ones of the original.
     """
     expected_offset: _builtins.int
     """Append only if the log ends at this offset. Needs `partition`."""

@@ -82,6 +82,7 @@ def row(value, key=LEFT, **fields):
 A, B, C = row(b"a"), row(b""), row(b"c")
 OTHERS = {
     "more": [A, B, C, A],
+    "as many, with another key": [A, B, row(b"c", RIGHT)],
     "fewer, with another value": [A, C],
     "fewer, with another key": [A, row(b"", RIGHT)],
     "fewer, with no key": [A, row(b"", None)],
@@ -155,6 +156,12 @@ async def test_a_partition_that_the_first_call_did_not_write_takes_its_records()
     node = Node(2)
     await node.publish(A)
     assert await node.publish(A, row(b"r", RIGHT)) == [(0, 0, True), (1, 0, False)]
+
+
+async def test_a_longer_call_with_as_many_records_for_one_partition_is_refused():
+    node, also_left = Node(2), next(key for key in (b"x%d" % n for n in range(99)) if partition_of(key, 2) == 0)
+    await node.publish(A)
+    await node.refusal(row(b"r", RIGHT), row(b"never stored", also_left))
 
 
 async def test_the_refusal_is_definite_only_if_no_other_partition_has_appended():
