@@ -33,7 +33,9 @@ async def prune(
     owner = await repository.owner()
     if cluster is not None and owner is not None:
         repository.check_owner(owner, (await cluster.list_tiers()).cluster_uuid)
-    stored = await repository.objects()
+    # A manifest under another name is never deleted, so neither is what it needs.
+    spared = {path for copy in (await repository.copies()).values() for path in copy.objects}
+    stored = {path: one for path, one in (await repository.objects()).items() if path not in spared}
     manifests, damaged = await repository.manifests()
     if damaged:  # a damaged manifest does not say which objects its backup needs
         raise BackupError(f"{damaged[0].name}: {damaged[0].problem}. Delete this manifest first if the backup is lost")

@@ -7,6 +7,7 @@ A location may also hold other locations and other programs' objects. `names` an
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
@@ -16,6 +17,7 @@ from penstock.client.backup.backup_format import (
     FOLDER,
     METADATA,
     SEGMENTS,
+    SUFFIX,
     TIER,
     BackupManifest,
     BackupSegment,
@@ -74,6 +76,16 @@ class BackupRepository:
     async def names(self) -> list[str]:
         """Return the names of all backups, the oldest first."""
         return sorted(filter(None, map(backup_at, await self.store.list(FOLDER))))
+
+    async def copies(self) -> dict[str, BackupManifest]:
+        """Return the manifests that somebody has copied or renamed to another form of name, by that name."""
+        copies = {}
+        for path in sorted(await self.store.list(FOLDER)):
+            name = path.removeprefix(FOLDER).removesuffix(SUFFIX)
+            if path.endswith(SUFFIX) and "/" not in name and backup_at(path) is None:
+                with suppress(DamagedObjectError):  # it is another program's file
+                    copies[name] = await self.manifest(name)
+        return copies
 
     async def held(self) -> dict[str, str]:
         """Return the names of the backups that are never pruned, each with the path of its HELD object."""
@@ -142,9 +154,13 @@ class BackupRepository:
     async def find(self, name: str | None) -> BackupManifest:
         """Return a backup by its name, or by the beginning of it. Without a name, return the latest one."""
         names = await self.names()
+        matching = [known for known in names if known.startswith(name or "")]
+        if not matching:
+            copies = [copy for known, copy in (await self.copies()).items() if known.startswith(name or "")]
+            if copies:
+                return copies[-1]
         if not names:
             raise BackupError(f"{self.address} has no backup")
-        matching = [known for known in names if known.startswith(name or "")]
         if not matching:
             raise BackupError(f"{self.address} has no backup {name!r}; the latest is {names[-1]}")
         try:

@@ -265,7 +265,7 @@ def verify(settings: Settings, place: Place, *, name: Name = None) -> int:
         with ProgressBar(lambda: (read_bytes, f"{size_text(read_bytes)} read"), total):
             unreadable = await damaged_objects(repository, manifests, done)
         if unreadable:  # a service may have pruned some of the backups meanwhile
-            remaining = await repository.names()
+            remaining = {*await repository.names(), *(copy.name for copy in (await repository.copies()).values())}
             manifests = [manifest for manifest in manifests if manifest.name in remaining]
             needed = {path for manifest in manifests for path in manifest.objects}
             damaged += [one for one in unreadable if one.name in needed]

@@ -131,6 +131,14 @@ async def test_pruning_deletes_all_of_its_own_and_nothing_else(storage):
     assert await pruned(storage, location) == unneeded
 
 
+async def test_a_manifest_under_another_name_is_found_and_keeps_its_objects(storage):
+    location, unneeded = await filled(storage, "main")
+    await location.store.write(path_of("before-upgrade"), await location.store.read(path_of(OLD)))
+    assert await pruned(storage, location) == unneeded - {f"main/{FIRST.segment.path}"}
+    assert (await location.find("before-upgrade")).name == OLD
+    assert (await location.find(None)).name == NEW
+
+
 async def test_foreign_objects_are_neither_backups_nor_damage(storage):
     location, _ = await filled(storage, "main")
     own = await location.objects()

@@ -93,6 +93,15 @@ def test_only_the_clusters_own_certificates_are_deleted(make: Make, tmp_path: Pa
     assert files_in(tmp_path) == foreign
 
 
+def test_certificates_that_were_there_before_the_cluster_are_not_deleted(make: Make, tmp_path: Path) -> None:
+    security.prepare(tmp_path, "127.0.0.1", [7])
+    (tmp_path / security.FOLDER / security.KAFKA_SETTINGS).unlink()  # `certificates create` writes all others too
+    foreign = files_in(tmp_path)
+    security.prepare(tmp_path, "127.0.0.1", [1])
+    make(1).delete()
+    assert files_in(tmp_path) >= foreign
+
+
 def test_a_new_cluster_does_not_format_over_other_data(make: Make, tmp_path: Path) -> None:
     foreign = put_files(tmp_path, "node-2/data/store/data.mdb")
     with pytest.raises(DevClusterError, match="node-2/data is not empty"):
