@@ -26,7 +26,6 @@ from penstock.client.consumer.polling import RecordPoller
 from penstock.client.consumer.processing.core import ProcessingStatistics
 from penstock.client.consumer.processing.options import Handler, Parse, ProcessConfig
 from penstock.client.consumer.processing.policies import DeadLetter, End, Policy, Retry
-from penstock.client.consumer.processing.stops import other_threads
 from penstock.client.consumer.queue.core import AGAIN, DONE, GIVE_UP, UNTOUCHED
 from penstock.client.consumer.queue.reader import JobOrMany
 from penstock.client.consumer.runtime import ConsumerRuntime
@@ -388,7 +387,7 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
 
     def stop(self) -> None:
         """See penstock.client.Consumer.stop. Any thread may call it, handlers too."""
-        self.processor.stop(other_threads)
+        self.processor.stop()
 
     def statistics(self) -> ProcessingStatistics:
         """See penstock.client.Consumer.statistics. Any thread may call it."""

@@ -3,6 +3,7 @@
 A shell with job control gives a typed command a process group of its own, and puts that in the foreground. A script's
 commands stay in the script's group. But `set -m`, `sudo` and the init of a container make such groups too, so the
 parent must also be a shell that reads its commands from the terminal.
+A launcher such as `uv run` leads the group in the command's place, and its arguments end with the command's.
 
 The leader of a session has a terminal that was made for it alone, as by `kubectl exec -it` or `ssh -t`. Who has asked
 for that terminal cannot be seen from here. It counts as a person, since the questions guard against a loss.
@@ -25,10 +26,13 @@ def is_typed() -> bool:
     if os.name != "posix" or not (sys.stdin.isatty() and sys.stderr.isatty()):
         return False
     try:
-        is_job = os.tcgetpgrp(sys.stdin.fileno()) == os.getpid()
+        leader = os.tcgetpgrp(sys.stdin.fileno())
     except OSError:  # the input is not this process's own terminal
         return False
-    return is_job and (os.getsid(0) == os.getpid() or is_interactive(command_line(os.getppid())))
+    if leader != os.getpid():
+        arguments = sys.argv[1:]
+        return leader == os.getpgrp() and list(command_line(leader))[-len(arguments) :] == arguments
+    return os.getsid(0) == leader or is_interactive(command_line(os.getppid()))
 
 
 def is_interactive(arguments: Sequence[str]) -> bool:

@@ -6,7 +6,7 @@ A consumer has one run at a time, and closing the consumer ends it. The run itse
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple, TypeAlias
 
@@ -21,7 +21,7 @@ from penstock.client.consumer.processing.options import STOP, Handler, ProcessCo
 from penstock.client.consumer.processing.policies import DeadLetter, end_of
 from penstock.client.consumer.processing.queue_run import Decode, JobProcessingLoop
 from penstock.client.consumer.processing.run import ProcessingLoop, RecordSource
-from penstock.client.consumer.processing.stops import Callers, is_in_signal_handler, other_tasks
+from penstock.client.consumer.processing.stops import StopsBetweenRuns
 from penstock.client.consumer.queue.reader import QueueReader
 from penstock.client.consumer.runtime import ConsumerRuntime
 from penstock.client.errors import UnknownTopicError
@@ -74,10 +74,8 @@ class RecordProcessor:
         """`stop` was called, and no run has returned since. Any thread may set it."""
         self.calling_thread: object = None
         """The blocking consumer sets this to the thread that calls process()."""
-        self._caller: object = None
-        """The task or thread that has started the present run, or the last one. It is None before the first."""
-        self._stopped_callers: Collection[object] = ()
-        """The callers for whose run a `stop` between two runs counts. The module `stops` explains that."""
+        self._between: StopsBetweenRuns | None = None
+        """It is None before the first run has ended, and during a run."""
 
     @property
     def is_running(self) -> bool:
@@ -108,10 +106,11 @@ class RecordProcessor:
         else:
             make_calls = partial(self._make_invoker, handler, config, queue.config.queue)
             run = JobProcessingLoop(queue, config, make_calls, decode, dependencies.rng)
-        self._caller = self.calling_thread or asyncio.current_task()
+        caller, between, self._between = self.calling_thread or asyncio.current_task(), self._between, None
         if Former.FORGETS_STOP.applies:
-            self.forget_stop()
-        elif self._is_stopped():
+            self.must_stop = False
+        elif self.must_stop or (between is not None and between.count_for(caller)):
+            self.must_stop = True
             _LOG.info("process() ends at once, because stop() was called before it. %s", Former.FORGETS_STOP.hint)
         self._loop, self._run = asyncio.get_running_loop(), run
         try:
@@ -120,13 +119,13 @@ class RecordProcessor:
             self._stop()
             statistics = await run.run()
         except asyncio.CancelledError:
-            self.forget_stop()
+            self.must_stop = False
             raise
         else:  # after an error the request stays, because programs then call process() again
-            self.forget_stop()
+            self.must_stop = False
             return statistics
         finally:
-            self._stopped_callers = ()
+            self._between = StopsBetweenRuns(caller)
             self._last_statistics, self._run = run.statistics, None
             run.finished.set()
 
@@ -143,26 +142,19 @@ class RecordProcessor:
         self._topic_ids[topic] = known_id  # records may still be handled after the topic was deleted
         return known_id
 
-    def stop(self, other_callers: Callers = other_tasks) -> None:
+    def stop(self) -> None:
         """See Consumer.stop."""
-        is_between_runs = self._run is None and self._caller is not None
-        if is_between_runs and not is_in_signal_handler() and (others := other_callers()) is not None:
-            self._stopped_callers = {*self._stopped_callers, *others}
-        else:
+        if (between := self._between) is None or not between.take() or between is not self._between:
             self.must_stop = True
         if self._run is not None and self._loop is not None:
             call_on(self._loop, self._stop)
 
     def forget_stop(self) -> None:
         """Let no earlier `stop` count for the next run."""
-        self.must_stop, self._stopped_callers = False, ()
-
-    def _is_stopped(self) -> bool:
-        return self.must_stop or self._caller in self._stopped_callers
+        self.must_stop, self._between = False, None
 
     def _stop(self) -> None:
-        if self._run is not None and self._is_stopped():
-            self.must_stop = True
+        if self._run is not None and self.must_stop:
             self._run.stop()
 
     def check_ending(self) -> None:

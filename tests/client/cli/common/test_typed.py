@@ -19,6 +19,7 @@ with open("answers", "a") as answers:
 """
 """It does not import the package of the command line, which takes long."""
 TYPED = ["./probe {}", "./probe {} >/dev/null", "./probe {} | cat", "true && ./probe {}"]
+TYPED += ["timeout --foreground 60 ./probe {}"]  # a launcher, like `uv run`
 IN_SCRIPTS = [
     "echo ./probe {} >script; bash script",
     "echo ./probe {} >script; sh script",

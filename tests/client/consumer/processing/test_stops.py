@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import signal
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -68,27 +69,46 @@ def test_so_does_the_blocking_one(blocking_consumer):
         assert one_record(blocking_consumer).processed == 1
 
 
-@pytest.mark.parametrize("who", ["signal", "thread", "callback", "task"])
-async def test_a_stop_from_elsewhere_between_two_runs_ends_the_second(consumer, who):
+def test_so_it_does_in_each_thread_of_a_pool(blocking_consumer):
+    def batch():
+        try:
+            return one_record(blocking_consumer).processed
+        finally:
+            blocking_consumer.stop()
+
+    with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as other:
+        other.submit(int).result()
+        assert [pool.submit(batch).result() for pool in (one, other, one)] == [1, 1, 1]
+
+
+@pytest.mark.parametrize("start", [lambda run: run, asyncio.create_task], ids=["awaited", "in a task"])
+@pytest.mark.parametrize("who", ["signal", "thread", "callback", "task", "older task"])
+async def test_a_stop_from_elsewhere_between_two_runs_ends_the_second(consumer, who, start):
     async def watch():
+        await signalled.wait()
         consumer.stop()
 
-    await one_record(consumer)
+    signalled = asyncio.Event()
+    older = asyncio.create_task(watch()) if who == "older task" else None
+    await start(one_record(consumer))
+    signalled.set()
     if who == "callback":
         asyncio.get_running_loop().call_soon(consumer.stop)
         await asyncio.sleep(0)
-    elif who == "task":
-        await asyncio.create_task(watch())
+    elif who.endswith("task"):
+        await (older or asyncio.create_task(watch()))
     else:
         (by_signal if who == "signal" else by_thread)(consumer)
-    assert [(await one_record(consumer)).processed for _ in range(2)] == [0, 1]
+    assert [(await start(one_record(consumer))).processed for _ in range(2)] == [0, 1]
 
 
 @pytest.mark.parametrize("stop", [by_signal, by_thread])
 def test_so_it_does_for_the_blocking_consumer(blocking_consumer, stop):
     one_record(blocking_consumer)
     stop(blocking_consumer)
-    assert [one_record(blocking_consumer).processed for _ in range(2)] == [0, 1]
+    with ThreadPoolExecutor(1) as pool:
+        assert pool.submit(one_record, blocking_consumer).result().processed == 0
+    assert one_record(blocking_consumer).processed == 1
 
 
 async def test_a_stop_ends_a_second_run_whose_task_has_not_begun(consumer):
