@@ -35,6 +35,8 @@ FOLDER = Path(__file__).with_name("programs")
 SHARED = ("cases.py", "cases.sh", "jobs.py")
 COMMANDS = {"penstock": "penstock.client.cli", "penstockd": "penstock.node.main"}
 TIMEOUT_S = 300
+AT_ONCE = 4
+"""More programs overload the nodes of a busy machine, so that their calls time out."""
 
 
 class Program(NamedTuple):
@@ -104,8 +106,9 @@ def check(programs: Sequence[Program], cluster: DevCluster, folder: Path, code: 
         variables = {} if code else dict(pair.split("=") for pair in program.today.split())
         return failure_of(program, folder, environment | variables)
 
-    with ThreadPoolExecutor(len(programs)) as threads:
-        failures = list(threads.map(run, [each for each in programs if each.cluster == "shared"]))
+    with ThreadPoolExecutor(AT_ONCE) as threads:
+        # The workers, which wait longest, are last by name and begin first.
+        failures = list(threads.map(run, [each for each in reversed(programs) if each.cluster == "shared"]))
         failures += [run(each) for each in programs if each.cluster == "alone"]
         cluster.stop([3], TIMEOUT_S)
         failures += threads.map(run, [each for each in programs if each.cluster == "without node 3"])

@@ -62,11 +62,13 @@ async def eventually(ask, expected):
 
 
 def run(program):
-    """Run a program's coroutines `case_…` side by side. Each gets a name for its topics, groups and queues."""
+    """Run a program's coroutines `case_…`, two at a time. Each gets a name for its topics, groups and queues."""
+    turns = asyncio.Semaphore(2)
 
     async def passes(name, case):
         try:
-            await asyncio.wait_for(case(f"{os.getpid()}-{name}"), 2 * PATIENCE_S)
+            async with turns:
+                await asyncio.wait_for(case(f"{os.getpid()}-{name}"), 2 * PATIENCE_S)
         except Exception:  # noqa: BLE001  the other cases go on
             print(f"FAILED {name}\n{traceback.format_exc()}", flush=True)
             return False
