@@ -36,6 +36,14 @@ def is_asynchronous(handler: Handler) -> bool:
     return inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(call)
 
 
+async def result_of(future: Future[object]) -> object:
+    """Wait for a plain handler, and for what it has asked of the event loop, such as settling its job."""
+    waiter = asyncio.wrap_future(future)
+    if waiter.done():  # newer releases of Python pass a result on at once, ahead of the callbacks that wait in the loop
+        await asyncio.sleep(0)
+    return await waiter
+
+
 class HandlerInvoker:
     """The caller of the application's `parse` and handler for each record. Made and used on the event loop."""
 
@@ -59,7 +67,7 @@ class HandlerInvoker:
         self._pool = None if self.is_async else pool(concurrency, "penstock-handler")
 
     async def call(
-        self, record: Record, on_awaitable: Callable[[], bool] = lambda: True, wait: ThreadWait = asyncio.wrap_future
+        self, record: Record, on_awaitable: Callable[[], bool] = lambda: True, wait: ThreadWait = result_of
     ) -> None:
         """Call the handler for this record. Raises its exceptions, and UnparsableError if `parse` has raised.
 
@@ -121,7 +129,7 @@ class TracingHandlerInvoker(HandlerInvoker):
         self._group = group
 
     async def call(
-        self, record: Record, on_awaitable: Callable[[], bool] = lambda: True, wait: ThreadWait = asyncio.wrap_future
+        self, record: Record, on_awaitable: Callable[[], bool] = lambda: True, wait: ThreadWait = result_of
     ) -> None:
         """See HandlerInvoker."""
         with self._tracing.processing(record, self._group):

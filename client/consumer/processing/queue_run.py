@@ -33,7 +33,7 @@ from typing import TypeAlias
 
 from penstock.client.checks import between, invalid
 from penstock.client.compat import Former
-from penstock.client.consumer.processing.calls import HandlerInvoker, UnwantedError
+from penstock.client.consumer.processing.calls import HandlerInvoker, UnwantedError, result_of
 from penstock.client.consumer.processing.core import ProcessingCounters, ProcessingStatistics
 from penstock.client.consumer.processing.failures import failure_of, report_skipped, stopped_at
 from penstock.client.consumer.processing.options import CLEANUP_MS, MAX_TIMEOUT_MS, STOP, ProcessConfig
@@ -359,7 +359,7 @@ class JobProcessingLoop:
             thread = future
             while True:
                 try:
-                    return await asyncio.wrap_future(future)
+                    return await result_of(future)
                 except asyncio.CancelledError:
                     if handling.is_abandoned or future.cancelled() or not handling.task.cancelling():
                         raise
