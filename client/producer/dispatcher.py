@@ -406,9 +406,11 @@ class BatchDispatcher:
 
     def begin_route(self, known: CachedTopicMetadata) -> TopicPartitioner:
         """See MetadataWaitQueueOwner."""
-        route = self._known[known.name] = TopicPartitioner(
-            known.topic_id, known.name, self._accumulator, self._session.rng
-        )
+        route = self._known.get(known.name)
+        # A route that was begun and never opened may have sent records. New lanes would repeat its sequence numbers.
+        if route is None or route.topic_id != known.topic_id:
+            route = TopicPartitioner(known.topic_id, known.name, self._accumulator, self._session.rng)
+            self._known[known.name] = route
         self._lead(route, known.partitions)
         return route
 

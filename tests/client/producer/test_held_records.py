@@ -34,3 +34,25 @@ async def test_a_held_record_fails_at_its_delivery_timeout(cluster, monkeypatch,
             with pytest.raises(RequestTimeoutError, match="not sent within the delivery timeout"):
                 await asyncio.wait_for(delivery, 30.0)
         assert producer._dispatcher.held.bytes_held == 0
+
+
+async def test_records_after_one_that_failed_while_it_was_held_are_no_duplicates(cluster, monkeypatch):
+    cluster.create("orders")
+    put = BatchDispatcher.put
+
+    def no_memory_for_large(dispatcher, route, record, deadline_ms):
+        (no_memory if b"large" in record else put)(dispatcher, route, record, deadline_ms)
+
+    monkeypatch.setattr(BatchDispatcher, "wait_for_memory", never)
+    monkeypatch.setattr(BatchDispatcher, "put", no_memory_for_large)
+    async with Producer(cluster.bootstrap(), delivery_timeout_ms=60_000) as producer:
+        held = producer._dispatcher.held
+        first = await producer.send("orders", b"first", partition=0)
+        held._timeout_ms = TIMEOUT_MS
+        large = await producer.send("orders", b"large", partition=0)
+        held._timeout_ms = 60_000
+        assert (await first).offset == 0
+        held._set_timer("orders")
+        with pytest.raises(RequestTimeoutError):
+            await large
+        assert (await producer.send_and_wait("orders", b"next", partition=0)).offset == 1
