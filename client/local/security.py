@@ -25,8 +25,6 @@ from penstock.client.security.credentials import credentials_from
 FOLDER = "certificates"
 KAFKA_SETTINGS = "kafka.properties"
 """The settings file for Kafka's command line tools, which want a certificate and its key in one file."""
-ADOPTED = "adopted"
-"""This file says that the folder had a CA before the cluster used it. Such a folder is never removed."""
 LIFETIME = timedelta(days=365)
 """The lifetime of the certificates. Each start of a node renews them."""
 AUTHORITY_LIFETIME = timedelta(days=3650)
@@ -43,8 +41,6 @@ def prepare(home: Path, host: str, node_ids: Iterable[int]) -> None:
     from penstock.client.certificates.pem import replace_file  # noqa: PLC0415  the same
 
     now, path = datetime.now(UTC).replace(microsecond=0), (home / FOLDER).absolute()
-    if any(path.glob("*.pem")) and not (path / KAFKA_SETTINGS).exists():
-        (path / ADOPTED).touch()
     folder = CertificateFolder(path, now, CertificateLifetimes(LIFETIME, AUTHORITY_LIFETIME))
     folder.add([NodeHostnames(node_id, (host,)) for node_id in node_ids], [ADMINISTRATOR])
     key_and_certificate = (path / f"{ADMINISTRATOR}-key.pem").read_bytes() + (
@@ -54,11 +50,21 @@ def prepare(home: Path, host: str, node_ids: Iterable[int]) -> None:
     replace_file(path / KAFKA_SETTINGS, _kafka_settings(path).encode(), 0o600)
 
 
+def has_other_certificates(home: Path) -> bool:
+    """Return whether the folder has certificates that `prepare` has not written, and would replace."""
+    return any((home / FOLDER).glob("*.pem")) and not _is_own(home / FOLDER)
+
+
+def _is_own(folder: Path) -> bool:
+    """`penstock certificates create` writes the same names for a real cluster, but no settings that name kafka.pem."""
+    settings = folder / KAFKA_SETTINGS
+    return settings.is_file() and f"{FOLDER}/kafka.pem".encode() in settings.read_bytes()
+
+
 def remove_certificates(home: Path) -> None:
     """Remove the files that `prepare` has written, and their folder unless it has others."""
     folder = home / FOLDER
-    # `penstock certificates create` writes the same names for a real cluster, but never this file.
-    if not (folder / KAFKA_SETTINGS).exists() or (folder / ADOPTED).exists():
+    if not _is_own(folder):
         return
     for path in list(folder.iterdir()):
         if _OWN_FILE.fullmatch(path.name):

@@ -95,9 +95,10 @@ def test_only_the_clusters_own_certificates_are_deleted(make: Make, tmp_path: Pa
 
 def test_certificates_that_were_there_before_the_cluster_are_not_deleted(make: Make, tmp_path: Path) -> None:
     security.prepare(tmp_path, "127.0.0.1", [7])
-    (tmp_path / security.FOLDER / security.KAFKA_SETTINGS).unlink()  # `certificates create` writes all others too
+    (tmp_path / security.FOLDER / security.KAFKA_SETTINGS).write_text("security.protocol=SSL\n")
     foreign = files_in(tmp_path)
-    security.prepare(tmp_path, "127.0.0.1", [1])
+    with pytest.raises(DevClusterError, match="has other certificates"):
+        DevCluster.create(tmp_path, replace(make_plan([1, 2]), secure=True))
     make(1).delete()
     assert files_in(tmp_path) >= foreign
 
