@@ -141,6 +141,7 @@ SEGMENTS = "segments/"
 METADATA = "metadata/"
 TIER = "tier/"
 """The folder of tiers. Versions without tiers do not look into it, so they never prune it."""
+NO_MANIFEST = "it is not the manifest of a backup"
 UNFINISHED = ".unfinished"
 """The suffix of files that are being written. One that an interruption left behind is an unused object."""
 _MANIFEST_PATH = re.compile(rf"{FOLDER}(\d{{4}}-\d\d-\d\dT\d\d-\d\d-\d\d\.\d{{3}}Z){re.escape(SUFFIX)}", re.ASCII)
@@ -272,7 +273,7 @@ def decode_manifest(path: str, data: bytes) -> BackupManifest:
             raise DamagedObjectError(path, "its checksum is wrong")
         return _manifest(backup)
     except (ValueError, KeyError, TypeError) as error:
-        raise DamagedObjectError(path, "it is not the manifest of a backup") from error
+        raise DamagedObjectError(path, NO_MANIFEST) from error
 
 
 def _text(backup: Any) -> str:

@@ -7,7 +7,6 @@ A location may also hold other locations and other programs' objects. `names` an
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
@@ -78,13 +77,20 @@ class BackupRepository:
         return sorted(filter(None, map(backup_at, await self.store.list(FOLDER))))
 
     async def copies(self) -> dict[str, BackupManifest]:
-        """Return the manifests that somebody has copied or renamed to another form of name, by that name."""
+        """Return the manifests that somebody has copied or renamed to another form of name, by that name.
+
+        Raises DamagedObjectError for one that is damaged or of a newer format.
+        """
         copies = {}
         for path in sorted(await self.store.list(FOLDER)):
             name = path.removeprefix(FOLDER).removesuffix(SUFFIX)
             if path.endswith(SUFFIX) and "/" not in name and backup_at(path) is None:
-                with suppress(DamagedObjectError):  # it is another program's file
+                try:
                     copies[name] = await self.manifest(name)
+                except DamagedObjectError as error:
+                    # Another program's file needs nothing of ours, and neither does one that was just deleted.
+                    if error.problem not in {backup_format.NO_MANIFEST, "it is missing"}:
+                        raise
         return copies
 
     async def held(self) -> dict[str, str]:

@@ -139,6 +139,15 @@ async def test_a_manifest_under_another_name_is_found_and_keeps_its_objects(stor
     assert (await location.find(None)).name == NEW
 
 
+async def test_nothing_is_pruned_beside_a_manifest_under_another_name_that_cannot_be_read(storage):
+    location, _ = await filled(storage, "main")
+    await location.store.write(path_of("keep"), b'{"format": 99}')
+    before = storage.names()
+    with pytest.raises(BackupError, match="its format is 99"):
+        await pruned(storage, location)
+    assert storage.names() == before
+
+
 async def test_foreign_objects_are_neither_backups_nor_damage(storage):
     location, _ = await filled(storage, "main")
     own = await location.objects()
