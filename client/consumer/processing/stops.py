@@ -12,6 +12,8 @@ import threading
 from collections.abc import Collection
 
 Callers = Collection[object]
+WAKING_TURNS = 10
+"""Within so many turns of the event loop, the end of a run has woken the tasks that wait for it."""
 
 
 class StopsBetweenRuns:
@@ -24,6 +26,15 @@ class StopsBetweenRuns:
         self._older = self._alive()
         self._stops: dict[object, Callers] = {}
         """Those who have stopped, each with the callers that were alive then."""
+        self._parents_may_wake = True
+        """A task that stops later was woken by something else, such as a signal."""
+        if not self._has_threads:
+            self._count_turns(WAKING_TURNS)
+
+    def _count_turns(self, left: int) -> None:
+        self._parents_may_wake = left > 0
+        if left:
+            asyncio.get_running_loop().call_soon(self._count_turns, left - 1)
 
     def take(self) -> bool:
         """Note a stop that is being made. Return False if it is certainly no clean-up, and so counts for any run."""
@@ -32,6 +43,8 @@ class StopsBetweenRuns:
         except RuntimeError:  # this thread has no event loop
             return False
         if present not in self._older or _is_in_signal_handler():
+            return False
+        if not (present is self._last or self._parents_may_wake):
             return False
         self._stops[present] = self._alive()
         return True

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from penstock.client import Consumer, HandlerError, Producer, blocking
+from penstock.client.consumer.processing.stops import WAKING_TURNS
 
 
 @pytest.fixture
@@ -109,6 +110,24 @@ def test_so_it_does_for_the_blocking_consumer(blocking_consumer, stop):
     with ThreadPoolExecutor(1) as pool:
         assert pool.submit(one_record, blocking_consumer).result().processed == 0
     assert one_record(blocking_consumer).processed == 1
+
+
+async def test_a_task_that_stops_in_a_pause_and_waits_for_the_worker_is_not_taken_for_a_parent(consumer):
+    paused, stopped = asyncio.Event(), asyncio.Event()
+
+    async def work():
+        await asyncio.create_task(one_record(consumer))
+        for _ in range(2 * WAKING_TURNS):
+            await asyncio.sleep(0)
+        paused.set()
+        await stopped.wait()
+        return await asyncio.create_task(one_record(consumer))
+
+    worker = asyncio.create_task(work())
+    await paused.wait()
+    consumer.stop()
+    stopped.set()
+    assert (await worker).processed == 0
 
 
 async def test_a_stop_ends_a_second_run_whose_task_has_not_begun(consumer):
