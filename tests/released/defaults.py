@@ -22,13 +22,19 @@ data_dir = "/data"
 listen = { client = "127.0.0.1:9092", peer = "127.0.0.1:9093" }
 voters = { 1 = "127.0.0.1:9093" }
 """
+RESOLVED = {
+    "admin.calls": ("TIMEOUT_MS",),
+    "consumer.options": ("REQUEST_TIMEOUT_MS", "POLL_RECORDS"),
+    "producer.options": ("DELIVERY_TIMEOUT_MS",),
+}
+"""The constants that arguments get whose default is None, by the client's modules."""
 
 
 def defaults() -> dict[str, str]:
     """Give each default as text. An object that is not plain data counts by its class."""
     with tempfile.TemporaryDirectory() as folder:
         (file := Path(folder, "node.toml")).write_text(LEAST_SETTINGS)
-        found = [*_of_arguments(), *_of_flags(), *_of_settings("node", load(file))]
+        found = [*_of_arguments(), *_of_constants(), *_of_flags(), *_of_settings("node", load(file))]
     plain = type(None) | int | float | str | bytes | tuple | list
     return {name: repr(value) if isinstance(value, plain) else type(value).__name__ for name, value in found}
 
@@ -38,6 +44,12 @@ def _of_arguments() -> Iterator[tuple[str, Any]]:
         for name, parameter in inspect.signature(function).parameters.items():
             if parameter.default is not parameter.empty:
                 yield f"{path}({name})", parameter.default
+
+
+def _of_constants() -> Iterator[tuple[str, Any]]:
+    for module, names in RESOLVED.items():
+        for name in names:
+            yield f"{module}.{name}", getattr(import_module(f"penstock.client.{module}"), name)
 
 
 def _functions() -> Iterator[tuple[str, Any]]:
