@@ -3,7 +3,7 @@ PYTHON ?= python3
 VENV ?= .venv
 BIN := $(VENV)/bin
 
-.PHONY: help demo example test-quick test test-long suites fuzz chaos bench simulate replay shrink fresh keep mutants model check format proto proto-check blocking docs reference record-release lock test-sanitized test-pythons test-newest test-lowest clean
+.PHONY: help demo example test-quick test test-long test-nightly test-subject test-properties suites fuzz chaos bench simulate replay shrink fresh keep mutants model check format proto proto-check blocking docs reference record-release lock test-sanitized test-pythons test-newest test-lowest clean
 .DEFAULT_GOAL := help
 
 help: ## this list
@@ -82,7 +82,7 @@ example: $(VENV)/.installed-node ## kill a stream processor at random while it c
 # One process more than two cores: much of a test is waiting for disks, connections and timeouts.
 # The long tests have a fourth, which takes the time that these leave (tests/scheduling.py).
 TEST_JOBS_DEFAULT := 3
-test-long: TEST_JOBS_DEFAULT := 4
+test-long test-nightly test-subject: TEST_JOBS_DEFAULT := 4
 PYTEST = $(KEEP_BYTECODE) PYTHONPYCACHEPREFIX=$(abspath $(VENV))/bytecode \
 	$(BIN)/python -m pytest --numprocesses $(or $(TEST_JOBS),$(TEST_JOBS_DEFAULT)) --dist loadfile --no-loadscope-reorder
 
@@ -92,8 +92,17 @@ test-quick: $(VENV)/.installed-test ## less than a minute: the core of each laye
 test: $(VENV)/.installed-test $(TOXIPROXY) ## a few minutes: a first proof of each part, with real nodes: TEST_JOBS=N processes (3), PYTEST_ARGS='tests/storage -x'
 	@$(PYTEST) $(PYTEST_ARGS)
 
-test-long: $(VENV)/.installed-test $(TOXIPROXY) ## all other tests, up to an hour on two cores: simulated worlds, faults, other clients: TEST_JOBS=N (4), PYTEST_ARGS
+test-long: $(VENV)/.installed-test $(TOXIPROXY) ## the other tests of CI, below half an hour on two cores: simulated worlds, faults, other clients: TEST_JOBS=N (4), PYTEST_ARGS
 	@$(PYTEST) --long $(PYTEST_ARGS)
+
+test-nightly: $(VENV)/.installed-test $(TOXIPROXY) ## the tests that CI leaves out: searches for deliberate bugs, slow variants: TEST_JOBS=N (4), PYTEST_ARGS
+	@$(PYTEST) --nightly $(PYTEST_ARGS)
+
+test-subject: $(VENV)/.installed-test $(TOXIPROXY) ## all tests of one subject, below ten minutes: SUBJECT=backups (without it, the subjects are listed)
+	@$(PYTEST) --subject '$(SUBJECT)' $(PYTEST_ARGS)
+
+test-properties: $(VENV)/.installed-test ## all property tests, with examples that no run has had
+	@$(PYTEST) --properties --hypothesis-profile explore $(PYTEST_ARGS)
 
 suites: $(VENV)/.installed-test ## run other projects' Kafka clients, tools and applications: SUITES='franz-go kafka-tools share-consumers churn debezium flink quix-streams mirror-maker kafka-move second-site nearest tiers proxies chart h2spec grpc-interop' AIOKAFKA_CHECKOUT=folder CONFLUENT_KAFKA_CHECKOUT=folder
 	@$(BIN)/python -m tests.suites $(SUITES)
@@ -117,8 +126,8 @@ replay: $(VENV)/.installed-test ## run one simulated world again: SEED=N WORLD=n
 shrink: $(VENV)/.installed-test ## look for a smaller plan that fails alike: SEED=N WORLD=name, or PLAN=file; TO=file SECONDS=N
 	@$(RUNNER) shrink $(call option,seed,$(SEED)) $(call option,world,$(WORLD)) $(call option,plan,$(PLAN)) $(call option,to,$(TO)) $(call option,seconds,$(SECONDS))
 
-fresh: $(VENV)/.installed-test ## run simulated worlds that nobody has run before: MINUTES=N (10) WORLD=name SEEDS=A:B JOBS=N SUMMARY=file
-	@$(RUNNER) fresh $(call option,minutes,$(MINUTES)) $(call option,world,$(WORLD)) $(call option,seeds,$(SEEDS)) $(call option,jobs,$(JOBS)) $(call option,summary,$(SUMMARY))
+fresh: $(VENV)/.installed-test ## run simulated worlds that nobody has run before: MINUTES=N (10; with 0, only CI's number of each kind) WORLD=name SEEDS=A:B JOBS=N
+	@$(RUNNER) fresh $(call option,minutes,$(MINUTES)) $(call option,world,$(WORLD)) $(call option,seeds,$(SEEDS)) $(call option,jobs,$(JOBS))
 
 keep: $(VENV)/.installed-test ## keep a simulated world that failed as a test: NAME=what-it-is SHOWS='what was wrong' PLAN=file, or SEED=N WORLD=name
 	@$(RUNNER) keep --name '$(NAME)' --shows '$(SHOWS)' $(call option,seed,$(SEED)) $(call option,world,$(WORLD)) $(call option,plan,$(PLAN))

@@ -67,7 +67,7 @@ class Scenario:
     tail_s: float = 20.0
     """How long the load continues after the last fault is healed, so that recovery can be measured."""
     quick: bool = False
-    """Part of `make test-long`."""
+    """Whether the tests run it."""
     kafka: bool = False
     """Whether it has Kafka's clients."""
     direct: bool = False

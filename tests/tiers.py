@@ -1,15 +1,20 @@
-"""Which tests `make test-quick`, `make test` and `make test-long` run. conftest.py applies it.
+"""The tier of each test: `make test`, `make test-long` or `make test-nightly`. tests/selection.py applies it.
 
-`make test` is a broad first proof. `make test-long` runs all other tests: those marked `long`, and those in LONG.
-`make test-quick` is a part of `make test`.
+`make test` is a broad first proof, and `make test-quick` a part of it. `make test-long` runs the tests that are marked
+`long` or in LONG. Continuous integration runs both. `make test-nightly` runs those marked `nightly` or in NIGHTLY.
 
 An entry is a folder (with `/`), a file, a test, or one case of a test, below `tests/`.
 """
 
+from collections.abc import Collection
+
+TIERS = ("first", "long", "nightly")
+
+KILLED_LEADER = "cluster/replication/test_acknowledged_survives.py::test_kill_9_during_produce[leader]"
 PARTS = {
     "metadata in Raft": ("raft/test_cluster.py::test_a_new_leader_takes_over_and_the_old_one_comes_back",),
     "logs in LMDB": ("storage/test_writer.py", "storage/test_crash.py"),
-    "replication": ("cluster/replication/test_acknowledged_survives.py", "cluster/replication/test_lost_and_paused.py"),
+    "replication": (KILLED_LEADER,),
     "chaos with Toxiproxy": ("chaos/test_scenarios.py::test_valid[quick-cuts]",),
     "simulated clusters": ("simulation/test_busy.py", "simulation/test_consensus.py::test_worlds[0]"),
     "gRPC clients": ("client/producer/test_producer.py", "client/consumer/test_consumer.py"),
@@ -26,18 +31,20 @@ PARTS = {
     ),
     "retention": ("cluster/storage/test_dropping.py::test_retention_changes_on_a_live_topic_and_followers_follow",),
     "compaction": ("cluster/storage/test_compacted_replicas.py",),
-    "schemas": ("cluster/topics/test_client_schemas.py", "schemas/test_registry.py"),
+    "schemas": ("cluster/topics/test_client_schemas.py",),
     "Kafka's protocol": (
         "kafka/clients/test_python_clients.py::test_what_one_writes_all_read[confluent]",
         "kafka/clients/test_python_clients.py::test_what_one_writes_all_read[aiokafka]",
         "kafka/clients/test_python_clients.py::test_what_one_writes_all_read[kafka-python]",
         "kafka/clients/test_python_clients.py::test_what_one_writes_all_read[penstock]",
-        "kafka/clients/test_transactions.py::test_aiokafka_commits_transactions",
-        "kafka/groups/test_members.py::test_commits_are_the_same_for_clients_of_both_kinds",
-        "kafka/shares/test_confluent.py",
     ),
-    "access control": ("access/test_calls.py", "cluster/network/test_tls.py::test_all_kinds_of_clients"),
-    "backups, and data of releases": ("released/test_contents.py::test_the_backup_is_restored_whole[3dee5da]",),
+    "queues": ("kafka/shares/test_confluent.py",),
+    "mirrors": ("client/mirror/test_partition.py",),
+    "access control": ("access/test_calls.py",),
+    "backups, and what releases offered": (
+        "released/test_contents.py::test_the_backup_is_restored_whole[3dee5da]",
+        "released/test_offered.py",
+    ),
 }
 """What proves each part of Penstock in `make test`. These run there even if they are marked or in LONG."""
 
@@ -45,30 +52,7 @@ LONG = (
     # Real nodes and other programs: PARTS has some of each kind.
     "access/",
     "benchmarks/",
-    "chaos/test_cli.py",
-    "chaos/test_clock.py",
-    "chaos/test_disks.py",
-    "chaos/test_external.py",
-    "chaos/test_link_faults.py",
-    "chaos/test_membership_faults.py",
-    "chaos/test_process_faults.py",
-    "chaos/test_report.py",
-    "chaos/test_shims.py",
-    "chaos/test_toxiproxy.py",
-    "chaos/workload/",
-    "client/bench/test_producer_pool.py",
-    "client/cli/tools/test_bench.py",
-    "client/cli/test_commands.py",
-    "client/cli/nodes/test_compact_store.py",
-    "client/cli/tools/test_debug.py",
-    "client/cli/tools/test_dev.py",
-    "client/cli/test_nouns.py",
-    "client/cli/test_tls.py",
-    "client/cli/topics/test_trim.py",
     "client/local/test_cluster.py",
-    "client/mirror/kafka/test_failures.py",
-    "client/mirror/kafka/test_refusals.py",
-    "client/mirror/kafka/test_source.py",
     "client/tables/test_command.py",
     "client/tables/test_lake.py",
     "client/tables/test_reading.py",
@@ -90,17 +74,12 @@ LONG = (
     "raft/test_namesakes.py",
     "testing/test_broker.py",
     # They wait for real timeouts.
-    "client/network/test_refused.py",
     "client/producer/test_closing.py",
     "client/security/test_refused_users.py",
     "node/network/loop_grpc/test_contract.py",
     "node/network/loop_grpc/test_server.py",
     "simulation/kernel/test_rpc_contract.py",
     # Many worlds, mutants, random or large inputs.
-    "chaos/checker/test_liveness.py",
-    "chaos/checker/test_random.py",
-    "chaos/test_nemesis.py",
-    "chaos/test_plan.py",
     "client/backup/test_formats.py",
     "client/consumer/test_fetched.py",
     "client/keys/test_counting.py",
@@ -114,16 +93,11 @@ LONG = (
     "node/listeners/kafka/groups/test_remaking.py",
     "node/listeners/kafka/groups/test_world.py",
     "node/listeners/kafka/test_messages.py",
-    "node/partitions/repair/test_copier.py::test_a_mutant_of_rule_74_brings_a_deleted_key_back",
-    "node/partitions/repair/test_copier.py::test_no_deleted_key_comes_back_and_no_other_is_lost",
-    "node/partitions/repair/test_sources.py",
     "node/partitions/replication/test_full.py",
     "node/partitions/replication/test_moving.py",
     "node/partitions/replication/test_reassigning.py",
     "node/partitions/replication/test_world.py",
     "node/partitions/test_world.py",
-    "node/schemas/json/test_validity.py",
-    "node/schemas/protobuf/test_compatible_data.py",
     "node/schemas/test_guards.py",
     "node/services/test_refused_requests.py",
     "protocol/test_headers.py",
@@ -161,30 +135,139 @@ LONG = (
     "storage/test_disk_space_state.py",
     "storage/test_times.py",
     "storage/test_usual_appends.py",
+    # Quick one by one, but too many for the four minutes of `make test`.
+    "chaos/",
+    "client/admin/test_balance_plans.py",
+    "client/backup/test_s3_faults.py",
+    "client/bench/",
+    "client/cli/",
+    "client/mirror/",
+    "client/network/",
+    "client/schemas/test_avro.py",
+    "client/test_exits.py",
+    "client/test_hosts.py",
+    "client/test_log_handlers.py",
+    "client/test_start.py",
+    "docs/",
+    "node/cluster/test_links.py",
+    "node/cluster/test_machines.py",
+    "node/partitions/repair/",
+    "node/partitions/tier/",
+    "node/recovery/",
+    "node/schemas/avro/",
+    "node/schemas/json/",
+    "node/schemas/protobuf/",
+    "released/",
+    "schemas/",
+    "simulation/test_queue_operations.py",
+    "simulation/test_queues.py",
+    "simulation/test_store.py",
+    "storage/test_checkpoints.py",
+    "storage/test_model.py",
+    "suites/",
+    "systems/",
+    "test_mutation.py",
 )
 """Left to `make test-long`, although not marked: each is quick enough for whoever names its file."""
 
-SEARCHES = (
+NIGHTLY = (
+    # They test the chaos suite and the benchmarks, not the product. Continuous integration has their cores.
+    "benchmarks/test_aging.py",
+    "benchmarks/test_dropping.py",
+    "benchmarks/test_go_harness.py",
+    "benchmarks/test_metadata_steps.py",
+    "benchmarks/test_mirror.py",
+    "benchmarks/test_peer_jetstream.py",
+    "benchmarks/test_peer_kafka.py",
+    "benchmarks/test_programs.py",
+    "benchmarks/test_queues.py",
+    "benchmarks/test_soak.py",
+    "benchmarks/test_suite.py",
+    "chaos/test_cli.py::test_a_history_that_lost_a_record_is_invalid",
+    "chaos/test_cli.py::test_a_run_and_what_it_leaves",
+    "chaos/test_cli.py::test_an_interrupt_ends_everything_that_was_begun",
+    "chaos/test_cli.py::test_somebody_elses_cluster",
+    "chaos/test_disk_faults.py",
+    "chaos/test_link_faults.py",
+    "chaos/test_membership_faults.py",
     "chaos/test_mutants.py",
-    "simulation/cluster/test_client_mutants.py",
-    "simulation/test_copying.py::test_a_deliberate_bug_is_caught",
-    "simulation/test_frail_and_addresses.py::test_a_deliberate_bug_is_caught",
-    "simulation/test_outcomes.py::test_a_deliberate_bug_is_caught",
-    "simulation/test_publishing.py::test_a_deliberate_bug_is_found",
-    "simulation/test_queues.py::test_a_deliberate_bug_is_caught",
-    "simulation/test_runner.py",
-    "simulation/test_tiering.py::test_a_deliberate_bug_is_caught",
-    "simulation/test_transactions.py::test_every_mutant_is_caught",
+    "chaos/test_narrow_links.py",
+    "chaos/test_nemesis.py::test_real_nodes_run_when_a_cancelled_run_has_ended",
+    "chaos/test_process_faults.py",
+    "chaos/workload/test_crews.py",
+    "chaos/workload/test_dropping.py",
+    "chaos/workload/test_observers.py",
+    "chaos/workload/test_reading.py",
+    "chaos/workload/test_transactions.py",
+    "chaos/workload/test_workload.py",
+    "model/",
+    "suites/second_site/test_suite.py",
+    # Scenarios whose faults other tests play on real nodes too.
+    "chaos/test_scenarios.py::test_valid[quick-addresses]",
+    "chaos/test_scenarios.py::test_valid[quick-changes]",
+    "chaos/test_scenarios.py::test_valid[quick-clocks]",
+    "chaos/test_scenarios.py::test_valid[quick-control]",
+    "chaos/test_scenarios.py::test_valid[quick-damage]",
+    "chaos/test_scenarios.py::test_valid[quick-disks]",
+    "chaos/test_scenarios.py::test_valid[quick-dropping]",
+    "chaos/test_scenarios.py::test_valid[quick-kills]",
+    "chaos/test_scenarios.py::test_valid[quick-links]",
+    "chaos/test_scenarios.py::test_valid[quick-membership]",
+    "chaos/test_scenarios.py::test_valid[quick-pauses]",
+    "chaos/test_scenarios.py::test_valid[quick-restarts]",
+    "chaos/test_scenarios.py::test_valid[quick-silence]",
+    # Programs in other languages, which are fetched and built first.
+    "deploy/test_example_clients.py",
+    "kafka/access/test_java.py",
+    "kafka/access/test_other_languages.py",
+    "kafka/access/test_tls.py::test_java",
+    "kafka/access/test_tools.py",
+    "kafka/clients/test_java_groups.py",
+    "kafka/clients/test_java_programs.py",
+    "kafka/clients/test_java_streams.py",
+    "kafka/clients/test_other_languages.py",
+    "kafka/clients/test_java.py::test_partitions_are_moved_as_in_kafka",
+    "kafka/clients/test_java.py::test_quotas_are_set_as_in_kafka",
+    "kafka/clients/test_java.py::test_tools_describe_and_change_topics",
+    "kafka/clients/test_java.py::test_transactions_are_listed_as_in_kafka",
+    # Long stories on real nodes. Shorter tests in continuous integration reach nearly all their lines.
+    "cluster/membership/test_changes_under_load.py",
+    "cluster/membership/test_moved_nodes.py",
+    "cluster/membership/test_observer.py",
+    "cluster/network/test_strangers.py::test_a_node_of_a_lost_cluster_does_not_get_into_the_one_that_was_made_anew",
+    "cluster/network/test_tls.py::test_certificates_are_renewed_and_a_node_is_killed_under_load",
+    "cluster/network/test_tls_change.py",
+    "cluster/queues/test_queue_bad_day.py",
+    "cluster/queues/test_queue_monitoring.py::test_a_write_that_loses_its_replicas_on_the_way_is_refused_like_a_later_one",
+    "cluster/storage/test_compaction.py",
+    "console/test_queue_pages.py",
+    "deploy/test_container.py::test_containers_restart_one_after_the_other_when_the_others_can_carry_on",
+    "deploy/test_demo.py::test_an_interrupted_demo_leaves_nothing",
+    "deploy/test_example.py::test_an_interrupted_example_leaves_nothing",
+    "deploy/test_stable_abi.py::test_what_the_newest_python_builds_runs_on_the_oldest_and_the_other_way",
+    # The larger or further cases of tests whose other cases stay.
+    "cluster/storage/test_full_disks.py::test_all_disks_full_refuse_writes_and_serve_reads[ext4]",
+    "cluster/storage/test_full_disks.py::test_one_full_disk_costs_a_replica_and_nothing_else[tmpfs]",
+    "cluster/storage/test_full_disks.py::test_retention_alone_brings_writing_back[tmpfs]",
+    "floods/test_grpc.py::test_callers_with_a_token",
+    "floods/test_grpc.py::test_callers_with_a_token_whose_floods_peak_early",
+    "node/coordinators/queue/test_state.py::test_rule_55_one_stuck_job_keeps_one_entry_and_a_short_log[1000000-4194304]",
+    "node/listeners/kafka/groups/test_model848.py::test_rule_46_no_partition_has_two_owners_or_waits_without_bound[2-1-Java]",
+    "node/listeners/kafka/groups/test_model848.py::test_rule_46_no_partition_has_two_owners_or_waits_without_bound[2-1-Librdkafka]",
+    "raft/metadata/test_state_properties.py::test_so_it_is_in_many_schedules",
+    "released/test_programs.py::test_the_programs_are_right_about_their_releases",
+    "released/test_upgrade.py::test_no_application_notices_an_upgrade_and_every_record_stays_in_its_place[3dee5da]",
+    "released/test_upgrade.py::test_no_application_notices_an_upgrade_and_every_record_stays_in_its_place[ae17428]",
+    "storage/test_model.py::test_store_is_what_the_model_says[200]",
 )
-"""Long tests of the tests: they run many worlds to find deliberate bugs, or try the runner of worlds. `--no-searches`
-leaves them out, as continuous integration does."""
+"""Left to `make test-nightly`, although not marked."""
 
 QUICK = (
     "client/consumer/test_consumer.py",
     "client/consumer/test_deduplication.py",
     "client/producer/test_accumulator.py",
     "client/test_cores.py",
-    "cluster/replication/test_acknowledged_survives.py",
+    KILLED_LEADER,
     "cluster/storage/test_compacted_replicas.py",
     "cluster/groups/test_group_process.py::test_an_example_of_the_guide_runs",
     "node/cluster/controller/test_core.py",
@@ -222,6 +305,7 @@ COMPUTING = (
     "simulation/test_damage.py",
     "simulation/test_finished_records.py",
     "simulation/test_frail_and_addresses.py",
+    "simulation/test_guarantee.py",
     "simulation/test_lasting.py",
     "simulation/test_outcomes.py",
     "simulation/test_publishing.py",
@@ -231,27 +315,12 @@ COMPUTING = (
     "simulation/test_queues.py",
     "simulation/test_regressions.py",
     "simulation/test_tiering.py",
+    "simulation/test_tolerances.py",
     "simulation/test_transactions.py",
     "simulation/test_voters.py",
     "storage/test_model.py",
 )
 """Long tests that only compute, and share no expensive fixture: they get the time that the others leave."""
-
-FIRST = (
-    "chaos/test_scenarios.py",
-    "chaos/test_disk_faults.py",
-    "chaos/test_mutants.py",
-    "cluster/storage/test_compaction.py",
-    "cluster/operations/test_documented_commands.py",
-    "floods/test_grpc.py",
-    "simulation/test_runner.py",
-    "storage/test_copying.py",
-    "storage/test_damage.py",
-    "suites/second_site/test_suite.py",
-)
-"""Files that take longest. They begin first, so that no process of a run is left alone with one at the end."""
-SECOND = ("benchmarks/", "chaos/", "client/cli/", "cluster/", "console/", "deploy/", "floods/", "kafka/", "released/")
-"""Folders whose files take longer than others: they start nodes and programs."""
 
 PROOFS = tuple(entry for entries in PARTS.values() for entry in entries)
 
@@ -265,11 +334,13 @@ def is_in(name: str, entries: tuple[str, ...]) -> bool:
     )
 
 
-def is_long(test: str, *, is_marked: bool) -> bool:
-    """Say whether `make test-long` runs a test. If not, `make test` does. PARTS overrides a mark only by name."""
+def tier_of(test: str, marks: Collection[str]) -> str:
+    """Return the tier of a test with these marks. PARTS overrides the mark `long` only if it names the test itself."""
+    if "nightly" in marks or is_in(test, NIGHTLY):
+        return "nightly"
     if is_in(test, PROOFS):
-        return is_marked and is_in(test.partition("::")[0], PROOFS)
-    return is_marked or is_in(test, LONG)
+        return "long" if "long" in marks and is_in(test.partition("::")[0], PROOFS) else "first"
+    return "long" if "long" in marks or is_in(test, LONG) else "first"
 
 
 def is_needed(file: str, *, quick: bool) -> bool:
@@ -279,8 +350,3 @@ def is_needed(file: str, *, quick: bool) -> bool:
 
 def _touches(file: str, entries: tuple[str, ...]) -> bool:
     return is_in(file, tuple(entry.partition("::")[0] for entry in entries))
-
-
-def turn(file: str) -> int:
-    """Return when a file begins. Files with the same turn keep their order."""
-    return 0 if is_in(file, FIRST) else 1 if is_in(file, SECOND) else 3 if is_in(file, COMPUTING) else 2

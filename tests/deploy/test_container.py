@@ -160,11 +160,14 @@ def test_the_dockerfile_is_well_made() -> None:
 
 def test_the_compose_file_is_well_made() -> None:
     docker, checker = shutil.which("docker"), shutil.which("compose-spec")  # the second is compose-go's own program
+    alone = shutil.which("docker-compose")
     file = str(DOCKER / "compose.yaml")
     if checker is not None:
         command = [checker, file]
     elif docker and not subprocess.run([docker, "compose", "version"], capture_output=True, check=False).returncode:
         command = [docker, "compose", "--file", file, "config", "--quiet"]
+    elif alone:
+        command = [alone, "--file", file, "config", "--quiet"]
     else:
         pytest.skip("neither docker compose nor compose-spec is installed")
     done = subprocess.run(command, capture_output=True, text=True, check=False)

@@ -67,7 +67,8 @@ class LoneNode:
             with urlopen(url, timeout=WAIT_S, context=context) as answer:
                 return int(answer.status)
         except HTTPError as error:
-            return error.code
+            with error:
+                return error.code
 
 
 @pytest.fixture

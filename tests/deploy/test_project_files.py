@@ -24,14 +24,14 @@ def run(*command: str | Path, **environment: str) -> subprocess.CompletedProcess
 
 @pytest.mark.skipif(shutil.which("make") is None, reason="make is not installed")
 @pytest.mark.parametrize(("seed", "code"), [(1, 0), (toy.SLOW, 1)])
-def test_the_nightly_run_fails_if_a_world_does(seed: int, code: int, tmp_path: Path) -> None:
+def test_the_nightly_run_fails_if_a_world_does(seed: int, code: int) -> None:
     nothing_is_installed = f"VENV={sys.prefix}", f"--assume-old={sys.prefix}/.installed-test"
     worlds = f"WORLD={toy.__name__}", f"SEEDS={seed}", "JOBS=1"
     left_out = "--assume-old=test-sanitized", "--assume-old=mutants"  # they take longer than all other tests
-    done = run(ROOT / ".ci" / "nightly", *nothing_is_installed, *left_out, *worlds, SUMMARY=str(tmp_path / "summary"))
+    done = run(ROOT / ".ci" / "nightly", "worlds", *nothing_is_installed, *left_out, *worlds)
     assert "test-sanitized" in done.stdout
     assert "mutants" in done.stdout
-    assert f"1 fresh worlds from seed {seed} on, {code} failed" in done.stdout, done.stderr
+    assert f"1 worlds from seed {seed} on, {code} failed" in done.stdout, done.stderr
     assert done.returncode == code
 
 

@@ -22,6 +22,7 @@ from tests.node.listeners.kafka.test_messages import values, written
 REQUESTS = [name for name in MESSAGES if name.endswith("Request")]
 
 
+@pytest.mark.hypothesis
 @pytest.mark.parametrize("name", REQUESTS)
 def test_each_message(name: str) -> None:
     schema, layouts, ours = load(SCHEMAS / f"{name}.json"), both_ways(name), committed(name)

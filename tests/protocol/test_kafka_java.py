@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.peers.kafka.jars import CACHE, java, kafka_version
+from benchmarks.peers.kafka.jars import fetch, java
 from benchmarks.system import UnavailableError
 from penstock.protocol.batch import NewRecord, ProducerStamp, build
 from penstock.protocol.compression import COMPRESSIONS
@@ -22,13 +22,10 @@ RECORDS = [
 ]
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_java_reads_what_we_write() -> None:
-    jars = CACHE / f"kafka-{kafka_version()}"
-    if not jars.is_dir():
-        pytest.skip(f"Kafka's jars are not in {jars}; the benchmarks download them")
     try:
-        command = [java(), "-cp", f"{jars}/*", str(SOURCE), "read"]
+        command = [java(), "-cp", f"{fetch()}/*", str(SOURCE), "read"]
     except UnavailableError as error:
         pytest.skip(str(error))
     payloads = [

@@ -51,6 +51,7 @@ class MigratingMachine(StoreMachine):
         assert not (self.path / LEGACY_FILE).exists()
 
 
+@pytest.mark.hypothesis
 @pytest.mark.long
 def test_a_migrated_store_is_what_the_model_says(monkeypatch: pytest.MonkeyPatch) -> None:
     use_small_limits(monkeypatch)

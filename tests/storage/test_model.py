@@ -741,6 +741,7 @@ def check_epochs(log: Log, model: ModelLog) -> None:
         assert epoch_at(log, first) == epoch_at(log, last) == epoch
 
 
+@pytest.mark.hypothesis
 @pytest.mark.parametrize("examples", [15, pytest.param(200, marks=pytest.mark.long)])
 def test_store_is_what_the_model_says(monkeypatch: pytest.MonkeyPatch, examples: int) -> None:
     use_small_limits(monkeypatch)

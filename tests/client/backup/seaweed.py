@@ -4,6 +4,7 @@ import json
 import shutil
 import signal
 import subprocess
+import urllib.error
 import urllib.request
 from contextlib import contextmanager, suppress
 
@@ -49,7 +50,10 @@ def _takes_objects(filer_port, endpoint):
         retry_config={"max_retries": 0},
     )
     with suppress(OSError):
-        direct.open(f"http://127.0.0.1:{filer_port}/buckets/{BUCKET}/", data=b"", timeout=5).close()
+        try:
+            direct.open(f"http://127.0.0.1:{filer_port}/buckets/{BUCKET}/", data=b"", timeout=5).close()
+        except urllib.error.HTTPError as refusal:
+            refusal.close()
     try:
         bucket.put("ready", b"ready")
     except Exception:  # noqa: BLE001  the library has no common class

@@ -30,7 +30,7 @@ from tests.node.cluster.metadata_cluster import MetadataCluster
 from tests.raft.metadata.metadata_world import World
 from tests.waiting import until
 
-PROPERTY = settings(max_examples=100, deadline=None, derandomize=True)
+PROPERTY = settings(max_examples=100, deadline=None)
 Replicas = tuple[int, ...]
 
 

@@ -80,7 +80,7 @@ def kafka(secure_kafka):
     return secure_kafka.client
 
 
-@pytest.fixture(params=["penstock", pytest.param("kafka", marks=pytest.mark.long)])
+@pytest.fixture(params=["penstock", pytest.param("kafka", marks=pytest.mark.nightly)])
 def client(request):
     """Each of the two."""
     return request.getfixturevalue(request.param)

@@ -18,7 +18,6 @@ from tests.client.mirror.reading import PATIENCE_S
 from tests.names import new_name
 from tests.waiting import until
 
-JARS = jars.CACHE / f"kafka-{jars.kafka_version()}"
 JVM = ("-Xmx300m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
 SMALL = {
     "offsets.topic.num.partitions": "2",
@@ -37,10 +36,9 @@ NOT_READY = {KafkaError.COORDINATOR_LOAD_IN_PROGRESS, KafkaError.COORDINATOR_NOT
 @contextmanager
 def kafka_cluster(folder, count, properties):
     """Run brokers with what `properties` adds for each. Yields them and their nodes."""
-    if not JARS.is_dir():
-        pytest.skip(f"Kafka's jars are not in {JARS}; the benchmarks download them")
     try:
         jars.java()
+        jars.fetch()
     except UnavailableError as error:
         pytest.skip(str(error))
     nodes = config.make_nodes(folder, free_ports(2 * count))

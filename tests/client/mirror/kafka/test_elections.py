@@ -8,7 +8,7 @@ from penstock.client.mirror.source import SourceFaultKind
 from tests.client.mirror.kafka.real import Client, described, eventually, kafka_cluster, opened
 from tests.client.mirror.reading import MIB, answer, at, inspected, read_to, values_of
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.nightly
 
 
 def properties(node, nodes):

@@ -26,7 +26,7 @@ from tests.client.mirror.reading import MIB, PATIENCE_S, after, answer, at, insp
 from tests.kafka.clients import programs
 from tests.names import new_name
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.nightly
 MODULES = {"PLAIN": "plain.Plain", "SCRAM-SHA-256": "scram.Scram", "SCRAM-SHA-512": "scram.Scram"}
 USER, PASSWORD = "a=b,c", "pä ss"
 

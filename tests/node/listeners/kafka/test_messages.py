@@ -71,6 +71,7 @@ def written(layouts, version: int, message) -> bytes:
     return b"".join(out.buffers())
 
 
+@pytest.mark.hypothesis
 @pytest.mark.parametrize("name", MESSAGES)
 def test_each_message_there_and_back(name):
     """Ours to kio and back: the same bytes, and the same message in them."""

@@ -13,7 +13,7 @@ from penstock.node.schemas.avro import AvroFormat
 from penstock.node.schemas.format import SchemaParseError
 from tests.node.schemas.avro.generated import change, named_types, value_of
 
-SETTINGS = {"derandomize": True, "deadline": None, "database": None}
+SETTINGS = {"deadline": None, "database": None}
 
 
 def parsed(change):

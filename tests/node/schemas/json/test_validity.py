@@ -14,7 +14,7 @@ from tests.node.schemas.json.generated import Drawing, change
 VALUES = [Drawing(Random(number)).value() for number in range(100)]
 
 
-@settings(derandomize=True, max_examples=200, deadline=None, database=None)
+@settings(max_examples=200, deadline=None, database=None)
 @given(st.randoms(use_true_random=True), st.booleans())
 def test_values_of_a_compatible_writer_are_valid(random, forward):
     formats = JsonSchemaFormat()

@@ -1,0 +1,178 @@
+"""Chooses the tests of a run, and their order.
+
+A run takes one tier (tiers.py), or all tiers for one subject (subjects.py). Where tests are selected, by path, -k, -m
+or --last-failed, and no tier is named, all of them run but the marked and the nightly ones. If only such are selected,
+they run too: no command silently runs nothing.
+"""
+
+import functools
+import os
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests import durations, scheduling, subjects, tiers
+from tests.systems import needs
+
+TESTS = Path(__file__).parent
+LONG_TIMEOUT_S = 900
+"""Of a long test without one of its own. A busy machine takes ten times as long as an idle one."""
+CHOICES = ("quick", "long", "nightly", "properties", "subject")
+"""The options of which a run takes one at most."""
+WHOLE_COLLECTION = pytest.StashKey[dict[str, str]]()
+"""The tier of every test that there is, if this run has imported all files."""
+
+
+def _shard(text: str) -> tuple[int, int]:
+    shard, _, count = text.partition("/")
+    if not (shard.isdecimal() and count.isdecimal() and 1 <= int(shard) <= int(count)):
+        raise pytest.UsageError(f"--shard takes K/N with K from 1 to N, such as 2/3, and not {text!r}")
+    return int(shard), int(count)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Add the options that choose tests."""
+    add = parser.getgroup("penstock").addoption
+    add("--quick", action="store_true", help="run only a few tests of each layer (make test-quick)")
+    add("--long", action="store_true", help="run the long tests, and only those (make test-long)")
+    add("--nightly", action="store_true", help="run the tests that CI leaves out, and only those (make test-nightly)")
+    add("--properties", action="store_true", help="run the property tests of all tiers (make test-properties)")
+    add("--subject", choices=subjects.SUBJECTS, help="run one subject's tests of all tiers (make test-subject)")
+    add("--shard", type=_shard, metavar="K/N", help="run only one of N parts that take about equally long")
+    add("--record-durations", action="store_true", help="write the durations of this tier into tests/durations.json")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Refuse options that contradict each other, and lower the priority of the process that only computes."""
+    chosen = [name for name in CHOICES if config.getoption(name)]
+    if len(chosen) > 1:
+        raise pytest.UsageError(f"use only one of --{' and --'.join(chosen)}")
+    worker = getattr(config, "workerinput", {}).get("workerid")
+    if config.option.record_durations and worker is None:
+        if set(chosen) - set(tiers.TIERS) or _has_filter(config) or any("::" in name for name in config.args):
+            raise pytest.UsageError("--record-durations needs whole files of one tier")
+        config.pluginmanager.register(durations.Recorder(_tier(config)))
+    if _is_long_run(config) and worker == scheduling.BACKGROUND:
+        os.nice(scheduling.NICENESS)
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> scheduling.LongScheduling | None:
+    """See tests.scheduling."""
+    is_by_file = config.option.dist == "loadfile"
+    return scheduling.LongScheduling(config, log) if is_by_file and _is_long_run(config) else None
+
+
+def pytest_report_header(config: pytest.Config) -> str:
+    """Say which tests run."""
+    if config.option.subject:
+        return f"tests: those of the subject {config.option.subject}"
+    if config.option.properties:
+        return "tests: only the property tests"
+    if chosen := [name for name in CHOICES if config.getoption(name)]:
+        return f"tests: only the {chosen[0]} ones"
+    if _is_selection(config):
+        return "tests: long and nightly ones are left out where others are selected (--long, --nightly)"
+    return "tests: a first proof of each part; `make test-long` and `make test-nightly` run the others"
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not import files of which no test will run."""
+    if not collection_path.match("test_*.py"):
+        return None
+    file = _file(collection_path)
+    if config.option.shard and file not in _files_of_shard(*config.option.shard, _tiers(config)):
+        return True
+    if _tiers(config) != ("first",) or _is_selection(config):
+        return None
+    return None if tiers.is_needed(file, quick=config.option.quick) else True
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Note the tier of each test, if all are collected."""
+    config = item.config
+    if config.option.long and config.option.shard in {None, (1, 1)} and not _names_paths(config):
+        marks = {mark.name for mark in item.iter_markers()}
+        config.stash.setdefault(WHOLE_COLLECTION, {})[_name(item)] = tiers.tier_of(_name(item), marks)
+
+
+@pytest.hookimpl(trylast=True)  # after -k and -m have made their choice
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Keep the tests that the options ask for. The slowest files begin, so that no process ends alone with one."""
+    is_selection = _is_selection(config)
+    chosen, left_out = [], []
+    for item in items:
+        name = _name(item)
+        marks = {mark.name for mark in item.iter_markers()}
+        tier = tiers.tier_of(name, marks)
+        if (tier != "first" or "long" in marks) and "timeout" not in marks:
+            item.add_marker(pytest.mark.timeout(LONG_TIMEOUT_S))
+        if why := needs.why_not_here(name):
+            item.add_marker(pytest.mark.skip(reason=why))
+        (chosen if _is_wanted(config.option, name, tier, marks, is_selection=is_selection) else left_out).append(item)
+    if not chosen and not any(map(config.getoption, CHOICES)):
+        chosen, left_out = left_out, chosen
+    slowest_first = durations.expected({_file(item.path) for item in chosen}, _tiers(config))
+    turns = {file: turn for turn, file in enumerate(slowest_first)}
+    items[:] = sorted(chosen, key=lambda item: turns[_file(item.path)])
+    config.hook.pytest_deselected(items=left_out)
+
+
+def _is_wanted(option: Any, test: str, tier: str, marks: set[str], *, is_selection: bool) -> bool:
+    if option.subject:
+        return option.subject in subjects.of(test, tier)
+    if option.properties:
+        return "hypothesis" in marks
+    if option.nightly:
+        return tier == "nightly"
+    if option.quick:
+        return tier == "first" and tiers.is_in(test, tiers.QUICK)
+    is_marked = "long" in marks
+    if option.long:
+        return tier == "long" or (tier == "first" and is_marked and is_selection)
+    return (tier != "nightly" and not is_marked) if is_selection else tier == "first"
+
+
+@functools.cache
+def _files_of_shard(shard: int, count: int, names: tuple[str, ...]) -> frozenset[str]:
+    """Whole files go into a shard, since the tests of a file may share a cluster."""
+    seconds = durations.expected(map(_file, TESTS.rglob("test_*.py")), names)
+    return frozenset(durations.shards(seconds, count)[shard - 1])
+
+
+def _tier(config: pytest.Config) -> str:
+    return "nightly" if config.option.nightly else "long" if config.option.long else "first"
+
+
+def _tiers(config: pytest.Config) -> tuple[str, ...]:
+    return tiers.TIERS if config.option.subject or config.option.properties else (_tier(config),)
+
+
+def _is_long_run(config: pytest.Config) -> bool:
+    return bool(config.option.long or config.option.nightly or config.option.subject)
+
+
+def _has_filter(config: pytest.Config) -> bool:
+    return any(config.getoption(name, None) for name in ("keyword", "markexpr", "lf"))
+
+
+def _is_selection(config: pytest.Config) -> bool:
+    """Say whether the command asks for certain tests."""
+    return _has_filter(config) or _names_paths(config)
+
+
+@functools.cache
+def _names_paths(config: pytest.Config) -> bool:
+    paths = {(config.invocation_params.dir / argument).resolve() for argument in config.args}
+    return not paths <= {TESTS.resolve(), TESTS.resolve().parent}
+
+
+def _name(item: pytest.Item) -> str:
+    return f"{_file(item.path)}::{item.nodeid.partition('::')[2]}"
+
+
+@functools.cache
+def _file(path: Path) -> str:
+    """Name a file as the entries of tests.tiers do."""
+    return path.relative_to(TESTS).as_posix() if path.is_relative_to(TESTS) else ""
