@@ -19,13 +19,15 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        os: [ubuntu-24.04, macos-15]
-        python: ["3.11"] # the oldest that is supported
+        os: [ubuntu-24.04]
+        python: ["3.11", "3.14"] # the oldest that is supported, and that of the image
+        part: [first, 1/3, 2/3, 3/3]
         include:
-          - os: ubuntu-24.04
-            python: "3.14" # that of the image
+          - os: macos-15
+            python: "3.11"
+            part: first
     runs-on: ${{ matrix.os }}
-    timeout-minutes: 90
+    timeout-minutes: 40
     steps:
       - uses: actions/checkout@v5
         with:
@@ -38,10 +40,23 @@ jobs:
         with:
           go-version: stable
           cache: false
-      - name: Allow user namespaces, for the chaos suite's machines and the browser's sandbox
+      - uses: mamba-org/setup-micromamba@v2 # installs the programs of .ci/tools
         if: runner.os == 'Linux'
-        run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
-      - run: .ci/run
+      - name: Run as root, which the tests with disks of their own need
+        if: runner.os == 'Linux'
+        run: sudo --preserve-env env "PATH=$PATH" .ci/run ${{ matrix.part }}
+      - if: runner.os != 'Linux'
+        run: .ci/run
+      - name: Keep the durations, and the plans of worlds that failed
+        if: always()
+        uses: actions/upload-artifact@v4
+        with:
+          name: reports-${{ strategy.job-index }}
+          path: |
+            build/reports/
+            .simulation/found/
+          include-hidden-files: true
+          if-no-files-found: ignore
 
   # The README's commands. `make check` would first compile protoc: the pinned grpcio-tools has no wheel for this Python.
   newest-python:

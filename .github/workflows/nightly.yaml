@@ -10,6 +10,25 @@ permissions:
   contents: read
 
 jobs:
+  tests:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 210
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the tests of upgrades take released versions from the history
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: actions/setup-go@v6
+        with:
+          go-version: stable
+          cache: false
+      - uses: mamba-org/setup-micromamba@v2 # installs the programs of .ci/tools
+      - name: Run as root, which the tests with disks of their own need
+        run: sudo --preserve-env env "PATH=$PATH" .ci/nightly tests
+
   fresh-worlds:
     runs-on: ubuntu-24.04
     timeout-minutes: 210
@@ -21,15 +40,13 @@ jobs:
         with:
           python-version: "3.11"
       - run: sudo apt-get update && sudo apt-get install --yes libnghttp2-14
-      - run: .ci/nightly
+      - run: .ci/nightly worlds
       - name: Keep the plans that failed, for `make replay` and `make keep`
         if: failure()
         uses: actions/upload-artifact@v4
         with:
           name: failed-worlds
-          path: |
-            .simulation/nightly.txt
-            .simulation/found/
+          path: .simulation/found/
           include-hidden-files: true
 
   mirrors:
