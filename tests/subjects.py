@@ -29,16 +29,18 @@ SUBJECTS = {
     "process": r"^(systems/|node/(parts/|process/|settings/|test_))",
     "docs": r"^docs/",
     "deploy": r"^deploy/",
-    "released": r"^released/",
-    "chaos": r"^chaos/test_scenarios\.py",
-    "chaos-faults": r"^chaos/test_\w*(faults|bad_blocks|narrow_links|nemesis|disks|shims|clock)\.py",
-    "chaos-suite": r"^chaos/(?!test_\w*(faults|bad_blocks|narrow_links|nemesis|disks|shims|clock|scenarios)\.py)",
+    "released": r"^released/(?!test_upgrade)",
+    "upgrades": r"^released/test_upgrade",
+    "chaos-processes": r"quick-(kills|pauses|restarts|control|dropping|clocks)|^chaos/test_(process|membership)_faults",
+    "chaos-links": r"quick-(cuts|links|addresses|silence|changes|membership)|^chaos/test_(link_faults|narrow_links)",
+    "chaos-disks": r"quick-(power|disks|damage)|^chaos/test_(disk_faults|bad_blocks)",
+    "chaos-suite": r"^chaos/(?!test_(\w+_faults|bad_blocks|narrow_links|scenarios)\.py)",
     "simulation": r"^simulation/",
     "benchmarks": r"^benchmarks/",
     "harness": r"^(test_|suites/)",
 }
 _PATTERNS = {name: re.compile(pattern) for name, pattern in SUBJECTS.items()}
-_SEARCH = re.compile(r"mutant|deliberate_bug")
+_SEARCH = re.compile(r"mutant|deliberate_bug|rule_taken_away")
 
 
 def is_search(test: str, tier: str) -> bool:

@@ -36,6 +36,7 @@ BESIDE_THE_LOOP = (
     "consumer/deduplication.py",
     "consumer/marks.py",
     "consumer/processing/daemon_pool.py",
+    "consumer/processing/stops.py",
     "bench/",
     "blocking/",
     "cli/",
