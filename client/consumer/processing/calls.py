@@ -37,7 +37,7 @@ def is_asynchronous(handler: Handler) -> bool:
 
 
 async def result_of(future: Future[object]) -> object:
-    """Wait for a plain handler, and for what it has asked of the event loop, such as settling its job."""
+    """Wait for a plain handler, and for what it has asked of the event loop, such as a stop."""
     waiter = asyncio.wrap_future(future)
     if waiter.done():  # newer releases of Python pass a result on at once, ahead of the callbacks that wait in the loop
         await asyncio.sleep(0)

@@ -13,6 +13,7 @@ import asyncio
 import contextlib
 import logging
 import socket
+from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Protocol, TypeAlias
@@ -102,6 +103,8 @@ class QueueReader:
         self.is_coordinator_old = False
         """It is older than 0.15: it sends neither of these settings, and ignores the delay of an untouched job."""
         self._ask_settings_ms = 0
+        self._by_hand: deque[tuple[list[Lease], Action, int, str]] = deque()
+        """The application's settlements that wait for the event loop. Any thread appends, and they come first."""
         self._session = session
         self._decoding = decoding
         self._timeout_ms = consumer.request_timeout_ms
@@ -145,6 +148,7 @@ class QueueReader:
 
     async def finish(self) -> None:
         """First half of closing: put back all jobs, and send the settlements."""
+        self._take_by_hand()
         self._is_closed = True
         self._notify()
         since_ms = self._coordinator.failing_since_ms
@@ -281,15 +285,24 @@ class QueueReader:
         if action == UNTOUCHED and reason:
             raise invalid("a job that goes back untouched has no reason")
         reason = reason and shortened(reason, limits.MAX_REASON_BYTES)
-        call_on(self._session.loop, partial(self._settle_all, self._leases_of(jobs), action, int(delay_ms), reason))
+        self._by_hand.append((self._leases_of(jobs), action, int(delay_ms), reason))
+        call_on(self._session.loop, self._take_by_hand)
 
-    def _settle_all(self, leases: Iterable[Lease], action: Action, delay_ms: int, reason: str) -> None:
-        now_ms = self.now_ms()
-        for lease in leases:
-            self.settle(lease, action, now_ms, delay_ms, reason)
+    def _take_by_hand(self) -> None:
+        """Make the settlements that wait. A task may go on after a thread's call before the event loop has turned."""
+        while self._by_hand:
+            leases, action, delay_ms, reason = self._by_hand.popleft()
+            now_ms = self.now_ms()
+            for lease in leases:
+                self._settle_one(lease, action, now_ms, delay_ms, reason)
 
     def settle(self, lease: Lease, action: Action, now_ms: int, delay_ms: int = 0, reason: str = "") -> None:
         """Settle a job in the background, unless it is settled. If its lease is lost, the next commit raises that."""
+        if self._by_hand:
+            self._take_by_hand()
+        self._settle_one(lease, action, now_ms, delay_ms, reason)
+
+    def _settle_one(self, lease: Lease, action: Action, now_ms: int, delay_ms: int, reason: str) -> None:
         if not lease.is_lost:
             self.core.settle(lease, action, now_ms, delay_ms, reason)
         elif not lease.is_settled:
@@ -309,6 +322,7 @@ class QueueReader:
 
     async def commit(self) -> None:
         """See Consumer.commit."""
+        self._take_by_hand()
         await self._flush(self._timeout_ms)
         lost, self._lost = self._lost, None
         if lost is not None:

@@ -385,7 +385,7 @@ async def test_schemas_and_records_that_do_not_fit(calm_cluster):
 
 
 @pytest.mark.parametrize("face", [Consumer, blocking.Consumer], ids=["asyncio", "blocking"])
-@pytest.mark.parametrize("kind", ["plain", "coroutine"])
+@pytest.mark.parametrize("kind", ["plain", "coroutine", "thread"])
 async def test_each_kind_of_handler_may_settle_and_stop(calm_cluster, face, kind):
     async with raw_queue(calm_cluster, letters=False) as queue:
         await queue.send(*numbers(3))
@@ -399,7 +399,13 @@ async def test_each_kind_of_handler_may_settle_and_stop(calm_cluster, face, kind
         async def coroutine(job):
             plain(job)
 
-        handler = plain if kind == "plain" else coroutine
+        async def in_thread(job):
+            """The loop does not turn in between, as with a quick `asyncio.to_thread` on newer Pythons."""
+            thread = threading.Thread(target=plain, args=(job,))
+            thread.start()
+            thread.join()
+
+        handler = {"plain": plain, "coroutine": coroutine, "thread": in_thread}[kind]
 
         async def work():
             async with consumer, asyncio.timeout(PATIENCE_S):

@@ -7,7 +7,7 @@ from penstock.client.consumer.processing.calls import HandlerInvoker
 
 
 async def test_what_a_handler_has_asked_of_the_loop_comes_before_its_end(monkeypatch):
-    """Otherwise a job whose handler has called `again` is done. The thread ends before anybody waits for it."""
+    """Otherwise the next job begins after a handler's `stop`. The thread ends before anybody waits for it."""
     submit = ThreadPoolExecutor.submit
     monkeypatch.setattr(ThreadPoolExecutor, "submit", lambda *arguments: wait([submit(*arguments)]).done.pop())
     loop, asked = asyncio.get_running_loop(), []
