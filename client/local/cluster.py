@@ -130,13 +130,11 @@ class DevCluster:
     def create(cls, home: Path, plan: ClusterPlan, program: Sequence[str] = PENSTOCKD) -> Self:
         """Create the folder of a new cluster; `start` formats the nodes.
 
-        Raises DevClusterError if a cluster exists, or if the new one would replace files.
+        Raises DevClusterError if a cluster exists, or if formatting would delete files.
         """
         home.mkdir(parents=True, exist_ok=True)
         if (home / "cluster.json").exists():
             raise DevClusterError(f"{home} already contains a cluster")
-        if plan.secure and security.has_other_certificates(home):
-            raise DevClusterError(f"{home / security.FOLDER} has other certificates; choose another folder")
         cluster = cls(home, plan, program)
         for node_id in cluster.node_ids:
             data_dir = cluster.data_dir(node_id)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import grpc
 
-from penstock.client.certificates.errors import check_installed
+from penstock.client.certificates.errors import CertificateError, check_installed
 from penstock.client.certificates.names import (
     CLIENT_AUTHORITY,
     NODE_AUTHORITY,
@@ -41,6 +41,8 @@ def prepare(home: Path, host: str, node_ids: Iterable[int]) -> None:
     from penstock.client.certificates.pem import replace_file  # noqa: PLC0415  the same
 
     now, path = datetime.now(UTC).replace(microsecond=0), (home / FOLDER).absolute()
+    if any(path.glob("*.pem")) and not _is_own(path):
+        raise CertificateError(f"{path} has other certificates; move them away, or choose another folder")
     folder = CertificateFolder(path, now, CertificateLifetimes(LIFETIME, AUTHORITY_LIFETIME))
     folder.add([NodeHostnames(node_id, (host,)) for node_id in node_ids], [ADMINISTRATOR])
     key_and_certificate = (path / f"{ADMINISTRATOR}-key.pem").read_bytes() + (
@@ -48,11 +50,6 @@ def prepare(home: Path, host: str, node_ids: Iterable[int]) -> None:
     ).read_bytes()
     replace_file(path / "kafka.pem", key_and_certificate, 0o600)
     replace_file(path / KAFKA_SETTINGS, _kafka_settings(path).encode(), 0o600)
-
-
-def has_other_certificates(home: Path) -> bool:
-    """Return whether the folder has certificates that `prepare` has not written, and would replace."""
-    return any((home / FOLDER).glob("*.pem")) and not _is_own(home / FOLDER)
 
 
 def _is_own(folder: Path) -> bool:

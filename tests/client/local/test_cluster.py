@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from penstock.client.certificates.errors import CertificateError
 from penstock.client.local import security
 from penstock.client.local.cluster import DetachedProcess, DevCluster, DevClusterError, DevNodeState, remove
 from penstock.client.local.plan import ClusterPlan, NodePlan, make_plan, node_config
@@ -97,8 +98,8 @@ def test_certificates_that_were_there_before_the_cluster_are_not_deleted(make: M
     security.prepare(tmp_path, "127.0.0.1", [7])
     (tmp_path / security.FOLDER / security.KAFKA_SETTINGS).write_text("security.protocol=SSL\n")
     foreign = files_in(tmp_path)
-    with pytest.raises(DevClusterError, match="has other certificates"):
-        DevCluster.create(tmp_path, replace(make_plan([1, 2]), secure=True))
+    with pytest.raises(CertificateError, match="has other certificates"):
+        security.prepare(tmp_path, "127.0.0.1", [1])
     make(1).delete()
     assert files_in(tmp_path) >= foreign
 
