@@ -16,7 +16,7 @@ from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import common_pb2 as common
 
-SUPPORTED_LEVEL = 18
+SUPPORTED_LEVEL = 19
 """Highest feature level that this version supports. A command with a new meaning needs a higher one."""
 
 REASSIGNMENT_LEVEL = 2
@@ -88,6 +88,9 @@ TIER_LEVEL = 17
 
 MULTIPLEXED_LEVEL = 18
 """Nodes that support this level take forwarded calls of Publish on a stream, whatever the level of their cluster."""
+
+LINEAGE_LEVEL = 19
+"""First feature level at which a topic remembers the topics that it continues."""
 
 _LEVELS = {
     "genesis": 0,

@@ -530,6 +530,16 @@ def history_18() -> World:
     return world
 
 
+def history_19() -> World:
+    """The level is refused until all nodes support it."""
+    world = World.with_nodes(3, level=18)
+    world.supported_level = 19
+    for node_id in (1, 2, 3):
+        world.register(node_id)
+        world.do(raise_feature_level=pb.RaiseFeatureLevel(feature_level=19))
+    return world
+
+
 def _change_tiers(world: World) -> None:
     """Stale changes, which all have sequence 9, are refused. The other change of the same command is applied."""
     _set_tiers(world, _tier_change(world, "t", 2), _tier_change(world, "t", 0, sequence=1))
@@ -591,6 +601,7 @@ HISTORIES = {
     16: history_16,
     17: history_17,
     18: history_18,
+    19: history_19,
 }
 
 
