@@ -3,6 +3,7 @@
 Each "entry" of a backup is a serialized metadata command. `raft.metadata.recreation` adapts it to the present metadata.
 """
 
+import asyncio
 from collections.abc import Iterable
 from typing import Protocol
 
@@ -13,7 +14,9 @@ from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.cluster.controller.shell import MAX_PRODUCER_IDS
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.recreation import fitted
+from penstock.raft.metadata.apply_cluster import MAX_BLOCK
+from penstock.raft.metadata.command import COUNTER_LEVEL, all_support
+from penstock.raft.metadata.recreation import fitted, refusals, with_one_counter
 from penstock.raft.metadata.view import MetadataCache
 
 ATTEMPTS = 20
@@ -39,6 +42,10 @@ class RestoreControllerClient(Protocol):
         """Return a block of unused producer ids."""
         ...
 
+    async def skip_producer_ids(self, at_least: int, timeout_s: float) -> None:
+        """Raise the count of producer ids to this number."""
+        ...
+
 
 class SchemaInUseError(Exception):
     """A schema version cannot be deleted, because another one refers to it."""
@@ -54,7 +61,11 @@ class MetadataRestorer:
     async def restore(self, entries: Iterable[bytes], timeout_s: float, *, validate_only: bool) -> list[str]:
         """Apply the entries in order, each within `timeout_s`. Return what was kept although it differs from them."""
         kept: list[str] = []
-        waiting = [_parsed(entry) for entry in entries]
+        waiting = with_one_counter([_parsed(entry) for entry in entries], self._view.image)
+        for refusal in refusals(waiting, self._view.image):
+            if refusal:
+                raise _refused(refusal)
+            await asyncio.sleep(0)  # a long request must not hold up the node
         while True:  # backups before version 0.12 may delete a schema before those that refer to it
             in_use = []
             for command in waiting:
@@ -82,8 +93,7 @@ class MetadataRestorer:
     async def _submit(self, command: metadata.MetadataCommand, timeout_s: float) -> bool:
         """Submit a command. Return False if it was not applied because it was made for outdated metadata."""
         if command.HasField("allocate_producer_ids"):
-            for left in range(command.allocate_producer_ids.count, 0, -MAX_PRODUCER_IDS):
-                await self._controller.allocate_producer_ids(min(left, MAX_PRODUCER_IDS), timeout_s)
+            await self._skip_producer_ids(command.allocate_producer_ids.at_least, timeout_s)
             return True
         answer = await self._change(command, timeout_s)
         await self._view.wait_for(answer.metadata_version, timeout_s)
@@ -91,8 +101,17 @@ class MetadataRestorer:
         if refusal == metadata.REFUSAL_SCHEMA_IN_USE:
             raise SchemaInUseError
         if refusal not in {metadata.REFUSAL_UNSPECIFIED, metadata.REFUSAL_STALE}:
-            raise PenstockError(Reason.INVALID_ARGUMENT, f"this cluster cannot take it: {answer.result.detail}")
+            raise _refused(answer.result.detail)
         return refusal == metadata.REFUSAL_UNSPECIFIED
+
+    async def _skip_producer_ids(self, at_least: int, timeout_s: float) -> None:
+        image = self._view.image
+        if all_support(image, COUNTER_LEVEL):
+            await self._controller.skip_producer_ids(at_least, timeout_s)
+            return
+        # Older controllers only add. Beyond one block, the clusters' bases keep their ids apart (ADR 66).
+        for left in range(min(at_least - image.next_producer_id, MAX_BLOCK), 0, -MAX_PRODUCER_IDS):
+            await self._controller.allocate_producer_ids(min(left, MAX_PRODUCER_IDS), timeout_s)
 
     async def _change(
         self, command: metadata.MetadataCommand, timeout_s: float
@@ -111,6 +130,10 @@ class MetadataRestorer:
             "configure_schemas": lambda: controller_pb2.AlterSchemasRequest(configure=command.configure_schemas),
         }
         return await self._controller.alter_schemas(for_schemas[kind](), timeout_s)
+
+
+def _refused(why: str) -> PenstockError:
+    return PenstockError(Reason.INVALID_ARGUMENT, f"this cluster cannot take it: {why}")
 
 
 def _parsed(entry: bytes) -> metadata.MetadataCommand:

@@ -18,6 +18,8 @@ from penstock.raft.metadata.draft import MetadataImageBuilder
 
 MAX_PRODUCER_ID = 2**62
 MAX_BLOCK = 1_000_000
+MAX_RESTORED_PRODUCER_IDS = 2**40
+"""The highest count that `at_least` may name. It is the room that a cluster has above its base (ADR 66)."""
 MAX_CLUSTER_ID = 255
 
 
@@ -78,9 +80,14 @@ def _stop_above(level: int) -> None:
 def allocate_producer_ids(
     draft: MetadataImageBuilder, command: pb.AllocateProducerIds, index: int
 ) -> pb.MetadataResult:
-    """Allocate a block of producer ids. A repeated command allocates another one."""
+    """Allocate a block of producer ids. A repeated command allocates another one, unless it has `at_least`."""
     del index
     first = draft.next_producer_id
+    if command.at_least > MAX_RESTORED_PRODUCER_IDS:
+        raise malformed(f"{command.at_least} producer ids are more than {MAX_RESTORED_PRODUCER_IDS}")
+    if command.at_least:
+        draft.next_producer_id = max(first, command.at_least)
+        return pb.MetadataResult()
     if not 0 < command.count <= MAX_BLOCK or first + command.count > MAX_PRODUCER_ID:
         raise malformed(f"{command.count} producer ids are not in 1..{MAX_BLOCK}, or there are not enough left")
     draft.next_producer_id = first + command.count

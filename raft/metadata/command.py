@@ -92,6 +92,9 @@ MULTIPLEXED_LEVEL = 18
 LINEAGE_LEVEL = 19
 """First feature level at which a topic remembers the topics that it continues."""
 
+COUNTER_LEVEL = 19
+"""First feature level at which one command raises the count of producer ids to a given number."""
+
 _LEVELS = {
     "genesis": 0,
     "reassign_partitions": REASSIGNMENT_LEVEL,
@@ -157,6 +160,8 @@ def level_of(command: pb.MetadataCommand) -> int:
         needed_level = MIRROR_LEVEL
     if kind == "register_schema" and (command.register_schema.copied or command.register_schema.replaced):
         needed_level = MIRROR_LEVEL
+    if command.allocate_producer_ids.at_least:
+        needed_level = COUNTER_LEVEL
     return max(needed_level, command.feature_level)
 
 

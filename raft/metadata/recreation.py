@@ -6,6 +6,7 @@ subject's "rules" are its compatibility level and its mode.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
 from hashlib import sha256
 from itertools import islice
 from typing import Any, NamedTuple, TypeVar
@@ -14,9 +15,11 @@ from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.compression import compress
 from penstock.raft.metadata.access import UserInfo, acl_record
 from penstock.raft.metadata.apply_cluster import MAX_BLOCK
+from penstock.raft.metadata.command import SUPPORTED_LEVEL, encode
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.quotas import entity_of, entity_record, order_of
 from penstock.raft.metadata.schemas import SchemaRegistryImage, SubjectInfo, SubjectVersionInfo
+from penstock.raft.metadata.state import apply
 from penstock.v1.record_pb2 import COMPRESSION_ZSTD
 
 ACLS_IN_COMMAND = 200
@@ -35,9 +38,10 @@ class FilteredRestoreCommand(NamedTuple):
 
 def commands_of(image: MetadataImage) -> Iterator[pb.MetadataCommand]:
     """Yield the commands in the order in which they must be applied."""
-    for first in range(0, image.next_producer_id, MAX_BLOCK):
+    if image.next_producer_id:
         # Clients may go on with producer ids of this cluster. The other one must not give them to new producers.
-        block = pb.AllocateProducerIds(count=min(MAX_BLOCK, image.next_producer_id - first))
+        # Nodes up to version 0.18 read only `count`, and need a commit for each tenth of a block.
+        block = pb.AllocateProducerIds(count=min(MAX_BLOCK, image.next_producer_id), at_least=image.next_producer_id)
         yield pb.MetadataCommand(allocate_producer_ids=block)
     yield from _schema_commands(image.schemas)
     for entity in sorted(image.quotas, key=order_of):
@@ -164,6 +168,38 @@ def fitted(command: pb.MetadataCommand, image: MetadataImage) -> FilteredRestore
     return None if fit is None or kind is None else fit(command, getattr(command, kind), image)
 
 
+def with_one_counter(commands: Sequence[pb.MetadataCommand], image: MetadataImage) -> list[pb.MetadataCommand]:
+    """Replace the blocks of producer ids, which backups up to version 0.18 have, by one command with their effect."""
+    count, others = 0, []
+    for command in commands:
+        if command.HasField("allocate_producer_ids") and not command.allocate_producer_ids.at_least:
+            count += command.allocate_producer_ids.count
+        else:
+            others.append(command)
+    counter = pb.AllocateProducerIds(at_least=image.next_producer_id + count)
+    return [pb.MetadataCommand(allocate_producer_ids=counter), *others] if count else others
+
+
+def refusals(commands: Iterable[pb.MetadataCommand], image: MetadataImage) -> Iterator[str]:
+    """Apply the commands to a copy of the image. Yield for each why the cluster would refuse it, or else "".
+
+    A missing reference is no refusal: in a dry run, an earlier request would have added it.
+    """
+    passing = {pb.REFUSAL_UNSPECIFIED, pb.REFUSAL_STALE, pb.REFUSAL_SCHEMA_IN_USE}
+    image = replace(image, feature_level=SUPPORTED_LEVEL)
+    for command in commands:
+        fit, result = fitted(command, image), pb.MetadataResult()
+        if fit is not None and fit.command is not None:
+            image, result = apply(image, image.version + 1, encode(fit.command))
+        yield "" if result.refusal in passing else result.detail
+
+
+def _fit_counter(
+    command: pb.MetadataCommand, body: pb.AllocateProducerIds, image: MetadataImage
+) -> FilteredRestoreCommand:
+    return FilteredRestoreCommand(None if 0 < body.at_least <= image.next_producer_id else command)
+
+
 def _as_it_is(command: pb.MetadataCommand, body: object, image: MetadataImage) -> FilteredRestoreCommand:
     del body, image
     return FilteredRestoreCommand(command)
@@ -210,7 +246,8 @@ def _fit_schema(command: pb.MetadataCommand, body: pb.RegisterSchema, image: Met
         return FilteredRestoreCommand(None)
     subject = registry.subjects.get(body.subject)
     existing = subject.version(body.version) if subject is not None else None
-    if existing is not None and registry.schemas[existing.schema_id].fingerprint == body.schema.fingerprint:
+    has_id = existing is not None and existing.schema_id == body.schema_id
+    if has_id and registry.schemas[body.schema_id].fingerprint == body.schema.fingerprint:
         return FilteredRestoreCommand(None)
     current = pb.RegisterSchema()
     current.CopyFrom(body)
@@ -220,7 +257,7 @@ def _fit_schema(command: pb.MetadataCommand, body: pb.RegisterSchema, image: Met
 
 
 _FITS: dict[str, Callable[[pb.MetadataCommand, Any, MetadataImage], FilteredRestoreCommand]] = {
-    "allocate_producer_ids": _as_it_is,
+    "allocate_producer_ids": _fit_counter,
     "configure_schemas": _fit_rules,
     "register_schema": _fit_schema,
     "delete_schemas": _as_it_is,

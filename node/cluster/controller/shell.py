@@ -677,6 +677,12 @@ class Controller:
         it gave out.
         """
         core = self.active_core()
+        if request.at_least:
+            skip = metadata.AllocateProducerIds(at_least=request.at_least)
+            command = metadata.MetadataCommand(allocate_producer_ids=skip)
+            await self._reach_level(level_of(command), timeout_s)
+            raise_refusal(await self.submit(command, timeout_s))
+            return pb.AllocateProducerIdsResponse()
         if not 0 < request.count <= MAX_PRODUCER_IDS:
             text = (
                 f"cannot allocate {request.count} producer ids at once; the count must be from 1 to {MAX_PRODUCER_IDS}"

@@ -56,7 +56,12 @@ class BackupService:
     async def read_metadata(self, request: pb.ReadMetadataRequest, context: Context) -> pb.ReadMetadataResponse:
         """Return the commands that recreate the metadata."""
         image = await self._reader.at_least(request.min_metadata_version, context)
-        answer = pb.ReadMetadataResponse(entries=map(encode, commands_of(image)))
+        if request.is_latest:
+            image = await self._reader.latest(context)
+        answer = pb.ReadMetadataResponse(
+            entries=map(encode, commands_of(image)),
+            has_deleted_topics=any(one.topic_id not in image.topics for one in image.requests.values()),
+        )
         if answer.ByteSize() >= MAX_MESSAGE_BYTES:
             text = f"users, ACLs, limits and schemas have {answer.ByteSize()} bytes, the limit is {MAX_MESSAGE_BYTES}"
             raise PenstockError(Reason.UNSUPPORTED, text)

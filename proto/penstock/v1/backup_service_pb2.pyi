@@ -24,15 +24,19 @@ class ReadMetadataRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     MIN_METADATA_VERSION_FIELD_NUMBER: _builtins.int
+    IS_LATEST_FIELD_NUMBER: _builtins.int
     min_metadata_version: _builtins.int
+    is_latest: _builtins.bool
+    """If set, the answer reflects everything that was committed before the call. That needs a controller."""
     def __init__(
         self,
         *,
         min_metadata_version: _builtins.int = ...,
+        is_latest: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["min_metadata_version", b"min_metadata_version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_latest", b"is_latest", "min_metadata_version", b"min_metadata_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -43,6 +47,9 @@ class ReadMetadataResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     ENTRIES_FIELD_NUMBER: _builtins.int
+    HAS_DELETED_TOPICS_FIELD_NUMBER: _builtins.int
+    has_deleted_topics: _builtins.bool
+    """Whether a topic whose creation the cluster remembers is gone. Nodes up to version 0.18 leave it out."""
     @_builtins.property
     def entries(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """Opaque entries, which later versions can read too. RestoreMetadata needs them in this order."""
@@ -51,12 +58,15 @@ class ReadMetadataResponse(_message.Message):
         self,
         *,
         entries: _abc.Iterable[_builtins.bytes] | None = ...,
+        has_deleted_topics: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_has_deleted_topics", b"_has_deleted_topics", "has_deleted_topics", b"has_deleted_topics"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["entries", b"entries"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_has_deleted_topics", b"_has_deleted_topics", "entries", b"entries", "has_deleted_topics", b"has_deleted_topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__has_deleted_topics: _TypeAlias = _typing.Literal["has_deleted_topics"]  # noqa: Y015
+    _WhichOneofArgType__has_deleted_topics: _TypeAlias = _typing.Literal["_has_deleted_topics", b"_has_deleted_topics"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__has_deleted_topics) -> _WhichOneofReturnType__has_deleted_topics | None: ...
 
 Global___ReadMetadataResponse: _TypeAlias = ReadMetadataResponse  # noqa: Y015
 

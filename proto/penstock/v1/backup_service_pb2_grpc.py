@@ -82,7 +82,7 @@ class BackupServiceServicer(object):
 
     def RestoreMetadata(self, request, context):
         """Adds the entries that ReadMetadata has returned, possibly in another cluster. Existing objects are left unchanged.
-        It may be repeated.
+        A request with an entry that conflicts with them changes nothing. It may be repeated.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -39,7 +39,7 @@ class BackupServiceStub:
     """Returns a consistent snapshot of users, ACLs, quotas and schemas. Any node answers."""
     RestoreMetadata: _grpc.UnaryUnaryMultiCallable[_backup_service_pb2.RestoreMetadataRequest, _backup_service_pb2.RestoreMetadataResponse]
     """Adds the entries that ReadMetadata has returned, possibly in another cluster. Existing objects are left unchanged.
-    It may be repeated.
+    A request with an entry that conflicts with them changes nothing. It may be repeated.
     """
     RestoreBatches: _grpc.UnaryUnaryMultiCallable[_backup_service_pb2.RestoreBatchesRequest, _backup_service_pb2.RestoreBatchesResponse]
     """Appends batches at their original offsets to a topic that is being restored. The partition's leader answers when
@@ -68,7 +68,7 @@ class BackupServiceAsyncStub(BackupServiceStub):
     """Returns a consistent snapshot of users, ACLs, quotas and schemas. Any node answers."""
     RestoreMetadata: _aio.UnaryUnaryMultiCallable[_backup_service_pb2.RestoreMetadataRequest, _backup_service_pb2.RestoreMetadataResponse]  # type: ignore[assignment]
     """Adds the entries that ReadMetadata has returned, possibly in another cluster. Existing objects are left unchanged.
-    It may be repeated.
+    A request with an entry that conflicts with them changes nothing. It may be repeated.
     """
     RestoreBatches: _aio.UnaryUnaryMultiCallable[_backup_service_pb2.RestoreBatchesRequest, _backup_service_pb2.RestoreBatchesResponse]  # type: ignore[assignment]
     """Appends batches at their original offsets to a topic that is being restored. The partition's leader answers when
@@ -106,7 +106,7 @@ class BackupServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_backup_service_pb2.RestoreMetadataResponse, _abc.Awaitable[_backup_service_pb2.RestoreMetadataResponse]]:
         """Adds the entries that ReadMetadata has returned, possibly in another cluster. Existing objects are left unchanged.
-        It may be repeated.
+        A request with an entry that conflicts with them changes nothing. It may be repeated.
         """
 
     @_abc_1.abstractmethod

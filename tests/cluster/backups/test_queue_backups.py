@@ -293,15 +293,16 @@ def test_a_cluster_whose_version_has_no_queues(bootstrap, shell, admin, jobs, sa
 
 
 async def test_more_producer_ids_are_restored_than_the_controller_allocates_at_once(bootstrap):
-    """A cluster has so many after a few changes of controllers."""
+    """A cluster has so many after the last resort."""
 
     async def allocated():
-        return sum(MetadataCommand.FromString(one).allocate_producer_ids.count for one in await cluster.read_metadata())
+        entries = map(MetadataCommand.FromString, await cluster.read_metadata())
+        return sum(one.allocate_producer_ids.at_least for one in entries)
 
-    block = MetadataCommand(allocate_producer_ids={"count": 2 * MAX_PRODUCER_IDS + 1})
+    block = MetadataCommand(allocate_producer_ids={"count": 2_000 * MAX_PRODUCER_IDS + 1})
     async with BackupAdmin(bootstrap) as cluster:
         before = await allocated()
         await cluster.restore_metadata([block.SerializeToString()], validate_only=False)
         async with asyncio.timeout(PATIENCE_S):
-            while await allocated() <= before + 2 * MAX_PRODUCER_IDS:  # noqa: ASYNC110  the node applies it later
+            while await allocated() <= before + 2_000 * MAX_PRODUCER_IDS:  # noqa: ASYNC110  it is applied later
                 await asyncio.sleep(POLL_S)
