@@ -34,6 +34,7 @@ def topic_message(topic: TopicInfo) -> topics.Topic:
         replication_factor=len(topic.partitions[0].settled),
         config=topic.config.to_proto(),
         partitions=[partition_message(info) for info in topic.partitions],
+        lineage=topic.config.whole_lineage,
     )
 
 

@@ -118,7 +118,8 @@ _LEVELS = {
 """The feature level that a kind of command needs, if it is not 1."""
 
 _WITH_CONFIG = frozenset({"create_topic", "alter_topic_config"})
-_SETTING_LEVELS = {one.attribute: one.feature_level for one in TOPIC_SETTINGS} | {"explicit": EXPLICIT_LEVEL}
+_SETTING_LEVELS = {one.attribute: one.feature_level for one in TOPIC_SETTINGS}
+_SETTING_LEVELS |= {"explicit": EXPLICIT_LEVEL, "lineage": LINEAGE_LEVEL}
 
 Refusal = pb.Refusal
 Result = pb.MetadataResult

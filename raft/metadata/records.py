@@ -204,6 +204,7 @@ def config_record(config: TopicConfig) -> pb.StoredTopicConfig:
         **{name: getattr(config, name) for name in _ALWAYS_STORED},
         **{name: value for name, default in _UNSTORED_DEFAULTS.items() if (value := getattr(config, name)) != default},
         explicit=sorted(config.explicit),
+        lineage=config.lineage or None,
     )
 
 
@@ -213,6 +214,7 @@ def config_of(record: pb.StoredTopicConfig) -> TopicConfig:
         **{name: getattr(record, name) for name in _ALWAYS_STORED},
         **{field.name: value for field, value in record.ListFields() if field.name in _UNSTORED_DEFAULTS},
         explicit=frozenset(record.explicit),
+        lineage=record.lineage,
     )
 
 

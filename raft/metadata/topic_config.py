@@ -16,6 +16,7 @@ from typing import Any
 from penstock.protocol.limits import (
     MAX_DURATION_MS,
 )
+from penstock.protocol.lineage import TopicLineage
 from penstock.protocol.mirror_setting import MIRROR_ENTRIES, MirrorSetting
 from penstock.protocol.topic_settings import TOPIC_SETTINGS, SettingType, TopicSetting
 from penstock.raft.metadata.topic_config_fields import TopicConfigFields
@@ -43,6 +44,15 @@ class TopicConfig(TopicConfigFields):
 
     It also has, as `name=value`, settings from Kafka clients that have no effect here, or not quite the same one.
     """
+    lineage: str = ""
+    """The text of the topic's TopicLineage. While the topic is mirrored, this is the lineage of its source."""
+
+    @property
+    def whole_lineage(self) -> str:
+        """The lineage that clients are told. That of a mirrored topic ends with its source."""
+        if not self.mirror:
+            return self.lineage
+        return str(TopicLineage.parse(self.lineage).continued(MirrorSetting.parse(self.mirror).origin.topic_id, None))
 
     @property
     def foreign(self) -> dict[str, str]:
@@ -116,7 +126,8 @@ def defaults(replication_factor: int) -> TopicConfig:
 
 def initial(asked: pb.TopicConfig, replication_factor: int) -> TopicConfig:
     """Return the settings of a new topic, for which a request has `asked`. Raises InvalidConfigError."""
-    return _changed(defaults(replication_factor), asked, replication_factor)
+    config = _changed(defaults(replication_factor), asked, replication_factor)
+    return _with_lineage(config, asked) if _is_being_filled(config) else config
 
 
 def from_proto(message: pb.TopicConfig) -> TopicConfig:
@@ -130,7 +141,7 @@ def altered(present: TopicConfig, asked: pb.TopicConfig, reset: Iterable[str], r
     In `reset`, `name=` removes a Kafka setting that has no effect here. Raises InvalidConfigError, also for a name that
     is both reset and set.
     """
-    default_config = defaults(replication_factor)
+    default_config, was_being_filled = defaults(replication_factor), _is_being_filled(present)
     for name in reset:
         if name.endswith("="):
             present = replace(present, explicit=_without(present.explicit, {name[:-1]}))
@@ -143,7 +154,29 @@ def altered(present: TopicConfig, asked: pb.TopicConfig, reset: Iterable[str], r
             raise InvalidConfigError(name, f"{name} is both set and reset")
         reset_value = {_SETTINGS[name].attribute: getattr(default_config, _SETTINGS[name].attribute)}
         present = replace(present, **reset_value, explicit=present.explicit - {name})
-    return _changed(present, asked, replication_factor)
+    config = _changed(present, asked, replication_factor)
+    return _with_lineage(config, asked) if was_being_filled else config
+
+
+def _is_being_filled(config: TopicConfig) -> bool:
+    return bool(config.restoring or config.mirror)
+
+
+def _with_lineage(config: TopicConfig, asked: pb.TopicConfig) -> TopicConfig:
+    """Take the lineage of a request for a topic that is being restored or mirrored.
+
+    The request that opens the topic to producers must state it again. An older client, or an operator who gives up a
+    restore, does not: the logs may then end below the stored ends, so the topic keeps no lineage.
+    """
+    if _is_being_filled(config) and not asked.HasField("lineage"):
+        return config
+    try:
+        lineage = TopicLineage.parse(asked.lineage)
+    except ValueError as error:
+        raise InvalidConfigError("lineage", f"lineage is invalid: {error}") from error
+    if not lineage.is_final:
+        raise InvalidConfigError("lineage", "lineage must have the ends of all its topics")
+    return replace(config, lineage=asked.lineage)
 
 
 def _is_set(asked: pb.TopicConfig, name: str) -> bool:
@@ -162,7 +195,7 @@ def _changed(base: TopicConfig, asked: pb.TopicConfig, replication_factor: int) 
 
 
 def _values(message: pb.TopicConfig) -> dict[str, Any]:
-    names = [field.name for field, _ in message.ListFields() if field.name != _EXPLICIT]
+    names = [field.name for field, _ in message.ListFields() if field.name in _SETTINGS]
     return {_SETTINGS[name].attribute: _value(message, name) for name in names}
 
 

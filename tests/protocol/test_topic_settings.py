@@ -33,8 +33,8 @@ each_setting = pytest.mark.parametrize("setting", TOPIC_SETTINGS, ids=lambda set
 
 
 def test_messages_and_classes_have_exactly_the_settings_of_the_table() -> None:
-    assert set(API) == {one.field for one in TOPIC_SETTINGS} | {"explicit"}
-    assert set(STORED) == {one.attribute for one in TOPIC_SETTINGS} | {"explicit"}
+    assert set(API) == {one.field for one in TOPIC_SETTINGS} | {"explicit", "lineage"}
+    assert set(STORED) == {one.attribute for one in TOPIC_SETTINGS} | {"explicit", "lineage"}
     assert {field.name for field in fields(node.TopicConfig)} == set(STORED)
     assert [field.name for field in fields(TopicConfig)] == [one.name for one in TOPIC_SETTINGS]
 

@@ -19,7 +19,15 @@ from penstock.protocol.reasons import Reason
 from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.protocol.topology import ClusterTopology
 from penstock.raft.metadata import mirrors, topic_config
-from penstock.raft.metadata.command import EXPLICIT_LEVEL, GROUP_LEVEL, MIRROR_LEVEL, QUEUE_LEVEL, TRANSACTION_LEVEL
+from penstock.raft.metadata.command import (
+    EXPLICIT_LEVEL,
+    GROUP_LEVEL,
+    LINEAGE_LEVEL,
+    MIRROR_LEVEL,
+    QUEUE_LEVEL,
+    TRANSACTION_LEVEL,
+    all_support,
+)
 from penstock.raft.metadata.image import (
     OFFSETS_TOPIC,
     QUEUES_TOPIC,
@@ -198,7 +206,9 @@ def _initial_config(asked: v1.TopicConfig, replication_factor: int) -> TopicConf
 
 
 def _storable(image: MetadataImage, config: TopicConfig) -> TopicConfig:
-    """Drop the list of explicit settings if the feature level cannot store it. The list is not worth an upgrade."""
+    """Drop what the cluster cannot store, and no request should fail for: a lineage, the list of explicit settings."""
+    if image.feature_level < LINEAGE_LEVEL and not all_support(image, LINEAGE_LEVEL):
+        config = replace(config, lineage="")
     return config if image.feature_level >= EXPLICIT_LEVEL else replace(config, explicit=frozenset())
 
 

@@ -51,6 +51,7 @@ class TopicConfig(_message.Message):
     REMOTE_STORAGE_FIELD_NUMBER: _builtins.int
     LOCAL_RETENTION_TIME_FIELD_NUMBER: _builtins.int
     LOCAL_RETENTION_BYTES_FIELD_NUMBER: _builtins.int
+    LINEAGE_FIELD_NUMBER: _builtins.int
     min_insync_replicas: _builtins.int
     """In-sync replicas that an acks=ALL append needs. Default: 2 where the replication factor is 3 or more, else 1."""
     cleanup_policy: _common_pb2.CleanupPolicy.ValueType
@@ -82,6 +83,10 @@ class TopicConfig(_message.Message):
     local_retention_bytes: _builtins.int
     """With remote_storage: the oldest records beyond this size of a partition leave the disks once the tier has them; 0:
     no limit.
+    """
+    lineage: _builtins.str
+    """Only in requests of restores and mirrors: sets Topic.lineage. It is no setting, and answers never have it, so a
+    topic that is created with another one's settings does not continue that one.
     """
     @_builtins.property
     def retention_time(self) -> _duration_pb2.Duration:
@@ -151,13 +156,16 @@ class TopicConfig(_message.Message):
         remote_storage: _builtins.bool | None = ...,
         local_retention_time: _duration_pb2.Duration | None = ...,
         local_retention_bytes: _builtins.int | None = ...,
+        lineage: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_key_schema_validation", b"_key_schema_validation", "_local_retention_bytes", b"_local_retention_bytes", "_max_batch_bytes", b"_max_batch_bytes", "_min_dirty_ratio", b"_min_dirty_ratio", "_min_insync_replicas", b"_min_insync_replicas", "_mirror", b"_mirror", "_remote_storage", b"_remote_storage", "_restoring", b"_restoring", "_retention_bytes", b"_retention_bytes", "_unclean_leader_election", b"_unclean_leader_election", "_value_schema_validation", b"_value_schema_validation", "delete_retention_time", b"delete_retention_time", "finished_retention_time", b"finished_retention_time", "key_schema_validation", b"key_schema_validation", "local_retention_bytes", b"local_retention_bytes", "local_retention_time", b"local_retention_time", "max_batch_bytes", b"max_batch_bytes", "max_compaction_lag", b"max_compaction_lag", "min_compaction_lag", b"min_compaction_lag", "min_dirty_ratio", b"min_dirty_ratio", "min_insync_replicas", b"min_insync_replicas", "mirror", b"mirror", "remote_storage", b"remote_storage", "restoring", b"restoring", "retention_bytes", b"retention_bytes", "retention_time", b"retention_time", "timestamp_after_max", b"timestamp_after_max", "timestamp_before_max", b"timestamp_before_max", "unclean_leader_election", b"unclean_leader_election", "value_schema_validation", b"value_schema_validation"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key_schema_validation", b"_key_schema_validation", "_lineage", b"_lineage", "_local_retention_bytes", b"_local_retention_bytes", "_max_batch_bytes", b"_max_batch_bytes", "_min_dirty_ratio", b"_min_dirty_ratio", "_min_insync_replicas", b"_min_insync_replicas", "_mirror", b"_mirror", "_remote_storage", b"_remote_storage", "_restoring", b"_restoring", "_retention_bytes", b"_retention_bytes", "_unclean_leader_election", b"_unclean_leader_election", "_value_schema_validation", b"_value_schema_validation", "delete_retention_time", b"delete_retention_time", "finished_retention_time", b"finished_retention_time", "key_schema_validation", b"key_schema_validation", "lineage", b"lineage", "local_retention_bytes", b"local_retention_bytes", "local_retention_time", b"local_retention_time", "max_batch_bytes", b"max_batch_bytes", "max_compaction_lag", b"max_compaction_lag", "min_compaction_lag", b"min_compaction_lag", "min_dirty_ratio", b"min_dirty_ratio", "min_insync_replicas", b"min_insync_replicas", "mirror", b"mirror", "remote_storage", b"remote_storage", "restoring", b"restoring", "retention_bytes", b"retention_bytes", "retention_time", b"retention_time", "timestamp_after_max", b"timestamp_after_max", "timestamp_before_max", b"timestamp_before_max", "unclean_leader_election", b"unclean_leader_election", "value_schema_validation", b"value_schema_validation"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_schema_validation", b"_key_schema_validation", "_local_retention_bytes", b"_local_retention_bytes", "_max_batch_bytes", b"_max_batch_bytes", "_min_dirty_ratio", b"_min_dirty_ratio", "_min_insync_replicas", b"_min_insync_replicas", "_mirror", b"_mirror", "_remote_storage", b"_remote_storage", "_restoring", b"_restoring", "_retention_bytes", b"_retention_bytes", "_unclean_leader_election", b"_unclean_leader_election", "_value_schema_validation", b"_value_schema_validation", "cleanup_policy", b"cleanup_policy", "delete_retention_time", b"delete_retention_time", "explicit", b"explicit", "finished_retention_time", b"finished_retention_time", "key_schema_validation", b"key_schema_validation", "local_retention_bytes", b"local_retention_bytes", "local_retention_time", b"local_retention_time", "max_batch_bytes", b"max_batch_bytes", "max_compaction_lag", b"max_compaction_lag", "min_compaction_lag", b"min_compaction_lag", "min_dirty_ratio", b"min_dirty_ratio", "min_insync_replicas", b"min_insync_replicas", "mirror", b"mirror", "remote_storage", b"remote_storage", "restoring", b"restoring", "retention_bytes", b"retention_bytes", "retention_time", b"retention_time", "timestamp_after_max", b"timestamp_after_max", "timestamp_before_max", b"timestamp_before_max", "timestamp_type", b"timestamp_type", "unclean_leader_election", b"unclean_leader_election", "value_schema_validation", b"value_schema_validation"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_schema_validation", b"_key_schema_validation", "_lineage", b"_lineage", "_local_retention_bytes", b"_local_retention_bytes", "_max_batch_bytes", b"_max_batch_bytes", "_min_dirty_ratio", b"_min_dirty_ratio", "_min_insync_replicas", b"_min_insync_replicas", "_mirror", b"_mirror", "_remote_storage", b"_remote_storage", "_restoring", b"_restoring", "_retention_bytes", b"_retention_bytes", "_unclean_leader_election", b"_unclean_leader_election", "_value_schema_validation", b"_value_schema_validation", "cleanup_policy", b"cleanup_policy", "delete_retention_time", b"delete_retention_time", "explicit", b"explicit", "finished_retention_time", b"finished_retention_time", "key_schema_validation", b"key_schema_validation", "lineage", b"lineage", "local_retention_bytes", b"local_retention_bytes", "local_retention_time", b"local_retention_time", "max_batch_bytes", b"max_batch_bytes", "max_compaction_lag", b"max_compaction_lag", "min_compaction_lag", b"min_compaction_lag", "min_dirty_ratio", b"min_dirty_ratio", "min_insync_replicas", b"min_insync_replicas", "mirror", b"mirror", "remote_storage", b"remote_storage", "restoring", b"restoring", "retention_bytes", b"retention_bytes", "retention_time", b"retention_time", "timestamp_after_max", b"timestamp_after_max", "timestamp_before_max", b"timestamp_before_max", "timestamp_type", b"timestamp_type", "unclean_leader_election", b"unclean_leader_election", "value_schema_validation", b"value_schema_validation"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key_schema_validation: _TypeAlias = _typing.Literal["key_schema_validation"]  # noqa: Y015
     _WhichOneofArgType__key_schema_validation: _TypeAlias = _typing.Literal["_key_schema_validation", b"_key_schema_validation"]  # noqa: Y015
+    _WhichOneofReturnType__lineage: _TypeAlias = _typing.Literal["lineage"]  # noqa: Y015
+    _WhichOneofArgType__lineage: _TypeAlias = _typing.Literal["_lineage", b"_lineage"]  # noqa: Y015
     _WhichOneofReturnType__local_retention_bytes: _TypeAlias = _typing.Literal["local_retention_bytes"]  # noqa: Y015
     _WhichOneofArgType__local_retention_bytes: _TypeAlias = _typing.Literal["_local_retention_bytes", b"_local_retention_bytes"]  # noqa: Y015
     _WhichOneofReturnType__max_batch_bytes: _TypeAlias = _typing.Literal["max_batch_bytes"]  # noqa: Y015
@@ -180,6 +188,8 @@ class TopicConfig(_message.Message):
     _WhichOneofArgType__value_schema_validation: _TypeAlias = _typing.Literal["_value_schema_validation", b"_value_schema_validation"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__key_schema_validation) -> _WhichOneofReturnType__key_schema_validation | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__lineage) -> _WhichOneofReturnType__lineage | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__local_retention_bytes) -> _WhichOneofReturnType__local_retention_bytes | None: ...
     @_typing.overload
@@ -212,10 +222,15 @@ class Topic(_message.Message):
     REPLICATION_FACTOR_FIELD_NUMBER: _builtins.int
     CONFIG_FIELD_NUMBER: _builtins.int
     PARTITIONS_FIELD_NUMBER: _builtins.int
+    LINEAGE_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
     """16 bytes"""
     name: _builtins.str
     replication_factor: _builtins.int
+    lineage: _builtins.str
+    """The topics that this one continues after restores and promotions (docs/protocol/mirrors.md); empty: none. It is
+    absent if the node's version knows no lineages.
+    """
     @_builtins.property
     def config(self) -> Global___TopicConfig: ...
     @_builtins.property
@@ -230,12 +245,15 @@ class Topic(_message.Message):
         replication_factor: _builtins.int = ...,
         config: Global___TopicConfig | None = ...,
         partitions: _abc.Iterable[Global___Partition] | None = ...,
+        lineage: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["config", b"config"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_lineage", b"_lineage", "config", b"config", "lineage", b"lineage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "name", b"name", "partitions", b"partitions", "replication_factor", b"replication_factor", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lineage", b"_lineage", "config", b"config", "lineage", b"lineage", "name", b"name", "partitions", b"partitions", "replication_factor", b"replication_factor", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__lineage: _TypeAlias = _typing.Literal["lineage"]  # noqa: Y015
+    _WhichOneofArgType__lineage: _TypeAlias = _typing.Literal["_lineage", b"_lineage"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__lineage) -> _WhichOneofReturnType__lineage | None: ...
 
 Global___Topic: _TypeAlias = Topic  # noqa: Y015
 

@@ -531,12 +531,16 @@ def history_18() -> World:
 
 
 def history_19() -> World:
-    """The level is refused until all nodes support it."""
+    """The level is refused until all nodes support it, and so is a topic's lineage."""
     world = World.with_nodes(3, level=18)
+    continued = TopicConfig(2, lineage=f"{id16('first').hex()}:5 {id16('second').hex()}:7")
+    world.create("t")
+    _configure(world, continued)
     world.supported_level = 19
     for node_id in (1, 2, 3):
         world.register(node_id)
         world.do(raise_feature_level=pb.RaiseFeatureLevel(feature_level=19))
+    _configure(world, continued)
     return world
 
 

@@ -825,6 +825,7 @@ class StoredTopicConfig(_message.Message):
     REMOTE_STORAGE_FIELD_NUMBER: _builtins.int
     LOCAL_RETENTION_MS_FIELD_NUMBER: _builtins.int
     LOCAL_RETENTION_BYTES_FIELD_NUMBER: _builtins.int
+    LINEAGE_FIELD_NUMBER: _builtins.int
     min_insync_replicas: _builtins.int
     cleanup_policy: _builtins.int
     """penstock.v1.CleanupPolicy"""
@@ -860,6 +861,8 @@ class StoredTopicConfig(_message.Message):
     local_retention_ms: _builtins.int
     """absent: none"""
     local_retention_bytes: _builtins.int
+    lineage: _builtins.str
+    """feature level 19; as in v1.TopicConfig"""
     @_builtins.property
     def explicit(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Feature level 10.
@@ -891,10 +894,11 @@ class StoredTopicConfig(_message.Message):
         remote_storage: _builtins.bool | None = ...,
         local_retention_ms: _builtins.int | None = ...,
         local_retention_bytes: _builtins.int | None = ...,
+        lineage: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_delete_retention_ms", b"_delete_retention_ms", "_finished_retention_ms", b"_finished_retention_ms", "_key_schema_validation", b"_key_schema_validation", "_local_retention_bytes", b"_local_retention_bytes", "_local_retention_ms", b"_local_retention_ms", "_max_compaction_lag_ms", b"_max_compaction_lag_ms", "_min_compaction_lag_ms", b"_min_compaction_lag_ms", "_min_dirty_ratio", b"_min_dirty_ratio", "_mirror", b"_mirror", "_remote_storage", b"_remote_storage", "_restoring", b"_restoring", "_retention_time_ms", b"_retention_time_ms", "_timestamp_after_max_ms", b"_timestamp_after_max_ms", "_timestamp_before_max_ms", b"_timestamp_before_max_ms", "_value_schema_validation", b"_value_schema_validation", "delete_retention_ms", b"delete_retention_ms", "finished_retention_ms", b"finished_retention_ms", "key_schema_validation", b"key_schema_validation", "local_retention_bytes", b"local_retention_bytes", "local_retention_ms", b"local_retention_ms", "max_compaction_lag_ms", b"max_compaction_lag_ms", "min_compaction_lag_ms", b"min_compaction_lag_ms", "min_dirty_ratio", b"min_dirty_ratio", "mirror", b"mirror", "remote_storage", b"remote_storage", "restoring", b"restoring", "retention_time_ms", b"retention_time_ms", "timestamp_after_max_ms", b"timestamp_after_max_ms", "timestamp_before_max_ms", b"timestamp_before_max_ms", "value_schema_validation", b"value_schema_validation"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_delete_retention_ms", b"_delete_retention_ms", "_finished_retention_ms", b"_finished_retention_ms", "_key_schema_validation", b"_key_schema_validation", "_lineage", b"_lineage", "_local_retention_bytes", b"_local_retention_bytes", "_local_retention_ms", b"_local_retention_ms", "_max_compaction_lag_ms", b"_max_compaction_lag_ms", "_min_compaction_lag_ms", b"_min_compaction_lag_ms", "_min_dirty_ratio", b"_min_dirty_ratio", "_mirror", b"_mirror", "_remote_storage", b"_remote_storage", "_restoring", b"_restoring", "_retention_time_ms", b"_retention_time_ms", "_timestamp_after_max_ms", b"_timestamp_after_max_ms", "_timestamp_before_max_ms", b"_timestamp_before_max_ms", "_value_schema_validation", b"_value_schema_validation", "delete_retention_ms", b"delete_retention_ms", "finished_retention_ms", b"finished_retention_ms", "key_schema_validation", b"key_schema_validation", "lineage", b"lineage", "local_retention_bytes", b"local_retention_bytes", "local_retention_ms", b"local_retention_ms", "max_compaction_lag_ms", b"max_compaction_lag_ms", "min_compaction_lag_ms", b"min_compaction_lag_ms", "min_dirty_ratio", b"min_dirty_ratio", "mirror", b"mirror", "remote_storage", b"remote_storage", "restoring", b"restoring", "retention_time_ms", b"retention_time_ms", "timestamp_after_max_ms", b"timestamp_after_max_ms", "timestamp_before_max_ms", b"timestamp_before_max_ms", "value_schema_validation", b"value_schema_validation"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_delete_retention_ms", b"_delete_retention_ms", "_finished_retention_ms", b"_finished_retention_ms", "_key_schema_validation", b"_key_schema_validation", "_local_retention_bytes", b"_local_retention_bytes", "_local_retention_ms", b"_local_retention_ms", "_max_compaction_lag_ms", b"_max_compaction_lag_ms", "_min_compaction_lag_ms", b"_min_compaction_lag_ms", "_min_dirty_ratio", b"_min_dirty_ratio", "_mirror", b"_mirror", "_remote_storage", b"_remote_storage", "_restoring", b"_restoring", "_retention_time_ms", b"_retention_time_ms", "_timestamp_after_max_ms", b"_timestamp_after_max_ms", "_timestamp_before_max_ms", b"_timestamp_before_max_ms", "_value_schema_validation", b"_value_schema_validation", "cleanup_policy", b"cleanup_policy", "delete_retention_ms", b"delete_retention_ms", "explicit", b"explicit", "finished_retention_ms", b"finished_retention_ms", "key_schema_validation", b"key_schema_validation", "local_retention_bytes", b"local_retention_bytes", "local_retention_ms", b"local_retention_ms", "max_batch_bytes", b"max_batch_bytes", "max_compaction_lag_ms", b"max_compaction_lag_ms", "min_compaction_lag_ms", b"min_compaction_lag_ms", "min_dirty_ratio", b"min_dirty_ratio", "min_insync_replicas", b"min_insync_replicas", "mirror", b"mirror", "remote_storage", b"remote_storage", "restoring", b"restoring", "retention_bytes", b"retention_bytes", "retention_time_ms", b"retention_time_ms", "timestamp_after_max_ms", b"timestamp_after_max_ms", "timestamp_before_max_ms", b"timestamp_before_max_ms", "timestamp_type", b"timestamp_type", "unclean_leader_election", b"unclean_leader_election", "value_schema_validation", b"value_schema_validation"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_delete_retention_ms", b"_delete_retention_ms", "_finished_retention_ms", b"_finished_retention_ms", "_key_schema_validation", b"_key_schema_validation", "_lineage", b"_lineage", "_local_retention_bytes", b"_local_retention_bytes", "_local_retention_ms", b"_local_retention_ms", "_max_compaction_lag_ms", b"_max_compaction_lag_ms", "_min_compaction_lag_ms", b"_min_compaction_lag_ms", "_min_dirty_ratio", b"_min_dirty_ratio", "_mirror", b"_mirror", "_remote_storage", b"_remote_storage", "_restoring", b"_restoring", "_retention_time_ms", b"_retention_time_ms", "_timestamp_after_max_ms", b"_timestamp_after_max_ms", "_timestamp_before_max_ms", b"_timestamp_before_max_ms", "_value_schema_validation", b"_value_schema_validation", "cleanup_policy", b"cleanup_policy", "delete_retention_ms", b"delete_retention_ms", "explicit", b"explicit", "finished_retention_ms", b"finished_retention_ms", "key_schema_validation", b"key_schema_validation", "lineage", b"lineage", "local_retention_bytes", b"local_retention_bytes", "local_retention_ms", b"local_retention_ms", "max_batch_bytes", b"max_batch_bytes", "max_compaction_lag_ms", b"max_compaction_lag_ms", "min_compaction_lag_ms", b"min_compaction_lag_ms", "min_dirty_ratio", b"min_dirty_ratio", "min_insync_replicas", b"min_insync_replicas", "mirror", b"mirror", "remote_storage", b"remote_storage", "restoring", b"restoring", "retention_bytes", b"retention_bytes", "retention_time_ms", b"retention_time_ms", "timestamp_after_max_ms", b"timestamp_after_max_ms", "timestamp_before_max_ms", b"timestamp_before_max_ms", "timestamp_type", b"timestamp_type", "unclean_leader_election", b"unclean_leader_election", "value_schema_validation", b"value_schema_validation"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__delete_retention_ms: _TypeAlias = _typing.Literal["delete_retention_ms"]  # noqa: Y015
     _WhichOneofArgType__delete_retention_ms: _TypeAlias = _typing.Literal["_delete_retention_ms", b"_delete_retention_ms"]  # noqa: Y015
@@ -902,6 +906,8 @@ class StoredTopicConfig(_message.Message):
     _WhichOneofArgType__finished_retention_ms: _TypeAlias = _typing.Literal["_finished_retention_ms", b"_finished_retention_ms"]  # noqa: Y015
     _WhichOneofReturnType__key_schema_validation: _TypeAlias = _typing.Literal["key_schema_validation"]  # noqa: Y015
     _WhichOneofArgType__key_schema_validation: _TypeAlias = _typing.Literal["_key_schema_validation", b"_key_schema_validation"]  # noqa: Y015
+    _WhichOneofReturnType__lineage: _TypeAlias = _typing.Literal["lineage"]  # noqa: Y015
+    _WhichOneofArgType__lineage: _TypeAlias = _typing.Literal["_lineage", b"_lineage"]  # noqa: Y015
     _WhichOneofReturnType__local_retention_bytes: _TypeAlias = _typing.Literal["local_retention_bytes"]  # noqa: Y015
     _WhichOneofArgType__local_retention_bytes: _TypeAlias = _typing.Literal["_local_retention_bytes", b"_local_retention_bytes"]  # noqa: Y015
     _WhichOneofReturnType__local_retention_ms: _TypeAlias = _typing.Literal["local_retention_ms"]  # noqa: Y015
@@ -932,6 +938,8 @@ class StoredTopicConfig(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__finished_retention_ms) -> _WhichOneofReturnType__finished_retention_ms | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__key_schema_validation) -> _WhichOneofReturnType__key_schema_validation | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__lineage) -> _WhichOneofReturnType__lineage | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__local_retention_bytes) -> _WhichOneofReturnType__local_retention_bytes | None: ...
     @_typing.overload

@@ -1,0 +1,59 @@
+"""Which requests give a topic a lineage, and what a lineage says."""
+
+import pytest
+
+from penstock.node.cluster.controller.topics import plan_create
+from penstock.protocol.lineage import MAX_ANCESTORS, NO_LINEAGE, TopicLineage
+from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
+from penstock.raft.metadata.command import LINEAGE_LEVEL, RESTORE_LEVEL, level_of
+from penstock.raft.metadata.topic_config import InvalidConfigError, altered, initial
+from penstock.v1.topic_service_pb2 import CreateTopicRequest, TopicConfig
+from tests.raft.metadata.metadata_world import World
+
+A, B = b"a" * 16, b"b" * 16
+OF_A = f"{A.hex()}:5,9"
+FILLED = {"restoring": "backup", "mirror": str(MirrorSetting(MirrorOrigin("east", "t", B)))}
+
+
+def test_a_copy_shares_no_more_with_an_ancestor_than_it_has_taken_over():
+    assert str(TopicLineage.parse(OF_A).continued(B, [7, 3, 4])) == f"{A.hex()}:5,3,0 {B.hex()}:7,3,4"
+    assert NO_LINEAGE.continued(b"", [1]) == NO_LINEAGE
+
+
+@pytest.mark.parametrize(("ends", "kept"), [([1], MAX_ANCESTORS), ([10**17] * 10_000, 1)])
+def test_the_oldest_ancestors_give_way(ends, kept):
+    ids, lineage = [bytes([number]) * 16 for number in range(kept + 1)], NO_LINEAGE
+    for topic_id in ids:
+        lineage = lineage.continued(topic_id, ends)
+    assert [one.topic_id for one in TopicLineage.parse(str(lineage)).ancestors] == ids[1:]
+
+
+@pytest.mark.parametrize("setting", FILLED)
+def test_the_request_that_opens_a_topic_fixes_its_lineage(setting):
+    config = initial(TopicConfig(lineage=OF_A, **{setting: FILLED[setting]}), 1)
+    config = altered(config, TopicConfig(retention_bytes=1), [], 1)
+    assert config.whole_lineage == OF_A + f" {B.hex()}:*" * (setting == "mirror")
+    assert altered(config, TopicConfig(), [setting], 1).whole_lineage == ""
+    opened = altered(config, TopicConfig(lineage=OF_A), [setting], 1)
+    assert altered(opened, TopicConfig(lineage=""), [], 1).whole_lineage == OF_A
+    assert not opened.to_proto().HasField("lineage")
+
+
+def test_a_topic_that_begins_empty_continues_none():
+    assert initial(TopicConfig(lineage=OF_A), 1).whole_lineage == ""
+
+
+@pytest.mark.parametrize("text", ["x", f"{A.hex()}:", f"{A.hex()}:-1", f"{A.hex()}:*", " ".join([OF_A] * 17)])
+def test_an_invalid_lineage_is_refused(text):
+    with pytest.raises(InvalidConfigError, match="lineage"):
+        initial(TopicConfig(lineage=text, restoring="backup"), 1)
+
+
+def test_a_cluster_with_an_older_node_restores_without_a_lineage():
+    world, levels = World.with_nodes(2, level=LINEAGE_LEVEL - 1), []
+    world.supported_level = LINEAGE_LEVEL
+    request = CreateTopicRequest(name="t", config=TopicConfig(lineage=OF_A, restoring="backup"))
+    for node_id in (1, 2):
+        world.register(node_id)
+        levels.append(level_of(plan_create(world.image, request, B, 0).command))
+    assert levels == [RESTORE_LEVEL, LINEAGE_LEVEL]
