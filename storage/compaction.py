@@ -539,6 +539,8 @@ class CompactionParameters(NamedTuple):
     """The salt for the digests of keys. Clients must not know it."""
     retention_ms: int = 0
     """See CompactionPolicy."""
+    end_offset: int | None = None
+    """No record at or after this offset makes the compaction remove another one (rule 110)."""
 
 
 class CompactionSummary(NamedTuple):
@@ -564,6 +566,8 @@ class CompactionRun:
         self._state = empty_chunk.state
         self._committed = min(empty_chunk.state.high_watermark, source.stable_offset())
         """Only what is below this offset is compacted."""
+        if task.end_offset is not None:
+            self._committed = min(self._committed, task.end_offset)
 
     def steps(self) -> Iterator[CompactionStep | CompactionSummary]:
         """Yield the steps in order, then the summary. Raises StaleCompactionError, and the source's errors."""

@@ -138,6 +138,7 @@ def task_of(request: pb.CompactionRequest) -> CompactionParameters:
         request.max_key_bytes,
         secrets.token_bytes(SALT_BYTES),
         request.retention_ms,
+        request.end_offset if request.HasField("end_offset") else None,
     )
 
 

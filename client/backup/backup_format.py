@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass
 from datetime import UTC, datetime
 from hashlib import sha256
 from itertools import chain
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import google_crc32c
 from google.protobuf.message import DecodeError
@@ -132,9 +132,13 @@ def _can_merge(former: data_pb2.StoredBatch, batch: data_pb2.StoredBatch) -> boo
 # It is written last, so a backup without one does not exist. It is JSON with a checksum of its own, and names all
 # other objects by their SHA-256.
 
-FORMAT = 3
-FORMAT_WITHOUT_TIERS, FORMAT_WITHOUT_QUEUES = 2, 1
-"""A backup has the lowest format that it needs, so that older versions can restore it."""
+FORMAT = 4
+"""A reader of this format ignores the fields that it does not know, unless the manifest lists them in `requires`."""
+FORMAT_WITHOUT_RESTORE_POINTS, FORMAT_WITHOUT_TIERS, FORMAT_WITHOUT_QUEUES = 3, 2, 1
+"""A manifest has the lowest format that it needs."""
+_OPTIONAL = (("index", ""), ("queues", ()), ("stable_end", None), ("lineage", ""), ("inexact", None))
+"""The fields that are left out while they have these values, because earlier formats do not have them."""
+_Entry = TypeVar("_Entry")
 FOLDER = "backups/"
 SUFFIX = ".json"
 SEGMENTS = "segments/"
@@ -156,6 +160,17 @@ class PartitionBackup:
     segments: tuple[BackupSegment, ...]
     index: str = ""
     """If the segments are a tier, the object that lists them for nodes."""
+    stable_end: int | None = None
+    """The last stable offset, if it was below `end`. The segments from there on lack the transactions that were
+    undecided, so they belong to this backup alone, and are not in the index."""
+
+    @property
+    def stable(self) -> "PartitionBackup":
+        """The log up to the last stable offset: the part that a later backup or a tier may continue."""
+        if self.stable_end is None:
+            return self
+        segments = tuple(one for one in self.segments if one.end <= self.stable_end)
+        return PartitionBackup(self.log_start, self.stable_end, segments, self.index)
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,6 +184,8 @@ class TopicBackup:
     config: Mapping[str, Any]
     """The fields of TopicConfig."""
     partitions: tuple[PartitionBackup, ...]
+    lineage: str = ""
+    """The topics that this one continues."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,6 +227,13 @@ class BackupManifest:
     topics: tuple[TopicBackup, ...]
     offsets: tuple[GroupOffsetBackup, ...]
     queues: tuple[QueueBackup, ...] = ()
+    inexact: tuple[str, ...] | None = None
+    """The reasons why this is no restore point. It is None if a version without restore points made the backup."""
+
+    @property
+    def is_restore_point(self) -> bool:
+        """Whether each transaction is whole or absent, with its offsets and its compacted state."""
+        return self.inexact == ()
 
     @property
     def segments(self) -> Iterator[BackupSegment]:
@@ -253,26 +277,32 @@ def backup_at(path: str) -> str | None:
 
 def encode_manifest(manifest: BackupManifest) -> bytes:
     """Serialize a manifest as JSON, with its format number and checksum."""
-    # An empty `index` or `queues` is left out, because older versions do not know these fields.
-    fields = asdict(manifest, dict_factory=lambda pairs: dict(one for one in pairs if one != ("index", "")))
-    if not manifest.queues:
-        del fields["queues"]
-    backup = _text(fields)
-    number = FORMAT if manifest.indexes else FORMAT_WITHOUT_TIERS if manifest.queues else FORMAT_WITHOUT_QUEUES
-    return f'{{"format":{number},"sha256":"{name_of(backup.encode())}","backup":{backup}}}\n'.encode()
+    backup = _text(asdict(manifest, dict_factory=lambda pairs: dict(one for one in pairs if one not in _OPTIONAL)))
+    return f'{{"format":{_format_of(manifest)},"sha256":"{name_of(backup.encode())}","backup":{backup}}}\n'.encode()
+
+
+def _format_of(manifest: BackupManifest) -> int:
+    has_tail = any(one.stable_end is not None for topic in manifest.topics for one in topic.partitions)
+    if manifest.inexact is not None or has_tail or any(topic.lineage for topic in manifest.topics):
+        return FORMAT
+    if manifest.indexes:
+        return FORMAT_WITHOUT_RESTORE_POINTS
+    return FORMAT_WITHOUT_TIERS if manifest.queues else FORMAT_WITHOUT_QUEUES
 
 
 def decode_manifest(path: str, data: bytes) -> BackupManifest:
     """Parse and verify a stored manifest. Raises DamagedObjectError."""
     try:
         document = json.loads(data)
-        if document["format"] not in (FORMAT_WITHOUT_QUEUES, FORMAT_WITHOUT_TIERS, FORMAT):
+        if document["format"] not in range(FORMAT_WITHOUT_QUEUES, FORMAT + 1):
             raise DamagedObjectError(path, f"its format is {document['format']}, this version reads {FORMAT}: upgrade")
         backup = document["backup"]
         if name_of(_text(backup).encode()) != document["sha256"]:
             raise DamagedObjectError(path, "its checksum is wrong")
+        if required := backup.get("requires"):
+            raise DamagedObjectError(path, f"it requires {required!r}, which this version cannot read: upgrade")
         return _manifest(backup)
-    except (ValueError, KeyError, TypeError) as error:
+    except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise DamagedObjectError(path, NO_MANIFEST) from error
 
 
@@ -280,29 +310,32 @@ def _text(backup: Any) -> str:
     return json.dumps(backup, sort_keys=True, separators=(",", ":"))
 
 
+def _entry(kind: type[_Entry], stored: dict[str, Any], **parsed: object) -> _Entry:
+    """Return a part of a manifest, from those of its fields that this version knows."""
+    return kind(**{name: value for name, value in stored.items() if name in kind.__annotations__} | parsed)
+
+
 def _manifest(backup: dict[str, Any]) -> BackupManifest:
-    topics, offsets, queues = backup.pop("topics"), backup.pop("offsets"), backup.pop("queues", ())
-    return BackupManifest(
-        **backup,
-        topics=tuple(map(_topic, topics)),
-        offsets=tuple(GroupOffsetBackup(**offset) for offset in offsets),
-        queues=tuple(map(_queue, queues)),
+    return _entry(
+        BackupManifest,
+        backup,
+        topics=tuple(map(_topic, backup["topics"])),
+        offsets=tuple(_entry(GroupOffsetBackup, offset) for offset in backup["offsets"]),
+        queues=tuple(map(_queue, backup.get("queues", ()))),
+        inexact=tuple(backup["inexact"]) if "inexact" in backup else None,
     )
 
 
 def _queue(queue: dict[str, Any]) -> QueueBackup:
-    topics, others = queue.pop("topics"), queue.pop("other_topics")
-    return QueueBackup(**queue, topics=tuple(topics), other_topics=tuple(others))
+    return _entry(QueueBackup, queue, topics=tuple(queue["topics"]), other_topics=tuple(queue["other_topics"]))
 
 
 def _topic(topic: dict[str, Any]) -> TopicBackup:
-    partitions = topic.pop("partitions")
-    return TopicBackup(**topic, partitions=tuple(map(_partition, partitions)))
+    return _entry(TopicBackup, topic, partitions=tuple(map(_partition, topic["partitions"])))
 
 
 def _partition(partition: dict[str, Any]) -> PartitionBackup:
-    segments = partition.pop("segments")
-    return PartitionBackup(**partition, segments=tuple(BackupSegment(*segment) for segment in segments))
+    return _entry(PartitionBackup, partition, segments=tuple(BackupSegment(*one) for one in partition["segments"]))
 
 
 # ---- Salvages the intact batches of a damaged segment, and works out which offsets are lost.

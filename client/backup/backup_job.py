@@ -1,10 +1,9 @@
 """Makes a backup: reads the cluster, writes what the repository does not have yet, and the manifest last.
 
-The order of the reads makes the backup consistent. Committed offsets of groups and the states of queues are read first,
-then the ends of all partitions at about the same time, then the schemas, and finally the records. So each record up to
-its partition's end is in the backup, unless it is deleted meanwhile, and so is its schema. A queue's job that was given
-up is in the queue's saved state, or in the dead-letter topic, or in both. If a transaction is open at that moment, the
-backup of its partition ends before the transaction's first record.
+The order of the reads makes the backup consistent (docs/replication-rules/backups.md). Committed offsets of groups and
+the states of queues are read first, then the ends of all partitions (see `restore_point`), then the records, and
+finally the schemas. A queue's job that was given up is in the queue's saved state, or in the dead-letter topic, or in
+both. If a log no longer has what it had at its end, the backup begins again, and reuses what it has written.
 
 If the repository is the nodes' `tier.location`, the backup also extends each tiered partition's "tier": its segments in
 tiered storage, which nodes read old records from (see `tier_job`). Such a "location" has an "owner": the one cluster
@@ -12,13 +11,14 @@ that may write there. The "former" backup is the latest readable one in the repo
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Collection, Sequence
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 from penstock.client.admin.descriptions import TopicDescription
 from penstock.client.admin.queues import QueueSummary
+from penstock.client.backup import positions
 from penstock.client.backup.backup_format import (
     METADATA,
     SEGMENTS,
@@ -48,19 +48,25 @@ from penstock.client.backup.backup_plan import (
 from penstock.client.backup.cluster import BackupAdmin, LogChangedError, LogStartMovedError
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import BackupError, DamagedObjectError
+from penstock.client.backup.leaders import BackupLeaders, is_compacted
+from penstock.client.backup.log_end import LogEnd, LogId
 from penstock.client.backup.object_store import is_same_location
 from penstock.client.backup.queue_plan import saved_state
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository
+from penstock.client.backup.restore_point import OLDER_NODES, BackupEnds, NoRestorePointError, RestorePointFinder
 from penstock.client.backup.tier_job import TierWriter
 from penstock.client.backup.tier_recovery import save_later_records
-from penstock.client.errors import UnknownGroupError, UnknownQueueError
+from penstock.client.errors import UnknownGroupError, UnknownQueueError, UnknownTopicError
 from penstock.client.network.failures import UnknownCallError
 from penstock.client.records import TopicPartition
+from penstock.client.tasks import cancelled_afterwards, end_tasks
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
 from penstock.protocol.topic_settings import TIER_SETTINGS
 from penstock.v1 import backup_service_pb2
+from penstock.v1.queue_service_pb2 import QueueStatePage
 
 PARTITIONS_AT_ONCE = 4
 """How many partitions are saved concurrently. Each holds one segment in memory."""
@@ -70,6 +76,9 @@ QUEUES_AT_ONCE = 4
 ATTEMPTS = 10
 """The most attempts to read a log that changes meanwhile. An attempt that fails because the log start has overtaken the
 reader does not count: that can only repeat until the start reaches the end."""
+RESTORE_POINTS = 3
+"""The most restore points that one backup tries to save. With the last one it goes on whatever happens to it."""
+_DIVERGED = "the log has lost records, as by an unclean election"
 
 
 @dataclass(slots=True)
@@ -97,8 +106,36 @@ class _PartitionRange:
 
     topic: TopicDescription
     partition: int
-    log_start: int
-    end: int
+    at: LogEnd
+
+    @property
+    def log(self) -> LogId:
+        return LogId(self.topic.topic_id, self.partition)
+
+    @property
+    def named(self) -> TopicPartition:
+        return TopicPartition(self.topic.name, self.partition)
+
+    def __str__(self) -> str:
+        return f"partition {self.partition} of {self.topic.name!r}"
+
+
+@dataclass(slots=True)
+class _Attempt:
+    """One attempt to save a restore point."""
+
+    is_last: bool
+    inexact: dict[str, str] = field(default_factory=dict)
+    """Each reason why the backup is no restore point, with the first place where it applies."""
+    first_jobs: list[tuple[LogId, int]] = field(default_factory=list)
+    needed: Mapping[LogId, int] = field(default_factory=dict)
+    """See `positions.first_needed`."""
+
+    def lose(self, where: object, why: str) -> None:
+        """Give the restore point up. Raises NoRestorePointError if another attempt follows."""
+        if not self.is_last:
+            raise NoRestorePointError(f"{where}: {why}")
+        self.inexact.setdefault(why, f"{where}: {why}")
 
 
 class BackupJob:
@@ -119,6 +156,12 @@ class BackupJob:
         self._former_manifest: BackupManifest | None = None
         self._tiered: set[bytes] = set()
         """The ids of the topics that use this repository as their tier."""
+        self._leaders: BackupLeaders
+        self._attempt = _Attempt(is_last=False)
+        self._saved: dict[LogId, PartitionBackup] = {}
+        """The latest that the former backup or an attempt has saved of each log."""
+        self._unsaved: dict[LogId, int] = {}
+        """The first offset of each log that the first attempt had to read."""
 
     async def run(
         self, patterns: Sequence[str], *, takes_over: bool = False, skips_missing: bool = False
@@ -136,9 +179,11 @@ class BackupJob:
         former = self._former_manifest = await self._former(cluster_id, takes_over=takes_over)
         await self._find_tiers([topic for topic in all_topics if not topic.config.restoring], takes_over=takes_over)
         topics = self._topics(all_topics, patterns)
+        if patterns and not chosen([topic.name for topic in all_topics], patterns):
+            raise BackupError(f"no topic matches {' or '.join(patterns)}")
         self.present = await self._readable(former)
         try:
-            manifest = await self._make(cluster_id, topics, every=not patterns)
+            manifest = await self._make(cluster_id, patterns)
         except (BackupError, PenstockError):
             await self._save_tiers_alone(topics)
             await self._report_outcome(topics, has_failed=True)
@@ -146,24 +191,56 @@ class BackupJob:
         await self._report_outcome(topics, has_failed=False)
         return manifest
 
-    async def _make(self, cluster_id: str, topics: Sequence[TopicDescription], *, every: bool) -> BackupManifest:
-        """Save everything, and the manifest last. `every` means that the operator has not chosen topics."""
-        group_offsets = await self._committed({topic.name for topic in topics})
-        queues = await self._save_queues(topics, every=every)
-        extents = await self._extents(topics)
-        entries = await self.cluster.read_metadata()
-        metadata = backup_service_pb2.RestoreMetadataRequest(entries=entries).SerializeToString()
-        await self.write(METADATA + name_of(metadata), metadata)
-        saved = await self._save(topics, extents, self._former_manifest)
-        ends = {(topic.name, at): one.end for topic in saved for at, one in enumerate(topic.partitions)}
-        offsets = tuple(_clamped(one, ends[one.topic, one.partition]) for one in group_offsets)
-        created_ms = self.cluster.now_ms()
-        manifest = BackupManifest(
-            name_at(created_ms), created_ms, cluster_id, name_of(metadata), saved, offsets, queues
-        )
+    async def _make(self, cluster_id: str, patterns: Sequence[str]) -> BackupManifest:
+        """Save everything, and the manifest last."""
+        self._leaders, self._saved, self._unsaved = self.cluster.leaders(), _continuable(self._former_manifest), {}
+        renewing = asyncio.create_task(self._leaders.renew_lease())
+        try:
+            manifest = await self._save_restore_point(cluster_id, patterns)
+        finally:
+            with cancelled_afterwards():
+                await end_tasks([renewing])
         await self._check_complete(manifest)
         await self.repository.write_checked(path_of(manifest.name), encode_manifest(manifest))
         return manifest
+
+    async def _save_restore_point(self, cluster_id: str, patterns: Sequence[str]) -> BackupManifest:
+        for _ in range(RESTORE_POINTS - 1):
+            self._attempt = _Attempt(is_last=False)
+            with suppress(NoRestorePointError):
+                return await self._save_all(cluster_id, patterns)
+        self._attempt = _Attempt(is_last=True)
+        return await self._save_all(cluster_id, patterns)
+
+    async def _save_all(self, cluster_id: str, patterns: Sequence[str]) -> BackupManifest:
+        """Save all but the manifest. Raises NoRestorePointError."""
+        attempt, before = self._attempt, self._topics(await self.cluster.list_topics(), patterns)
+        committed = await self._committed()
+        queues = await self._save_queues(before, every=not patterns)
+        found = await RestorePointFinder(self._leaders, lambda topics: self._topics(topics, patterns)).find()
+        offsets = positions.offsets_at(found, committed, before)
+        if found.inexact:
+            attempt.is_last, attempt.inexact = True, {found.inexact: found.inexact}
+        if found.held_up and (offsets or queues):
+            offsets, queues = await self._earlier_positions(found, offsets, queues)
+        attempt.needed = positions.first_needed(offsets, attempt.first_jobs, found)
+        saved = await self._save(found)
+        entries = await self.cluster.read_metadata()
+        metadata = backup_service_pb2.RestoreMetadataRequest(entries=entries).SerializeToString()
+        await self.write(METADATA + name_of(metadata), metadata)
+        names, created_ms = {topic.name for topic in saved}, self.cluster.now_ms()
+        kept = [_clamped(one, self._saved[key[1]].end) for key, one in offsets.items() if one.topic in names]
+        copies = [f"topic {one.name!r} is a mirror's copy" for one in found.topics if one.config.mirror]
+        return BackupManifest(
+            name_at(created_ms),
+            created_ms,
+            cluster_id,
+            name_of(metadata),
+            saved,
+            tuple(kept),
+            tuple(_within(queue, names) for queue in queues),
+            (*attempt.inexact.values(), *copies[:1]),
+        )
 
     async def _former(self, cluster_id: str, *, takes_over: bool = False) -> BackupManifest | None:
         """Return the last backup that can be read. A damaged one must not prevent new ones."""
@@ -194,19 +271,16 @@ class BackupJob:
 
     def _topics(self, present: Sequence[TopicDescription], patterns: Sequence[str]) -> list[TopicDescription]:
         names = set(chosen([topic.name for topic in present], patterns))
-        if patterns and not names:
-            raise BackupError(f"no topic matches {' or '.join(patterns)}")
         if unselected_tiered := {topic.name for topic in present if topic.topic_id in self._tiered} - names:
             # After a disaster only the last backup is restored or kept from pruning, so it must list every tier.
             names |= unselected_tiered
-            self.progress.notes.append(
-                f"a backup to this location has all tiered topics, so also {min(unselected_tiered)}"
-            )
+            self._note(f"a backup to this location has all tiered topics, so also {min(unselected_tiered)}")
         restoring = [topic.name for topic in present if topic.name in names and topic.config.restoring]
-        self.progress.notes += [f"topic {name} is left out: it is being restored itself" for name in restoring]
+        for name in restoring:
+            self._note(f"topic {name} is left out: it is being restored itself")
         return [topic for topic in present if topic.name in names and not topic.config.restoring]
 
-    async def _committed(self, topics: set[str]) -> list[GroupOffsetBackup]:
+    async def _committed(self) -> list[GroupOffsetBackup]:
         """Return the committed offsets of all groups."""
         groups, at_once = await self.cluster.list_groups(), asyncio.Semaphore(GROUPS_AT_ONCE)
 
@@ -219,7 +293,6 @@ class BackupJob:
             return [
                 GroupOffsetBackup(group_id, topic, partition, one.offset, one.metadata)
                 for (topic, partition), one in sorted(offsets.items())
-                if topic in topics
             ]
 
         return [one for offsets in await asyncio.gather(*(of(group.group_id) for group in groups)) for one in offsets]
@@ -239,11 +312,8 @@ class BackupJob:
             except UnknownQueueError:  # it was deleted meanwhile
                 return
             if state.partitions or every:
-                state_bytes, names = state.SerializeToString(), sorted({one.topic for one in state.partitions})
-                await self.write(METADATA + name_of(state_bytes), state_bytes)
-                saved.append(
-                    QueueBackup(queue.name, asdict(queue.settings), tuple(names), other_topics, name_of(state_bytes))
-                )
+                name, names = await self._write_state(state), sorted({one.topic for one in state.partitions})
+                saved.append(QueueBackup(queue.name, asdict(queue.settings), tuple(names), other_topics, name))
 
         names = {topic.name for topic in topics}
         # A queue that was listed with an error may read these topics too.
@@ -251,96 +321,190 @@ class BackupJob:
         await for_each(wanted, save, QUEUES_AT_ONCE)
         return tuple(sorted(saved, key=lambda queue: queue.name))
 
-    async def _extents(self, topics: Sequence[TopicDescription]) -> list[_PartitionRange]:
-        """Return each partition's current range of offsets. Later records are left to the next backup."""
-        partitions = {topic.name: len(topic.partitions) for topic in topics}
-        high_watermarks = await self.cluster.offsets(partitions, "latest", "read_uncommitted")
-        ends = await self.cluster.offsets(partitions, "latest", "read_committed")
-        starts = await self.cluster.offsets(partitions, "earliest", "read_committed")
-        with_open_transaction = {
-            partition.topic for partition, watermark in high_watermarks.items() if watermark > ends[partition]
-        }
-        text = "a transaction is open: the next backup has what follows its beginning"
-        self.progress.notes += [f"topic {name}: {text}" for name in sorted(with_open_transaction)]
-        return [
-            _PartitionRange(topic, at, starts[partition], max(starts[partition], ends[partition]))
-            for topic in topics
-            for at in range(len(topic.partitions))
-            for partition in [TopicPartition(topic.name, at)]
-        ]
+    async def _write_state(self, state: QueueStatePage) -> str:
+        """Write the state of a queue, and return the name of its object."""
+        content = state.SerializeToString()
+        await self.write(METADATA + name_of(content), content)
+        self._attempt.first_jobs += positions.first_jobs(state)
+        return name_of(content)
+
+    async def _earlier_positions(
+        self, found: BackupEnds, offsets: positions.GroupOffsets, queues: Sequence[QueueBackup]
+    ) -> tuple[positions.GroupOffsets, tuple[QueueBackup, ...]]:
+        """Return positions whose outputs the backup is sure to have (rule 111)."""
+        former = self._former_manifest
+        former = former if former is not None and positions.has_outputs_of(former, found) else None
+        where = "at the start of their topics" if former is None else f"where backup {former.name} has them"
+        why = f"a transaction has stayed open, so groups and queues are saved {where}"
+        self._attempt.lose(self._leaders.name_of(found.held_up[0]), why)
+        former_states, earlier = {one.name: one.state for one in former.queues} if former else {}, []
+        for queue in queues:
+            state, then = (
+                QueueStatePage.FromString(await self.repository.read(METADATA + queue.state)),
+                QueueStatePage(),
+            )
+            if queue.name in former_states:
+                with suppress(DamagedObjectError):
+                    then.ParseFromString(await self.repository.read(METADATA + former_states[queue.name]))
+            earlier.append(replace(queue, state=await self._write_state(positions.earlier_state(state, then))))
+        return positions.earlier_offsets(offsets, former, found), tuple(earlier)
 
     # ---- records
 
-    async def _save(
-        self, topics: Sequence[TopicDescription], extents: Sequence[_PartitionRange], former: BackupManifest | None
-    ) -> tuple[TopicBackup, ...]:
-        """Save all partitions, a few at a time. The first error ends it."""
-        reusable = {
-            segment.name
-            for segment in (former.segments if former is not None else ())
-            if self.present.get(SEGMENTS + segment.name) == segment.size  # this excludes a tier's segments
-        }
-        plans = [(extent, _takeover(extent, former, reusable)) for extent in extents]
-        self.progress.total_records = sum(extent.end - plan.position.offset for extent, plan in plans)
-        saved: dict[TopicPartition, PartitionBackup] = {}
+    async def _save(self, found: BackupEnds) -> tuple[TopicBackup, ...]:
+        """Save all partitions, a few at a time. The first error ends it, unless its topic is deleted."""
+        extents = [
+            _PartitionRange(topic, at, found.ends[LogId(topic.topic_id, at)])
+            for topic in found.topics
+            for at in range(len(topic.partitions))
+        ]
+        for one in extents:
+            previous = self._saved.get(one.log) if one.topic.topic_id in self._tiered else None
+            self._unsaved.setdefault(one.log, max(one.at.log_start, 0 if previous is None else previous.end))
+        unread = sum(one.at.end - self._plan(one).position.offset for one in extents)
+        self.progress.total_records = self.progress.read_records + unread
+        deleted = set[bytes]()
+        self._leaders.session.metadata.want(topic.name for topic in found.topics)
+        # The logs that can lose the restore point come first.
+        extents.sort(key=lambda one: (not is_compacted(one.topic), one.log not in self._attempt.needed))
+        await for_each(extents, lambda one: self._save_unless_deleted(one, deleted), PARTITIONS_AT_ONCE)
+        await self._leaders.refresh_to_latest()  # so the schemas, which are read next, are the latest too
+        for one in extents:
+            topic = self._leaders.topics.get(one.topic.topic_id, one.topic)
+            if is_compacted(topic) and not is_compacted(one.topic):
+                await self._save_unless_deleted(replace(one, topic=topic), deleted)
+        for one in extents:
+            if one.topic.topic_id not in deleted:
+                self._note_overtaken(one)
+        return tuple(self._topic_backup(topic) for topic in found.topics if topic.topic_id not in deleted)
 
-        async def save(planned: tuple[_PartitionRange, IncrementalBackupPlan]) -> None:
-            extent, plan = planned
-            partition = TopicPartition(extent.topic.name, extent.partition)
-            if extent.topic.topic_id in self._tiered:
-                saved[partition] = await self._save_tier(partition, extent.topic.topic_id, extent.end)
-                previous = self._previous(partition, extent.topic.topic_id)
-                if (unsaved := max(extent.log_start, 0 if previous is None else previous.end)) < extent.end:
-                    self._note_overtaken(extent, unsaved, saved[partition].log_start)
-            else:
-                saved[partition] = await self._save_partition(extent, plan)
-
-        await for_each(plans, save, PARTITIONS_AT_ONCE)
-        return tuple(
-            TopicBackup(
-                topic.name,
-                topic.topic_id.hex(),
-                topic.replication_factor,
-                _saved_config(topic),
-                tuple(saved[TopicPartition(topic.name, at)] for at in range(len(topic.partitions))),
-            )
-            for topic in topics
+    def _topic_backup(self, topic: TopicDescription) -> TopicBackup:
+        return TopicBackup(
+            topic.name,
+            topic.topic_id.hex(),
+            topic.replication_factor,
+            _saved_config(topic),
+            tuple(self._saved[LogId(topic.topic_id, at)] for at in range(len(topic.partitions))),
         )
 
-    def _note_overtaken(self, extent: _PartitionRange, first: int, log_start: int) -> None:
+    def _note_overtaken(self, extent: _PartitionRange) -> None:
         """Tell the operator if the start of a log has passed an offset that was still to be read."""
-        if log_start > first:
-            deleted = LostOffsets(extent.topic.name, extent.partition, first, min(log_start, extent.end) - 1)
+        first, end = self._unsaved[extent.log], min(self._saved[extent.log].log_start, extent.at.end)
+        if first < end:
             self.progress.is_overtaken = True
+            deleted = LostOffsets(*extent.named, first, end - 1)
             self.progress.notes.append(f"topic {deleted}: deleted while the backup ran, so it does not have them")
 
-    async def _save_partition(self, extent: _PartitionRange, plan: IncrementalBackupPlan) -> PartitionBackup:
-        """Save a log. If it changes meanwhile, begin again at its new log start."""
-        log_start, attempts = extent.log_start, 0
+    async def _save_unless_deleted(self, extent: _PartitionRange, deleted: set[bytes]) -> None:
+        """Save a log, or add its topic to `deleted`."""
+        if extent.topic.topic_id in deleted:
+            return
+        try:
+            saved = self._saved[extent.log] = await self._save_partition(extent)
+        except PenstockError:
+            await self._leaders.refresh_to_latest()
+            if extent.topic.topic_id in self._leaders.topics:
+                raise
+            deleted.add(extent.topic.topic_id)
+            self.progress.is_overtaken = True
+            self._note(f"topic {extent.topic.name} is left out: it was deleted while the backup ran")
+            return
+        if saved.log_start > self._attempt.needed.get(extent.log, saved.log_start):
+            self._attempt.lose(extent, "records were deleted that a group or a queue had yet to process")
+
+    def _plan(self, extent: _PartitionRange) -> IncrementalBackupPlan:
+        """Plan which segments are reused. A compacted log can change anywhere, so it is read from its start."""
+        former = None if is_compacted(extent.topic) else self._saved.get(extent.log)
+        segments = () if former is None else former.segments
+        reusable = {one.name for one in segments if self.present.get(SEGMENTS + one.name) == one.size}  # no tier's
+        return takeover(former, extent.at.log_start, extent.at.stable, reusable)
+
+    async def _save_partition(self, extent: _PartitionRange) -> PartitionBackup:
+        """Save a log. If it changes meanwhile, read it again: to the same end if it still has that, or to a new one."""
+        attempts = 0
         while attempts < ATTEMPTS:
+            plan, has_moved, why = self._plan(extent), False, ""
             try:
-                segments = [*plan.segments, *await self._read(extent, plan.position)]
+                saved = await self._read_log_to_end(extent, plan)
+                if (why := await self._misfit(extent, saved, is_reused=bool(plan.segments))) == "":
+                    return await self._read_on(extent, saved)
             except LogChangedError as error:
-                counts = {extent.topic.name: len(extent.topic.partitions)}
-                starts = await self.cluster.offsets(counts, "earliest", "read_committed")
-                former_start, log_start = log_start, starts[TopicPartition(extent.topic.name, extent.partition)]
-                if not isinstance(error, LogStartMovedError) or log_start <= former_start:
-                    attempts += 1
-                plan = IncrementalBackupPlan((), ResumePosition(log_start))
-                continue
-            self._note_overtaken(extent, extent.log_start, log_start)
-            end = segments[-1].end if segments else max(extent.end, log_start)
-            return PartitionBackup(log_start, end, tuple(segments))
-        text = f"partition {extent.partition} of {extent.topic.name!r} changes faster than it can be read"
-        raise BackupError(f"{text}: run the backup again")
+                has_moved = isinstance(error, LogStartMovedError)
+            self._saved.pop(extent.log, None)
+            former, now = extent.at, await self._end_now(extent)
+            attempts += not (has_moved and now.log_start > former.log_start)
+            if why := why or _loss_of_end(former, now):
+                self._attempt.lose(extent, why)
+            else:
+                now = former._replace(log_start=now.log_start, compaction=now.compaction)
+            extent = replace(extent, at=now)
+        raise BackupError(f"{extent} changes faster than it can be read: run the backup again")
+
+    async def _end_now(self, extent: _PartitionRange, *, ends_lease: bool = False) -> LogEnd:
+        ends = await self._leaders.ends([extent.log], ends_lease=ends_lease)
+        if extent.log not in ends:
+            raise UnknownTopicError(Reason.UNKNOWN_TOPIC, f"topic {extent.topic.name!r} does not exist")
+        return ends[extent.log]
+
+    async def _misfit(self, extent: _PartitionRange, saved: PartitionBackup, *, is_reused: bool) -> str:
+        """Return why what was saved is not the log as it was at its end, or "". Raises LogChangedError."""
+        at = extent.at
+        if is_compacted(extent.topic):  # rule 110
+            now = await self._end_now(extent, ends_lease=True)
+            if now.compaction.has_overtaken(max(at.stable, saved.log_start)) or saved.end > max(at.end, at.log_start):
+                return "compaction may have passed the backup's end"
+            if now.compaction.may_hide_tombstones(at.compaction):
+                raise LogChangedError
+        if saved.stable.end != max(at.stable, saved.log_start):
+            return "another backup has extended its tier" if saved.index and saved.end > at.stable else _DIVERGED
+        if saved.segments and at.last_epoch not in {None, saved.segments[-1].leader_epoch}:
+            if is_reused:
+                raise LogChangedError
+            return _DIVERGED
+        return ""
+
+    async def _read_on(self, extent: _PartitionRange, saved: PartitionBackup) -> PartitionBackup:
+        """Catch up with a compacted log whose leader cannot say how far it has compacted, while the lag shrinks."""
+        behind = None
+        while extent.at.is_of_older_node and is_compacted(extent.topic) and saved.segments:
+            now = await self._end_now(extent, ends_lease=True)
+            if now.stable <= saved.end or (behind is not None and now.stable - saved.end >= behind):
+                break
+            behind, position = now.stable - saved.end, ResumePosition(saved.end, saved.segments[-1].leader_epoch)
+            segments = await self._read(replace(extent, at=now), position)
+            saved = PartitionBackup(saved.log_start, segments[-1].end, (*saved.segments, *segments))
+        return saved
+
+    async def _read_log_to_end(self, extent: _PartitionRange, plan: IncrementalBackupPlan) -> PartitionBackup:
+        """Save a log up to its last stable offset, and then what belongs to this backup alone (rules 108, 109)."""
+        at = extent.at
+        if extent.topic.topic_id in self._tiered:
+            saved = await self._save_tier(extent.named, extent.topic.topic_id, at.stable)
+        else:
+            segments = (*plan.segments, *await self._read(extent, plan.position))
+            saved = PartitionBackup(
+                at.log_start, segments[-1].end if segments else max(at.stable, at.log_start), segments
+            )
+        if not at.stable <= saved.end < at.end:
+            return saved
+        position = ResumePosition(saved.end, saved.segments[-1].leader_epoch if saved.segments else None)
+        reader = self.cluster.reader(extent.named, extent.topic.topic_id)
+        tail = await self._write_segments(self._paced(reader.read(position, at.end, takes_undecided=True)), at.as_then)
+        return replace(saved, end=tail[-1].end, segments=(*saved.segments, *tail), stable_end=saved.end)
 
     async def _read(self, extent: _PartitionRange, position: ResumePosition) -> list[BackupSegment]:
-        """Read a log up to its end, and write the segments."""
-        segments: list[BackupSegment] = []
-        partition, builder = TopicPartition(extent.topic.name, extent.partition), BackupSegmentBuilder()
-        async with aclosing(self.read_log(partition, extent.topic.topic_id, position, extent.end)) as batches:
+        """Read a log up to its last stable offset, and write the segments."""
+        return await self._write_segments(
+            self.read_log(extent.named, extent.topic.topic_id, position, extent.at.stable)
+        )
+
+    async def _write_segments(
+        self, batches: AsyncGenerator[StoredBatch], change: Callable[[StoredBatch], StoredBatch] = lambda batch: batch
+    ) -> list[BackupSegment]:
+        segments, builder = list[BackupSegment](), BackupSegmentBuilder()
+        async with aclosing(batches):
             async for batch in batches:
-                await self._write_segment(builder.add(batch), segments)
+                await self._write_segment(builder.add(change(batch)), segments)
         await self._write_segment(builder.finish(), segments)
         return segments
 
@@ -348,7 +512,12 @@ class BackupJob:
         self, partition: TopicPartition, topic_id: bytes, position: ResumePosition, end: int
     ) -> AsyncGenerator[StoredBatch]:
         """Yield committed batches at the pace of the backup, and count them."""
-        async with aclosing(self.cluster.reader(partition, topic_id).read(position, end)) as batches:
+        async with aclosing(self._paced(self.cluster.reader(partition, topic_id).read(position, end))) as batches:
+            async for batch in batches:
+                yield batch
+
+    async def _paced(self, batches: AsyncGenerator[StoredBatch]) -> AsyncGenerator[StoredBatch]:
+        async with aclosing(batches):
             async for batch in batches:
                 size, records = len(batch.kafka_batch or batch.batch), batch.last_offset + 1 - batch.base_offset
                 self.progress.read_bytes += size
@@ -420,7 +589,7 @@ class BackupJob:
     def _previous(self, partition: TopicPartition, topic_id: bytes) -> PartitionBackup | None:
         """Return the partition's entry in the former backup, if that has one that can be continued."""
         saved_partitions = former_partitions(self._former_manifest, topic_id.hex(), compacts=False)
-        return saved_partitions[partition.partition] if partition.partition < len(saved_partitions) else None
+        return saved_partitions[partition.partition].stable if partition.partition < len(saved_partitions) else None
 
     async def _save_tiers_alone(self, topics: Sequence[TopicDescription]) -> None:
         """Save as many tiers as possible after the backup has failed: one bad partition must not fill the disks."""
@@ -484,16 +653,27 @@ def _saved_config(topic: TopicDescription) -> dict[str, Any]:
     return {name: value for name, value in config.items() if name not in unset}
 
 
-def _takeover(
-    extent: _PartitionRange, former: BackupManifest | None, present: Collection[str]
-) -> IncrementalBackupPlan:
-    """Plan which of a partition's segments the new backup reuses from the previous one."""
-    topic = extent.topic
-    saved_partitions = former_partitions(
-        former, topic.topic_id.hex(), compacts="compact" in topic.config.cleanup_policy
-    )
-    partition = saved_partitions[extent.partition] if extent.partition < len(saved_partitions) else None
-    return takeover(partition, extent.log_start, extent.end, present)
+def _continuable(former: BackupManifest | None) -> dict[LogId, PartitionBackup]:
+    """Return the logs of the former backup that a new one can continue."""
+    return {
+        LogId(bytes.fromhex(topic.topic_id), at): one
+        for topic in (former.topics if former is not None else ())
+        if "compact" not in topic.config["cleanup_policy"]
+        for at, one in enumerate(topic.partitions)
+    }
+
+
+def _loss_of_end(former: LogEnd, now: LogEnd) -> str:
+    """Return why a log can no longer be read up to its former end, or ""."""
+    if now.is_of_older_node and not former.is_of_older_node:
+        return OLDER_NODES
+    return _DIVERGED if now.high_watermark < former.end else ""
+
+
+def _within(queue: QueueBackup, names: set[str]) -> QueueBackup:
+    """Return a queue's entry for a backup that has only these topics."""
+    others = sorted({*queue.other_topics, *(name for name in queue.topics if name not in names)})
+    return replace(queue, topics=tuple(name for name in queue.topics if name in names), other_topics=tuple(others))
 
 
 def _clamped(committed: GroupOffsetBackup, end: int) -> GroupOffsetBackup:

@@ -78,7 +78,7 @@ def takeover(
     replaced, so that small segments do not pile up.
     """
     kept: list[BackupSegment] = []
-    for segment in former.segments if former is not None else ():
+    for segment in former.stable.segments if former is not None else ():  # rule 109
         if segment.end <= log_start:
             continue
         if segment.end > end or segment.name not in present or (not kept and segment.start > log_start):

@@ -11,6 +11,7 @@ from typing import Literal, TypeVar
 from penstock.client.admin import Admin
 from penstock.client.backup.backup_plan import ResumePosition
 from penstock.client.backup.errors import BackupError
+from penstock.client.backup.leaders import BackupLeaders
 from penstock.client.consumer.consume_stream import METHOD
 from penstock.client.consumer.cursor import NO_EPOCH
 from penstock.client.consumer.stored_stream import StoredBatchStream, StoredCursor
@@ -22,6 +23,7 @@ from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
 from penstock.client.records import Isolation, TopicPartition
 from penstock.internal.v1 import data_pb2
+from penstock.protocol.empty_batch import EMPTY_PAYLOAD
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.printable import command_line
 from penstock.protocol.reasons import Reason
@@ -59,19 +61,25 @@ class BackupLogReader:
         self._topic_id = topic_id
         self._timeout_ms = timeout_ms
 
-    async def read(self, position: ResumePosition, end: int) -> AsyncGenerator[data_pb2.StoredBatch]:
+    async def read(
+        self, position: ResumePosition, end: int, *, takes_undecided: bool = False
+    ) -> AsyncGenerator[data_pb2.StoredBatch]:
         """Yield the checked batches from `position` up to the one that reaches `end`.
 
-        Only the first batch may begin below the position's offset, and only if the position has no leader epoch. Raises
-        LogChangedError, RequestTimeoutError and errors of the leaders.
+        Only the first batch may begin below the position's offset, and only if the position has no leader epoch. For
+        `takes_undecided`, see v1.ConsumeStart. Raises LogChangedError, RequestTimeoutError and errors of the leaders.
         """
         clock, backoff = self._session.clock, Backoff(self._session.rng)
         progress_ms = clock.monotonic_ms()
         while position.offset < end:
             try:
-                async with aclosing(self._read_from_leader(position)) as batches:
+                async with aclosing(self._read_from_leader(position, end, takes_undecided=takes_undecided)) as batches:
                     while position.offset < end:
                         batch = await anext(batches)
+                        if batch.batch == EMPTY_PAYLOAD:  # it may stand for markers and aborted batches on both sides
+                            if position.leader_epoch is not None:
+                                batch.base_offset = max(batch.base_offset, position.offset)
+                            batch.last_offset = min(batch.last_offset, end - 1)
                         # A batch that begins before the position overlaps the previous one: the log has changed.
                         if batch.base_offset != position.offset and position.leader_epoch is not None:
                             raise LogChangedError
@@ -95,7 +103,9 @@ class BackupLogReader:
         await self._session.clock.sleep_ms(backoff.next_ms())
         await refresh_leaders(self._session, left_ms)
 
-    async def _read_from_leader(self, position: ResumePosition) -> AsyncGenerator[data_pb2.StoredBatch]:
+    async def _read_from_leader(
+        self, position: ResumePosition, end: int, *, takes_undecided: bool
+    ) -> AsyncGenerator[data_pb2.StoredBatch]:
         """Yield batches until an error is raised."""
         await self._session.metadata.topic(self._partition.topic, self._timeout_ms)
         address = next(iter(by_leader(self._session, [self._partition])), None)
@@ -103,11 +113,15 @@ class BackupLogReader:
             raise UnavailableError(Reason.LEADER_NOT_AVAILABLE, "the partition has no leader now")
         last_epoch = NO_EPOCH if position.leader_epoch is None else position.leader_epoch
         cursor = StoredCursor(self._topic_id, self._partition, position.offset, last_epoch)
-        async with aclosing(StoredBatchStream(self._session, address, WINDOW_BYTES)) as stream:
+        async with aclosing(
+            StoredBatchStream(self._session, address, WINDOW_BYTES, takes_undecided=takes_undecided)
+        ) as stream:
             stream.assign(cursor)
             while cursor.batches or cursor.error is None:
                 if not cursor.batches:
-                    await stream.wait()
+                    await stream.wait(self._timeout_ms)
+                    if not cursor.batches and cursor.error is None and cursor.bounds[2] < end:
+                        raise LogChangedError  # the log is shorter than it was
                 for batch in stream.take(cursor, WINDOW_BYTES // 4)[0]:
                     yield batch
             raise cursor.error
@@ -365,6 +379,10 @@ class BackupAdmin(Admin):
             if error.reason is Reason.EXPECTED_OFFSET_MISMATCH:
                 raise LogChangedError(error.message) from error
             raise
+
+    def leaders(self) -> BackupLeaders:
+        """Return what one backup needs to find its restore point."""
+        return BackupLeaders(self._caller)
 
     def reader(self, partition: TopicPartition, topic_id: bytes) -> BackupLogReader:
         """Return a reader of a partition's log."""

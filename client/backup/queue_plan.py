@@ -57,7 +57,8 @@ def restored_partitions(state: QueueStatePage, found: Sequence[TopicToRestore]) 
     """
     targets = {target.topic.name: target for target in found}
     for one in state.partitions:
-        if one.topic in targets:
+        # A topic that was created again while the backup began has other records than those that the queue had read.
+        if one.topic in targets and one.topic_id.hex() in {"", targets[one.topic].topic.topic_id}:
             topic, name = targets[one.topic]
             cursor = min(one.cursor, topic.partitions[one.partition].end)
             yield QueuePartitionState(

@@ -21,6 +21,7 @@ from penstock.client.backup.backup_format import (
     GroupOffsetBackup,
     LostOffsets,
     OffsetGap,
+    PartitionBackup,
     QueueBackup,
     batches_in,
     empty_batches,
@@ -344,22 +345,27 @@ class RestoreJob:
         ids = {topic.name: topic.topic_id for topic in await self._cluster.list_topics()}
 
         async def fill(log: PartitionToRestore) -> None:
-            partition, saved = TopicPartition(log.topic, log.partition), log.saved
+            partition, saved = TopicPartition(log.topic, log.partition), log.saved.stable
             writer = self._cluster.writer(partition, ids[log.topic], mark)
             if not (options.attaches and saved.index):
                 await self._fill_partition(writer, log, reader, reads_all=options.skips_damaged)
                 return
             # The tier has the records, so the log gets only empty batches. `write([])` returns the log's end.
-            for filler in empty_batches(OffsetGap(await writer.write([]), saved.end)):
+            for filler in empty_batches(OffsetGap(log_end := await writer.write([]), saved.end)):
                 await writer.write([filler])
-            lost_ends = [one.last_offset + 1 for one in reader.lost if (one.topic, one.partition) == partition]
-            await attach_restored(
-                self._cluster, self._repository, (partition, ids[log.topic]), saved, max(lost_ends, default=0)
-            )
+            lost = [one for one in reader.lost if one[:2] == partition and one.first_offset < saved.end]
+            lost_ends = [min(one.last_offset + 1, saved.end) for one in lost]
+            if log_end <= saved.end:  # a longer log has its tier from an interrupted restore
+                await attach_restored(
+                    self._cluster, self._repository, (partition, ids[log.topic]), saved, max(lost_ends, default=0)
+                )
             if lost_ends:
                 text = f"topic {log.topic}: readers of partition {log.partition} wait where its tier has lost records"
                 self.result.notes.append(f"{text}, until you run `penstock backup create` with --skip-missing")
             self.result.records += saved.end - saved.log_start
+            if tail := log.saved.segments[len(saved.segments) :]:  # rule 109: these are not in the tier
+                rest = log._replace(saved=PartitionBackup(saved.end, log.saved.end, tail))
+                await self._fill_partition(writer, rest, reader, reads_all=options.skips_damaged)
 
         await for_each(logs_of(to_restore), fill, PARTITIONS_AT_ONCE)
         for target in to_restore:

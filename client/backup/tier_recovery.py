@@ -48,6 +48,10 @@ async def save_later_records(repository: BackupRepository, cluster_uuid: str, no
     if not changed:
         return []
     manifest = replace(last, name=name_at(last.created_ms + 1), created_ms=last.created_ms + 1, topics=tuple(topics))
+    if last.inexact is not None:
+        manifest = replace(
+            manifest, inexact=(*last.inexact, f"topic {changed[0]!r} has later records than {last.name}")
+        )
     if not manifests:
         await repository.store.write(METADATA + last.metadata, b"")
     await repository.write_checked(path_of(manifest.name), encode_manifest(manifest))

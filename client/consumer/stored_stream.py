@@ -57,7 +57,14 @@ class StoredBatchStream:
     """A Consume stream whose batches stay bytes. It reads in the background, so no cancelled caller can break it."""
 
     def __init__(
-        self, session: ClientSession, address: str, window_bytes: int, response_bytes: int = 0, *, strip: bool = False
+        self,
+        session: ClientSession,
+        address: str,
+        window_bytes: int,
+        response_bytes: int = 0,
+        *,
+        strip: bool = False,
+        takes_undecided: bool = False,
     ) -> None:
         """With `response_bytes` 0, the node chooses the size of responses. `strip` removes producer fields."""
         self.address = address
@@ -69,7 +76,10 @@ class StoredBatchStream:
         self._source: object = None
         """The call that has brought all batches that wait here."""
         start = ConsumeStart(
-            isolation=ISOLATION_READ_COMMITTED, max_response_bytes=response_bytes, takes_kafka_batches=True
+            isolation=ISOLATION_READ_COMMITTED,
+            max_response_bytes=response_bytes,
+            takes_kafka_batches=True,
+            takes_undecided=takes_undecided,
         )
         self._stream = LeaderConsumeStream(address, self, start, window_bytes, session.clock, ConsumeResponse)
         self.resize = self._stream.resize

@@ -25,6 +25,7 @@ from penstock.node.cluster.metadata_propagation import AppliedMetadataVersionSer
 from penstock.node.cluster.metadata_restore import MetadataRestorer
 from penstock.node.cluster.multiplexer import MultiplexService
 from penstock.node.cluster.peers import AT_PEER_LISTENER
+from penstock.node.coordinators.transaction.commit_pause import CommitPause
 from penstock.node.guard.quotas.interceptor import QuotaInterceptor
 from penstock.node.listeners.metrics.requests import GrpcRequestCounter
 from penstock.node.network.budget import NodeBudget
@@ -37,6 +38,7 @@ from penstock.node.process.clock import monotonic_ms
 from penstock.node.schemas.registrar import SchemaRegistrar
 from penstock.node.services.admin.backup_service import BackupService
 from penstock.node.services.admin.cluster_service import ClusterService, UndrainBrokerHandler
+from penstock.node.services.admin.restore_point_service import RestorePointService
 from penstock.node.services.admin.schema_service import SchemaService
 from penstock.node.services.admin.topic_service import TopicService
 from penstock.node.services.records.consumer_service import ConsumerService
@@ -56,7 +58,12 @@ from penstock.node.services.rpc.server import MAX_CALLS, options_for_clients
 from penstock.node.services.subscriptions.relayed import reading_of_metadata, relayed
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.v1 import cluster_service_pb2_grpc, schema_service_pb2_grpc, topic_service_pb2_grpc
+from penstock.v1 import (
+    cluster_service_pb2_grpc,
+    restore_point_service_pb2_grpc,
+    schema_service_pb2_grpc,
+    topic_service_pb2_grpc,
+)
 
 
 class GrpcServers:
@@ -170,6 +177,9 @@ class GrpcServers:
         restorer = MetadataRestorer(parts.view, parts.controller_client)
         backup = BackupService(parts.locator, reader, restorer, parts.node_health.restores, parts.tiers)
         server.add_generic_rpc_handlers((producer.handler(), parts.consumer.handler(), backup.handler(), groups))
+        pause = CommitPause(parts.transactions.coordinators.all)
+        restore_points = RestorePointService(parts.locator, reader, pause, parts.groups.coordinators)
+        restore_point_service_pb2_grpc.add_RestorePointServiceServicer_to_server(restore_points, server)
         parts.health.register(server)
         # The handlers for calls that another node passes on because this node is their addressee.
         of_leaders: dict[str, Behavior] = {

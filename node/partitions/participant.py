@@ -118,6 +118,10 @@ class PartitionTransactionManager:
         """How many transactions are open."""
         return len(self._transactions)
 
+    def undecided(self) -> dict[int, int]:
+        """See `PartitionTransactionTracker.undecided`."""
+        return self._transactions.undecided()
+
     # ---- batches
 
     def check(self, header: BatchHeader) -> None:

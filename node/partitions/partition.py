@@ -17,6 +17,7 @@ from itertools import islice
 from time import perf_counter
 from typing import Protocol, TypeVar
 
+from penstock.node.partitions.compaction_bounds import CompactionBounds
 from penstock.node.partitions.follower_reads import FollowerReader
 from penstock.node.partitions.participant import Ended, PartitionTransactionManager
 from penstock.node.partitions.producer_state import ProducerStateManager
@@ -117,6 +118,7 @@ class Partition:
         """The replica itself. Used by ReplicaManager and the streams, not by the API."""
         self.tier: PartitionTier | None = None
         """The tiered storage with the records below the local start, if the topic has or had `remote_storage`."""
+        self.compaction = CompactionBounds()
         self._follower_reader = FollowerReader(self.shell)
         self._producers = ProducerStateManager(self._load_producer, self._load_end)
         # Appends with acks ALL wait in `_in_sync` for the high watermark, the others in `_local` for the durable end.
@@ -233,13 +235,24 @@ class Partition:
         return 0 if self.shell.core is None else self.shell.core.passed_offset
 
     def begin_removal(self, tombstones_below: int) -> bool:
-        """Return whether compaction may remove the tombstones below this offset now (rule 19)."""
+        """Return whether compaction may remove the tombstones below this offset now (rules 19, 110)."""
+        if tombstones_below and self.compaction.limit(monotonic_ms()) is not None:
+            return False
         return self.shell.core is not None and self.shell.core.begin_removal(tombstones_below)
 
     def end_removal(self) -> None:
         """Note that the write which `begin_removal` has allowed is over."""
         if self.shell.core is not None:
             self.shell.core.end_removal()
+
+    def compacted_below(self) -> tuple[int, int]:
+        """Return `compacted_below` and `tombstones_below` of v1.FoundOffset. Raises as `latest` does."""
+        stable, log = self.latest(None, common_pb2.ISOLATION_READ_COMMITTED).offset, self.shell.log
+        return self.compaction.compacted_below(stable), 0 if log is None else log.state.tombstones_below
+
+    def undecided_transactions(self) -> dict[int, int]:
+        """See `PartitionTransactionTracker.undecided`."""
+        return self._participant.undecided()
 
     def on_progress(self, callback: Callable[[], None]) -> Callable[[], None]:
         """Call `callback` on the loop whenever HW, log start or role changes. Returns a function that ends this."""
@@ -336,6 +349,8 @@ class Partition:
         end = log.high_watermark
         if is_committed(request.isolation):
             end = self.last_stable_offset if self._knows_end() else log.log_start_offset
+            if request.takes_undecided and self._knows_end():
+                end = log.high_watermark
         return end if request.offset < end else None  # rule 12: reads between this and the log end wait
 
     def _below_start(self, offset: int) -> PenstockError:
@@ -849,6 +864,7 @@ class Partition:
         """A role has begun, on a log whose state is known."""
         self._producers.clear()
         log = self.shell.log
+        self.compaction.on_copied()
         open_transactions = log.open_transactions() if log is not None and self.is_leader else []
         self._participant = PartitionTransactionManager(self, self._dependencies.registrar, open_transactions)
         self._notify_watchers()

@@ -78,6 +78,8 @@ class PartitionReadRequest(NamedTuple):
     reader: Hashable | None = None
     """The stream or connection that asks again when it is woken. Its reads never wait for tiered storage: they return
     nothing until the records are loaded (rule 99)."""
+    takes_undecided: bool = False
+    """See v1.ConsumeStart."""
 
 
 class TimestampAndOffset(NamedTuple):

@@ -230,6 +230,10 @@ class PartitionTransactionTracker:
         self._open = {local.transaction.producer_id: local for local in kept if local.marker_offset is None}
         self._unwritten = {producer_id: local for producer_id, local in self._open.items() if local.is_decided}
 
+    def undecided(self) -> dict[int, int]:
+        """Return the first offset of each producer's earliest undecided transaction, by producer id."""
+        return {key.producer_id: local.first_offset for key, local in reversed(self._undecided.items())}
+
     def last_stable_offset(self, high_watermark: int) -> int:
         """Return the first offset whose transaction is undecided, or else the high watermark (rule 38)."""
         for local in self._undecided.values():
@@ -279,7 +283,7 @@ class AbortedTransactionCache:
                 del self._spans[producer_id]
 
     def among(self, batches: Sequence[LogBatch]) -> frozenset[int] | None:
-        """Return the base offsets of the batches that were aborted. All of them must be decided.
+        """Return the base offsets of the batches that were aborted. Undecided ones are not among them.
 
         Return None if some are too old, so the log must be asked.
         """

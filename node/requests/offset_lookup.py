@@ -36,16 +36,26 @@ class LocalOffsetLookup:
         for query in request.queries:
             try:
                 found = await self._find(query, request.isolation, deadline)
+                compacted_below, tombstones_below = self._compacted_below(query)
             except PenstockError as error:
                 explained = self._locator.explain(error, query.topic_id, query.partition)
                 response.results.add(error=to_status(explained))
                 continue
             response.results.add(
                 found=pb.FoundOffset(
-                    offset=found.offset, timestamp_ms=found.timestamp_ms, leader_epoch=found.leader_epoch
+                    offset=found.offset,
+                    timestamp_ms=found.timestamp_ms,
+                    leader_epoch=found.leader_epoch,
+                    compacted_below=compacted_below,
+                    tombstones_below=tombstones_below,
                 )
             )
         return response
+
+    def _compacted_below(self, query: pb.OffsetQuery) -> tuple[int, int]:
+        if query.HasField("latest") and self._locator.topic_of(query.topic_id).config.compacts:
+            return self._locator.leader_of(query.topic_id, query.partition).compacted_below()
+        return 0, 0
 
     async def _find(self, query: pb.OffsetQuery, isolation: int, deadline: float) -> TimestampAndOffset:
         """Find one offset. Waits until a new leader knows its log end (rule 12 of docs/replication-rules.md)."""

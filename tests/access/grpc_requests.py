@@ -27,6 +27,7 @@ from penstock.v1 import producer_service_pb2 as producer
 from penstock.v1 import queue_service_pb2 as queue
 from penstock.v1 import quota_service_pb2 as quota
 from penstock.v1 import record_pb2 as record
+from penstock.v1 import restore_point_service_pb2 as restore_point
 from penstock.v1 import schema_service_pb2 as schema
 from penstock.v1 import topic_service_pb2 as topic
 from penstock.v1 import transaction_service_pb2 as transaction
@@ -164,6 +165,11 @@ REQUESTS: dict[str, Callable[[World], Requests]] = {
     ),
     "QuotaService/ListQuotas": lambda w: w.has_limits() and quota.ListQuotasRequest(),
     "QuotaService/AlterQuotas": lambda w: quota.AlterQuotasRequest(changes=[w.limits]),
+    "RestorePointService/PauseCommits": lambda _: restore_point.PauseCommitsRequest(),
+    "RestorePointService/ResumeCommits": lambda _: restore_point.ResumeCommitsRequest(),
+    "RestorePointService/ListTransactionalOffsets": lambda _: restore_point.ListTransactionalOffsetsRequest(),
+    "RestorePointService/DescribeLogEnds": lambda _: restore_point.DescribeLogEndsRequest(),
+    "RestorePointService/GetLatestVersion": lambda _: restore_point.GetLatestVersionRequest(),
     "BackupService/ReadMetadata": lambda w: w.has_user() and backup.ReadMetadataRequest(),
     "BackupService/RestoreMetadata": restore_user,
     "BackupService/RestoreBatches": restore_batches,

@@ -31,6 +31,11 @@ AccessService/RemoveAcls                  | ALTER cluster             | refused 
 AccessService/CheckAccess                 | DESCRIBE cluster          | refused | refused | denied  | answers
 QuotaService/ListQuotas                   | DESCRIBE_CONFIGS cluster  | refused | refused | denied  | shows
 QuotaService/AlterQuotas                  | ALTER_CONFIGS cluster     | refused | refused | denied  | changes
+RestorePointService/PauseCommits          | ALTER cluster             | refused | refused | denied  | answers
+RestorePointService/ResumeCommits         | ALTER cluster             | refused | refused | denied  | answers
+RestorePointService/ListTransactionalOffsets | ALTER cluster             | refused | refused | denied  | answers
+RestorePointService/DescribeLogEnds       | ALTER cluster             | refused | refused | denied  | answers
+RestorePointService/GetLatestVersion      | ALTER cluster             | refused | refused | denied  | answers
 BackupService/ReadMetadata                | ALTER cluster             | refused | refused | denied  | shows
 BackupService/RestoreMetadata             | ALTER cluster             | refused | refused | denied  | changes
 BackupService/RestoreBatches              | ALTER cluster, WRITE topic | refused | refused | denied | changes

@@ -103,6 +103,7 @@ def count_text(count: int, noun: str) -> str:
 app = typer.Typer(help="Back up a cluster, and restore it.", no_args_is_help=True, rich_markup_mode=None)
 NOTHING: tuple[Cell, ...] = (None,) * len(LostOffsets._fields)
 COLUMNS = ("backup", "topics", "partitions", "groups", "bytes", "queues")
+OLDER = "a version before 0.19 made it, so it may also lack keys of compacted topics, and outputs of programs"
 
 
 @command(app, "create", "bootstrap", "timeout")
@@ -149,6 +150,7 @@ def create(  # noqa: PLR0913  the options of the command
         finally:
             for note in progress.notes:
                 say(note)
+        _warn_if_inexact(manifest)
         _show_created(settings, manifest, progress, is_service=every_ms is not None)
         if kept is not None and progress.is_overtaken:
             say("--keep deletes no backup this time: an older one may have the records that this one lacks")
@@ -228,6 +230,8 @@ def list_(settings: Settings, place: Place) -> int:
         manifests, damaged = await repository.manifests()
         for error in damaged:
             say(f"penstock: {error.name}: {error.problem}")
+        for manifest in manifests:
+            _warn_if_inexact(manifest)
         owner, holds = await repository.owner(), await repository.held()
         held = [one.name for one in manifests if one.name in holds]
         notes = [f"Backup {name} is never pruned; {holds[name]} says why." for name in held]
@@ -338,7 +342,21 @@ def _backups_with(name: str, manifests: list[BackupManifest]) -> list[str]:
 
 
 def _row(manifest: BackupManifest) -> tuple[str | int, ...]:
-    return tuple(_document(manifest).values())
+    return tuple(_document(manifest)[column] for column in COLUMNS)
+
+
+def _exactness(manifest: BackupManifest) -> dict[str, Any]:
+    """Return the fields of a JSON document that say whether a backup is a restore point."""
+    return {
+        "restore_point": manifest.is_restore_point,
+        "inexact": [OLDER] if manifest.inexact is None else [*manifest.inexact],
+    }
+
+
+def _warn_if_inexact(manifest: BackupManifest) -> None:
+    if reasons := "; ".join(_exactness(manifest)["inexact"]):
+        effect = "It may have parts of transactions, and exactly-once programs may repeat work after a restore"
+        say(f"backup {manifest.name} is no restore point: {reasons}. {effect}")
 
 
 def _document(manifest: BackupManifest) -> dict[str, Any]:
@@ -349,6 +367,7 @@ def _document(manifest: BackupManifest) -> dict[str, Any]:
         "groups": len({one.group for one in manifest.offsets}),
         "bytes": manifest.size,
         "queues": len(manifest.queues),
+        **_exactness(manifest),
     }
 
 
@@ -428,6 +447,7 @@ def restore(  # noqa: PLR0913  the options of the command
         repository = BackupRepository(place)
         job = RestoreJob(cluster, repository, pace, now_ms)
         manifest = await job.find_backup(name, options, validate_only=settings.dry_run)
+        _warn_if_inexact(manifest)
         result = job.result
         total = sum(one.end - one.log_start for topic in manifest.topics for one in topic.partitions)
         with ProgressBar(lambda: (result.records, f"{result.records:,} records"), total):
@@ -440,6 +460,7 @@ def restore(  # noqa: PLR0913  the options of the command
         verb = "could be restored" if settings.dry_run else "restored"
         document = {
             "backup": manifest.name,
+            **_exactness(manifest),
             "topics": result.topics,
             "groups": result.groups,
             "queues": result.queues,

@@ -13,7 +13,7 @@ before a new group of that name can see them. Rule numbers refer to docs/replica
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Set
+from collections.abc import Awaitable, Callable, Mapping, Set
 from copy import deepcopy
 from dataclasses import dataclass, field
 from functools import partial
@@ -41,7 +41,7 @@ from penstock.node.coordinators.group.offsets.committer import (
 )
 from penstock.node.coordinators.group.offsets.housekeeping import OffsetHousekeeper
 from penstock.node.coordinators.group.offsets.offsets_log import LeadershipProofWrite, OffsetsLogWriter, load
-from penstock.node.coordinators.group.offsets.records import ClientAssignedGroupRecord
+from penstock.node.coordinators.group.offsets.records import ClientAssignedGroupRecord, OffsetCommitValue
 from penstock.node.coordinators.group.offsets.staging import TransactionalOffsetManager
 from penstock.node.coordinators.group.offsets.table import CommittedOffsetTable, StagedOffsetTable
 from penstock.node.coordinators.internal_log.coordinator import BaseCoordinator, CoordinatorState
@@ -327,6 +327,10 @@ class GroupCoordinator(BaseCoordinator):
         commits = self._housekeeping.of_group(group_id)
         partitions = commits.keys() if asked is None else commits.keys() & asked
         return {partition: committed_message(commits[partition]) for partition in sorted(partitions)}
+
+    def transactional_offsets(self) -> dict[str, Mapping[GroupPartition, OffsetCommitValue]]:
+        """Return the committed offsets of each group in which a transaction is open, or has left its fence."""
+        return {name: self._housekeeping.of_group(name) for _, name in sorted(self._staged.producer_counts())}
 
     def groups_in(self, topic_id: bytes) -> list[str]:
         """Return the groups that have committed offsets in a topic."""

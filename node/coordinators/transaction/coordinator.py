@@ -394,6 +394,20 @@ class TransactionCoordinator(BaseCoordinator):
             text = f"this node no longer coordinates the transactions of {self.partition.key}; try again"
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text)
 
+    # ---- for CommitPause, while this serves
+
+    def pause_commits(self) -> None:
+        """Decide no further commit."""
+        self._core.pause_commits()
+
+    def resume_commits(self) -> None:
+        """Decide the commits that have waited."""
+        self._act(self._core.resume_commits(monotonic_ms()))
+
+    def committing(self) -> dict[str, PenstockError | None]:
+        """See `TransactionCoordinatorCore.committing`."""
+        return self._core.committing()
+
     # ---- for participants
 
     def ask(

@@ -166,6 +166,8 @@ class _TransactionalIdActivity:
     """The requests that had arrived when the current record was built."""
     new_producer_id: int | None = None  # allocated, and not used in a record yet
     is_writing: bool = False
+    is_writing_commit: bool = False
+    """Whether the record that is under way decides a commit."""
     is_drawing: bool = False
     """Whether a new producer id is being allocated."""
     is_end_unwritten: bool = False  # the transaction has ended, and only the table shows that, not yet the log
@@ -195,6 +197,8 @@ class TransactionCoordinatorCore:
         self._most_ids = most_ids
         self._active: dict[str, _TransactionalIdActivity] = {}
         self._requests = 0  # the number of waiting requests of all ids
+        self._is_paused = False
+        """Whether commits wait for a backup (rule 106)."""
         self._largest = (0, "", 0)
         """The recent transaction with the most participants: their number, its id, and until when it counts."""
 
@@ -266,6 +270,8 @@ class TransactionCoordinatorCore:
         self, state: TransactionMetadata | None, one: _PendingTransactionRequest, activity: _TransactionalIdActivity
     ) -> Step:
         step = self._transitions.decide(state, one.request, activity.new_producer_id)
+        if self._is_paused and isinstance(step, TransactionStateChange) and _is_committing(step.state):
+            return TransactionWaitReason.PAUSE
         return step.answer if isinstance(step, AnswerNeedingLeadershipProof) and one.is_proven else step
 
     def _keep(self, activity: _TransactionalIdActivity, waiting: list[_PendingTransactionRequest]) -> None:
@@ -302,6 +308,7 @@ class TransactionCoordinatorCore:
         if not is_needed:
             activity.proving = []
             return None
+        activity.is_writing_commit = _is_committing(state)
         return TransactionStateRecord(
             transactional_id, None if state is None else _stamped(committed_state, state, wall_ms)
         )
@@ -311,7 +318,7 @@ class TransactionCoordinatorCore:
         activity = self._active.get(transactional_id)
         if activity is None:  # closed meanwhile
             return []
-        activity.is_writing = False
+        activity.is_writing = activity.is_writing_commit = False
         proven, activity.proving = activity.proving, []
         if error is not None:
             return self._fail(transactional_id, activity, error, activity.waiting)
@@ -412,6 +419,29 @@ class TransactionCoordinatorCore:
         activity = self._active.get(transactional_id)
         return {} if activity is None or activity.markers is None else activity.markers.missing
 
+    # ---- the pause for a backup (rule 106)
+
+    def pause_commits(self) -> None:
+        """Decide no further commit. All else goes on."""
+        self._is_paused = True
+
+    def resume_commits(self, now_ms: int) -> list[Action]:
+        """Decide the commits that have waited. They still get the whole time for their markers."""
+        self._is_paused = False
+        held = [(name, one) for name, one in self._active.items() if one.waiting and one.markers is None]
+        for _, activity in held:
+            for one in activity.waiting:
+                one.deadline_ms = max(one.deadline_ms, now_ms + END_WAIT_MS)
+        return [action for name, activity in held for action in self._advance(name, activity)]
+
+    def committing(self) -> dict[str, PenstockError | None]:
+        """Return the ids whose commit is being written or has not ended everywhere, with a marker's error if any."""
+        return {
+            name: next(filter(None, self.missing(name).values()), None)
+            for name, activity in self._active.items()
+            if activity.is_writing_commit or _is_committing(self._table.get(name))
+        }
+
     # ---- time
 
     def tick(self, now_ms: int) -> list[Action]:
@@ -441,6 +471,7 @@ class TransactionCoordinatorCore:
             state is not None
             and state.state is TransactionPhase.OPEN
             and now_ms >= activity.since_ms + state.timeout_ms
+            and not (self._is_paused and activity.waiting)  # its commit may have come in time
         ):
             cause = f"it was open for longer than its timeout of {state.timeout_ms / 1000:g} s"
             return self._take(transactional_id, ForceAbortEvent(state.transaction, cause), None, now_ms)
@@ -489,6 +520,10 @@ class TransactionCoordinatorCore:
         ]
         self._active.clear()
         return [*waiting]
+
+
+def _is_committing(state: TransactionMetadata | None) -> bool:
+    return state is not None and state.state is TransactionPhase.COMMITTING
 
 
 def _refusal(one: _PendingTransactionRequest, error: PenstockError) -> SendTransactionReply:

@@ -116,6 +116,7 @@ class TransactionWaitReason(Enum):
 
     END = "the transaction ends everywhere"
     PRODUCER_ID = "a new producer id"
+    PAUSE = "commits are resumed"
 
 
 Answer = TransactionKey | TransactionRegistrationStatus | EndTransactionResult | PenstockError

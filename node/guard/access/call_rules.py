@@ -197,6 +197,13 @@ _SERVICES: dict[str, dict[str, MethodAccessRule]] = {
         "DescribeTier": MethodAccessRule(_cluster(ALTER)),
         "AttachTier": MethodAccessRule(_restored),  # the audit log would get each partition every few minutes
     },
+    "penstock.v1.RestorePointService": {
+        "PauseCommits": MethodAccessRule(_cluster(ALTER)),
+        "ResumeCommits": MethodAccessRule(_cluster(ALTER)),
+        "ListTransactionalOffsets": MethodAccessRule(_cluster(ALTER)),
+        "DescribeLogEnds": MethodAccessRule(_cluster(ALTER)),
+        "GetLatestVersion": MethodAccessRule(_cluster(ALTER)),
+    },
     "penstock.v1.MirrorService": {  # the writes never end, so the audit log has the changes of the setting instead
         "CopyBatches": MethodAccessRule(_mirrored(_items(WRITE, "partitions"))),
         "CopyOffsets": MethodAccessRule(_mirrored(_offsets)),

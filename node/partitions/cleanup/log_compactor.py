@@ -27,6 +27,7 @@ from penstock.node.partitions import Partition
 from penstock.node.partitions.awaited_writes import AwaitedWrites
 from penstock.node.partitions.cleanup.cleaner import RetentionClock, retention_of
 from penstock.node.partitions.cleanup.policy import CompactionCandidate, due_logs
+from penstock.node.process.clock import monotonic_ms
 from penstock.raft.metadata.image import MetadataImage, TopicConfig
 from penstock.storage import (
     Compact,
@@ -133,6 +134,7 @@ def _request(store_path: Path, log: Log, task: CompactionParameters) -> bytes:
         passed_offset=task.passed_offset,
         max_key_bytes=task.max_key_bytes,
         retention_ms=task.retention_ms,
+        end_offset=task.end_offset,
     ).SerializeToString()
 
 
@@ -315,7 +317,7 @@ class LogCompactor:
         """Compact one log, and note the result."""
         cleaned_before, replaced_before = log.state.cleaned_offset, self._replaced
         result = _CompactionResult()
-        passed = partition.passed_offset
+        passed = partition.passed_offset if partition.compaction.limit(monotonic_ms()) is None else 0
         try:
             result = await self._compact(partition, log, config, now_ms, passed)
         except DamagedBlockError as error:
@@ -395,6 +397,9 @@ class LogCompactor:
         self, partition: Partition, log: Log, config: TopicConfig, now_ms: int, passed: int
     ) -> _CompactionResult:
         """Compact one log. Raises StorageError."""
+        began_s, before = asyncio.get_running_loop().time(), log.state
+        await self._writes.commit(Flush(log))  # the planning process does not see the journal
+        end_offset = _end_offset(partition)
         task = CompactionParameters(
             now_ms,
             config.delete_retention_ms,
@@ -402,17 +407,17 @@ class LogCompactor:
             passed,
             self._limits.key_bytes,
             retention_ms=retention_of(config).retention_ms or 0,
+            end_offset=end_offset,
         )
-        began_s, before = asyncio.get_running_loop().time(), log.state
         group: list[Compact] = []
         size, summary = 0, None
-        await self._writes.commit(Flush(log))  # the planning process does not see the journal
         async with contextlib.aclosing(self._planner.plan(log, task)) as planned:
             async for item in planned:
                 group.append(item.write)
                 size += sum(len(row) for _, row in item.write.rows)
                 is_wide = item.write.end - group[0].start >= GROUP_OFFSETS
                 if item.last or is_wide or size >= GROUP_BYTES or len(group) >= GROUP_WRITES:
+                    partition.compaction.on_compacting(end_offset)
                     if not await self._write_what_is_left(partition, log, group):
                         # Tombstones are due now, and are removed once every replica has passed them.
                         return _CompactionResult(task.now_ms)
@@ -454,12 +459,12 @@ class LogCompactor:
         """Submit the steps as one write and wait until it is committed, then pause for as long as that took.
 
         Return False, and write nothing, if a replica that has appeared since the compaction began needs a tombstone
-        that is to go (rule 19). Raises StorageError.
+        that is to go (rule 19), or a backup does (rule 110). Raises StorageError.
         """
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         if not partition.begin_removal(max(write.tombstones_below for write in group)):
-            LOG.info("partition %s: compaction stopped early, because a replica needs tombstones", partition.name)
+            LOG.info("partition %s: compaction stopped early, because tombstones are still needed", partition.name)
             return False
         try:
             await self._writes.commit(Compact.of(group))
@@ -468,6 +473,13 @@ class LogCompactor:
         self._replaced += sum(len(write.replaced) for write in group)
         await asyncio.sleep(min(MAX_REST_S, loop.time() - began_s))
         return True
+
+
+def _end_offset(partition: Partition) -> int:
+    """Return the offset below which a compaction that begins now stays. It is within any lease that is taken later."""
+    end = partition.last_stable_offset if partition.is_leader else partition.high_watermark
+    limit = partition.compaction.limit(monotonic_ms())
+    return end if limit is None else min(end, limit)
 
 
 def _look_at(log: Log) -> tuple[int, int | None]:

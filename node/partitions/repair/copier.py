@@ -236,6 +236,7 @@ class RangeCopier:
         write = Repair(self._log, draft.own.content, tuple(draft.batches), draft.high_watermark, *draft.log.stage)
         is_removal = write.tombstones_below > draft.own.state.tombstones_below
         self._set_repairing(write.tombstones_below if is_removal else 0)
+        self._partition.compaction.on_copied()
         try:
             await self._writes.commit(write)
         finally:

@@ -156,7 +156,7 @@ class ConsumeStreamHandler:
         """`_call` reserves the memory for responses in the node's budget. It is None with grpcio."""
         self._converted = converted  # for clients that cannot read Kafka's batches
         self._meter = meter  # the client's quotas; `is_noted` says whether usage must be recorded
-        self._takes_kafka_batches = False
+        self._takes_kafka_batches = self._takes_undecided = False
         self._locality = UNKNOWN_RACK
         self._permissions, self._listener = PERMISSIONS.get(), LISTENER.get()
         self._locator = locator
@@ -214,6 +214,7 @@ class ConsumeStreamHandler:
         self._isolation = request.start.isolation
         check_isolation(self._isolation)
         self._takes_kafka_batches = request.start.takes_kafka_batches
+        self._takes_undecided = request.start.takes_undecided
         self._locality = self._locator.locality_of(request.start.rack)
         if request.start.max_response_bytes:
             self._response_bytes = min(request.start.max_response_bytes, MAX_MESSAGE_BYTES // 2)
@@ -399,6 +400,7 @@ class ConsumeStreamHandler:
                     last_fetched_epoch=assignment.last_epoch,
                     from_follower=self._locality == SAME_RACK,
                     reader=self._changed,
+                    takes_undecided=self._takes_undecided,
                 )
             )
             if not self._takes_kafka_batches:

@@ -35,6 +35,7 @@ from penstock.v1 import (
     producer_service_pb2,
     queue_service_pb2,
     quota_service_pb2,
+    restore_point_service_pb2,
     schema_service_pb2,
     topic_service_pb2,
     transaction_service_pb2,
@@ -83,6 +84,7 @@ PUBLIC_SERVICES = tuple(
         (access_service_pb2.DESCRIPTOR, "AccessService"),
         (quota_service_pb2.DESCRIPTOR, "QuotaService"),
         (backup_service_pb2.DESCRIPTOR, "BackupService"),
+        (restore_point_service_pb2.DESCRIPTOR, "RestorePointService"),
         (mirror_service_pb2.DESCRIPTOR, "MirrorService"),
     )
 )

@@ -2,6 +2,8 @@
 
 import re
 
+MAX_LOG_END_QUERIES = 10_000
+"""The most partitions in one call of DescribeLogEnds."""
 MAX_MESSAGE_BYTES = 64 * 1024 * 1024
 """Largest gRPC message that either side accepts."""
 MAX_PLAIN_REQUEST_BYTES = 4 * 1024 * 1024

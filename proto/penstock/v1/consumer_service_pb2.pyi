@@ -73,6 +73,7 @@ class ConsumeStart(_message.Message):
     MAX_RESPONSE_BYTES_FIELD_NUMBER: _builtins.int
     TAKES_KAFKA_BATCHES_FIELD_NUMBER: _builtins.int
     RACK_FIELD_NUMBER: _builtins.int
+    TAKES_UNDECIDED_FIELD_NUMBER: _builtins.int
     isolation: _common_pb2.Isolation.ValueType
     max_response_bytes: _builtins.int
     """Upper bound of one response's size; 0: the node's default. One batch is sent whole even if it is larger."""
@@ -82,6 +83,10 @@ class ConsumeStart(_message.Message):
     """The client's rack. A node in this rack also serves the partitions that it follows. Whenever it cannot, it ends the
     assignment with NOT_LEADER: continue at the leader then. See docs/protocol/consuming.md.
     """
+    takes_undecided: _builtins.bool
+    """With READ_COMMITTED, a leader reads on to the high watermark. It hides only the transactions that are aborted, so the
+    client must leave out the undecided ones, which DescribeLogEnds lists. Nodes before version 0.19 ignore it.
+    """
     def __init__(
         self,
         *,
@@ -89,10 +94,11 @@ class ConsumeStart(_message.Message):
         max_response_bytes: _builtins.int = ...,
         takes_kafka_batches: _builtins.bool = ...,
         rack: _builtins.str = ...,
+        takes_undecided: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["isolation", b"isolation", "max_response_bytes", b"max_response_bytes", "rack", b"rack", "takes_kafka_batches", b"takes_kafka_batches"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["isolation", b"isolation", "max_response_bytes", b"max_response_bytes", "rack", b"rack", "takes_kafka_batches", b"takes_kafka_batches", "takes_undecided", b"takes_undecided"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -483,21 +489,33 @@ class FoundOffset(_message.Message):
     OFFSET_FIELD_NUMBER: _builtins.int
     TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    COMPACTED_BELOW_FIELD_NUMBER: _builtins.int
+    TOMBSTONES_BELOW_FIELD_NUMBER: _builtins.int
     offset: _builtins.int
     """For a timestamp past the last record: the log end (high watermark or last stable offset)."""
     timestamp_ms: _builtins.int
     """The timestamp of the record at `offset`, if there is one and the query was by time or by offset."""
     leader_epoch: _builtins.int
+    compacted_below: _builtins.int
+    """For the latest offset of a compacted topic: each record that has made compaction remove another one is below this
+    offset. A reader that has stopped earlier may lack keys. It is 0 for nodes before version 0.19.
+    """
+    tombstones_below: _builtins.int
+    """Likewise: tombstones below this offset may be gone. If it changes while a reader is below it, or the leader does, the
+    reader may have a value and miss its tombstone.
+    """
     def __init__(
         self,
         *,
         offset: _builtins.int = ...,
         timestamp_ms: _builtins.int | None = ...,
         leader_epoch: _builtins.int = ...,
+        compacted_below: _builtins.int = ...,
+        tombstones_below: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_timestamp_ms", b"_timestamp_ms", "timestamp_ms", b"timestamp_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_timestamp_ms", b"_timestamp_ms", "leader_epoch", b"leader_epoch", "offset", b"offset", "timestamp_ms", b"timestamp_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_timestamp_ms", b"_timestamp_ms", "compacted_below", b"compacted_below", "leader_epoch", b"leader_epoch", "offset", b"offset", "timestamp_ms", b"timestamp_ms", "tombstones_below", b"tombstones_below"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__timestamp_ms: _TypeAlias = _typing.Literal["timestamp_ms"]  # noqa: Y015
     _WhichOneofArgType__timestamp_ms: _TypeAlias = _typing.Literal["_timestamp_ms", b"_timestamp_ms"]  # noqa: Y015

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -14,6 +14,7 @@ from penstock.node.partitions.cleanup import log_compactor
 from penstock.node.partitions.cleanup.cleaner import RetentionClock
 from penstock.node.partitions.cleanup.log_compactor import CompactionLimits, LogCompactor, PlannedCompactionWrite
 from penstock.node.partitions.cleanup.policy import PAUSE_MS
+from penstock.node.partitions.compaction_bounds import CompactionBounds
 from penstock.protocol.batch import NewRecord, build, header_of
 from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.storage import CheckpointHighWatermark, Compact, LogBatch, MoveStart, Store, Write, compaction
@@ -37,6 +38,12 @@ class Replica:
     passed_offset: int = 0
     name: str = "0 of 'orders'"
     failed: bool = False
+    is_leader: bool = False
+    compaction: CompactionBounds = field(default_factory=CompactionBounds)
+
+    @property
+    def high_watermark(self) -> int:
+        return self.log.state.high_watermark
 
     @property
     def key(self) -> Any:

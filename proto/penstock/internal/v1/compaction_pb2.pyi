@@ -36,6 +36,7 @@ class CompactionRequest(_message.Message):
     PASSED_OFFSET_FIELD_NUMBER: _builtins.int
     MAX_KEY_BYTES_FIELD_NUMBER: _builtins.int
     RETENTION_MS_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
     store_path: _builtins.str
     map_bytes: _builtins.int
     """not used: the size of the map follows from the file"""
@@ -51,6 +52,8 @@ class CompactionRequest(_message.Message):
     """memory for keys"""
     retention_ms: _builtins.int
     """0: no record is deleted because of its age"""
+    end_offset: _builtins.int
+    """only records below this offset are looked at"""
     def __init__(
         self,
         *,
@@ -63,12 +66,15 @@ class CompactionRequest(_message.Message):
         passed_offset: _builtins.int = ...,
         max_key_bytes: _builtins.int = ...,
         retention_ms: _builtins.int = ...,
+        end_offset: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_end_offset", b"_end_offset", "end_offset", b"end_offset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["delete_retention_ms", b"delete_retention_ms", "local_id", b"local_id", "map_bytes", b"map_bytes", "max_key_bytes", b"max_key_bytes", "min_lag_ms", b"min_lag_ms", "now_ms", b"now_ms", "passed_offset", b"passed_offset", "retention_ms", b"retention_ms", "store_path", b"store_path"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_end_offset", b"_end_offset", "delete_retention_ms", b"delete_retention_ms", "end_offset", b"end_offset", "local_id", b"local_id", "map_bytes", b"map_bytes", "max_key_bytes", b"max_key_bytes", "min_lag_ms", b"min_lag_ms", "now_ms", b"now_ms", "passed_offset", b"passed_offset", "retention_ms", b"retention_ms", "store_path", b"store_path"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__end_offset: _TypeAlias = _typing.Literal["end_offset"]  # noqa: Y015
+    _WhichOneofArgType__end_offset: _TypeAlias = _typing.Literal["_end_offset", b"_end_offset"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__end_offset) -> _WhichOneofReturnType__end_offset | None: ...
 
 Global___CompactionRequest: _TypeAlias = CompactionRequest  # noqa: Y015
 

@@ -1,0 +1,60 @@
+"""How far one log may be compacted, and how far it may have been (rule 110 of docs/replication-rules.md). Pure.
+
+Compaction removes a record because of a later one. A reader that stops between the two gets no value for their key. So
+readers ask for an offset above all such later records, and a backup takes a lease that keeps compaction below its end.
+Nothing here is stored: a lost lease shows in the offset, and a new leader assumes the worst.
+"""
+
+from typing import NamedTuple
+
+LEASE_MS = 15_000
+MAX_LEASES = 16
+"""A log with this many leases grants no further one."""
+
+
+class _Lease(NamedTuple):
+    """The offset below which compaction stays, and the monotonic time until which it does."""
+
+    limit: int
+    until_ms: int
+
+
+class CompactionBounds:
+    """The leases on one replica's compaction, and the highest offset that compaction may have looked at."""
+
+    __slots__ = ("_below", "_leases")
+
+    def __init__(self) -> None:
+        self._below: int | None = None
+        self._leases: dict[int, _Lease] = {}
+
+    def compacted_below(self, last_stable_offset: int) -> int:
+        """Return an offset above each record that has made compaction remove another one. Only a leader may ask."""
+        # No replica has ever compacted beyond the last stable offset.
+        self._below = last_stable_offset if self._below is None else min(self._below, last_stable_offset)
+        return self._below
+
+    def on_compacting(self, end_offset: int) -> None:
+        """Note that records are about to be removed because of others below this offset."""
+        if self._below is not None:
+            self._below = max(self._below, end_offset)
+
+    def on_copied(self) -> None:
+        """Note that the log may have batches from another replica, which has compacted them to an unknown offset."""
+        self._below = None
+
+    def lease(self, lease_id: int, limit: int, now_ms: int) -> None:
+        """Keep compaction below an offset. A renewal keeps the offset that the lease has."""
+        self._leases = {key: one for key, one in self._leases.items() if now_ms < one.until_ms}
+        if (former := self._leases.get(lease_id)) is not None:
+            self._leases[lease_id] = _Lease(former.limit, now_ms + LEASE_MS)
+        elif len(self._leases) < MAX_LEASES:
+            self._leases[lease_id] = _Lease(limit, now_ms + LEASE_MS)
+
+    def release(self, lease_id: int) -> None:
+        """End a lease, if it exists."""
+        self._leases.pop(lease_id, None)
+
+    def limit(self, now_ms: int) -> int | None:
+        """Return the offset below which compaction must stay, or None. While there is one, tombstones stay too."""
+        return min((one.limit for one in self._leases.values() if now_ms < one.until_ms), default=None)
