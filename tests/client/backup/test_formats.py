@@ -72,8 +72,8 @@ def test_a_damaged_manifest_is_never_taken_for_another_one(manifest, data) -> No
 
 
 def test_a_manifest_of_a_later_version_says_so() -> None:
-    with pytest.raises(DamagedObjectError, match="its format is 4, this version reads 3: upgrade"):
-        decode_manifest("m", json.dumps({"format": 4}).encode())
+    with pytest.raises(DamagedObjectError, match="its format is 5, this version reads 4: upgrade"):
+        decode_manifest("m", json.dumps({"format": 5}).encode())
 
 
 def test_names_sort_by_time() -> None:

@@ -1,0 +1,211 @@
+"""Backups of a real node whose programs act at the worst moments, and what a restore brings back."""
+
+from contextlib import AsyncExitStack, asynccontextmanager
+
+import pytest
+
+from penstock.client import Consumer, Producer, TopicPartition
+from penstock.client.backup import restore_point
+from penstock.client.backup.backup_job import RESTORE_POINTS, BackupJob
+from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.leaders import BackupLeaders
+from penstock.client.backup.rate_limiter import ByteRateLimiter
+from penstock.client.backup.repository import BackupRepository
+from penstock.client.backup.restore_job import RestoreJob, RestoreOptions
+from penstock.client.backup.restore_point import RestorePointFinder
+from penstock.client.network.failures import UnknownCallError
+from penstock.protocol.reasons import Reason
+from tests.cluster.backups.test_tiered_topics import TIERED, read, tiered_cluster
+from tests.waiting import until
+
+pytestmark = pytest.mark.long
+INPUT = TopicPartition("in", 0)
+COMPACTED = {"cleanup_policy": "compact", "min_dirty_ratio": 0.01}
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("node")
+    with tiered_cluster(folder / "nodes", folder / "tier", compaction_interval_ms=100) as cluster:
+        yield cluster, folder / "tier"
+
+
+@pytest.fixture
+async def site(node, tmp_path, monkeypatch):
+    async with BackupAdmin(node[0].bootstrap) as admin:
+        for topic in await admin.list_topics():
+            await admin.delete_topic(topic.name)
+        for name in ("in", "out"):
+            await admin.create_topic(name, 1, 1)
+        yield Site(node[0], admin, tmp_path, monkeypatch)
+
+
+class Site:
+    def __init__(self, cluster, admin, location, monkeypatch):
+        self.cluster, self.admin, self.location, self._monkeypatch = cluster, admin, location, monkeypatch
+
+    def before(self, owner, method, action, times=1):
+        """Act before the first calls of a step of the backup."""
+        step, left = getattr(owner, method), iter(range(times))
+
+        async def later(*arguments):
+            if next(left, None) is not None:
+                await action(arguments[0])
+            return await step(*arguments)
+
+        self._monkeypatch.setattr(owner, method, later)
+
+    async def send(self, topic, *values, size=0):
+        async with Producer(self.cluster.bootstrap, compression="none") as producer:
+            for value in values:
+                await producer.send_and_wait(topic, value.encode().ljust(size), key=b"key")
+
+    @asynccontextmanager
+    async def transaction(self, value):
+        async with Producer(self.cluster.bootstrap, transactional_id=value) as producer, producer.transaction() as tx:
+            await tx.send("out", value.encode())
+            await tx.flush()
+            yield tx
+
+    async def process(self, value):
+        """Write an input, and copy it exactly once."""
+        await self.send("in", value)
+        options = {"group": "g", "topics": ["in"], "auto_commit": False, "isolation": "read_committed"}
+        async with Consumer(self.cluster.bootstrap, start="earliest", **options) as consumer:
+            (record,) = await until(consumer.poll)
+            async with self.transaction(record.value.decode()) as tx:
+                await tx.commit_offsets(consumer)
+
+    async def back_up(self):
+        async with BackupAdmin(self.cluster.bootstrap) as admin:
+            self.job = BackupJob(admin, BackupRepository(str(self.location)), ByteRateLimiter(None), float)
+            return await self.job.run(())
+
+    async def restored(self, manifest, **options):
+        """Lose all topics, and restore them. Return the outputs, and the group's offset."""
+        for topic in await self.admin.list_topics():
+            await self.admin.delete_topic(topic.name)
+        async with BackupAdmin(self.cluster.bootstrap) as admin:
+            repository = BackupRepository(str(self.location))
+            job = RestoreJob(admin, repository, ByteRateLimiter(None), float)
+            await job.run(await repository.find(manifest.name), RestoreOptions(**options), validate_only=False)
+            offset = (await admin.group_offsets("g"))[INPUT].offset if manifest.offsets else None
+        return [value for _, value in await read(self.cluster, "out")], offset
+
+
+async def test_rule_107_a_commit_just_before_the_pause_has_its_offset(site):
+    await site.process("a")
+    site.before(RestorePointFinder, "_attempt", lambda _: site.process("b"))
+    site.before(BackupJob, "_save", lambda _: site.process("c"))
+    manifest = await site.back_up()
+    assert (manifest.inexact, await site.restored(manifest)) == ((), (["a", "b"], 2))
+
+
+async def test_rule_107_a_pause_that_has_lapsed_gives_no_restore_point(site):
+    await site.process("a")
+    site.before(RestorePointFinder, "_ends", lambda _: site.process("b"))  # its commit waits until the pause lapses
+    manifest = await site.back_up()
+    assert (manifest.inexact, await site.restored(manifest)) == ((), (["a", "b"], 2))
+
+
+async def test_rule_108_an_open_transaction_hides_nothing_and_stays_out(site):
+    async with AsyncExitStack() as open_one:
+        await open_one.enter_async_context(site.transaction("open"))
+        async with site.transaction("aborted") as tx:
+            await tx.abort()
+        await site.process("a")
+        site.before(BackupJob, "_save", lambda _: open_one.aclose())
+        manifest = await site.back_up()
+    assert (manifest.inexact, await site.restored(manifest)) == ((), (["a"], 1))
+
+
+@pytest.mark.parametrize("is_tiered", [False, True])
+async def test_rule_109_the_next_backup_has_the_transaction_that_was_open(site, node, is_tiered):
+    if is_tiered:
+        site.location = node[1]
+        await site.admin.alter_topic("out", TIERED)
+    await site.send("out", "first")
+    async with site.transaction("open"):
+        await site.send("out", *"abc", size=800_000)  # a smaller segment would be read again anyway
+        first = await site.back_up()
+    second = await site.back_up()
+    assert await site.restored(first, attaches=is_tiered) == (["first", *"abc"], None)
+    assert await site.restored(second, attaches=is_tiered) == (["first", "open", *"abc"], None)
+
+
+@pytest.mark.parametrize("lost_leases", [0, 1, pytest.param(RESTORE_POINTS, marks=pytest.mark.nightly)])
+async def test_rule_110_a_key_that_is_written_during_the_backup_keeps_a_value(site, lost_leases):
+    await site.send("out", "older", "old")
+    await site.admin.alter_topic("out", COMPACTED | {"min_compaction_lag_ms": 3_600_000})
+
+    async def log():
+        return (await site.admin.list_logs(topics=["out"]))[0].logs[0]
+
+    async def overwrite(job):
+        if lost_leases:
+            await job._leaders.ask([*job._leaders._leased], ends_lease=True)
+        await site.admin.alter_topic("out", {"min_compaction_lag_ms": 3_600_000})
+        await site.send("out", "new", "new", size=800_000)
+        end = (await site.admin.list_offsets("out", "latest"))[0].offset
+
+        async def has(field, offset):
+            return getattr(await log(), field) >= offset
+
+        await until(lambda: has("high_watermark", end))
+        await site.admin.alter_topic("out", {"min_compaction_lag_ms": 0})
+        await until(lambda: has("cleaned_offset", end if lost_leases else 2))
+
+    site.before(BackupJob, "_save", overwrite, times=max(1, lost_leases))
+    manifest = await site.back_up()
+    assert manifest.is_restore_point == (lost_leases < RESTORE_POINTS)
+    assert await site.restored(manifest) == (["new" if lost_leases else "old"], None)
+
+
+async def test_rule_111_positions_stay_behind_outputs_that_a_transaction_holds_up(site, tmp_path, monkeypatch):
+    async def unknown(*_):
+        raise UnknownCallError(Reason.UNSUPPORTED, "a node before 0.19 has no such call")
+
+    async def have_no_time(finder):
+        finder._leaders.timeout_ms = 0
+
+    monkeypatch.setattr(BackupLeaders, "call", unknown)
+    await site.process("a")
+    assert (await site.back_up()).inexact == (restore_point.OLDER_NODES,)
+    site.before(RestorePointFinder, "_without_pause", have_no_time, times=2)
+    async with site.transaction("open"):
+        await site.process("b")
+        later, site.location = await site.back_up(), tmp_path / "other"
+        first = await site.back_up()
+    assert "groups and queues are saved at the start of their topics" in first.inexact[1]
+    assert await site.restored(first) == (["a"], 0)
+    site.location = tmp_path
+    assert await site.restored(later) == (["a"], 1)
+
+
+async def test_inputs_that_are_deleted_once_they_are_processed_keep_their_outputs(site):
+    await site.send("in", "a")
+    await site.admin.alter_offsets("g", {INPUT: 0})
+
+    async def process_and_trim(_):
+        await site.send("out", "a")
+        await site.admin.alter_offsets("g", {INPUT: 1})
+        await site.admin.trim_topic("in", 1)
+
+    site.before(BackupJob, "_save", process_and_trim)
+    manifest = await site.back_up()
+    assert (manifest.inexact, await site.restored(manifest)) == ((), (["a"], 1))
+
+
+@pytest.mark.parametrize("is_recreated", [False, True])
+async def test_a_topic_that_is_deleted_meanwhile_is_left_out(site, is_recreated):
+    async def delete(_):
+        await site.admin.delete_topic("in")
+        if is_recreated:
+            await site.admin.create_topic("in", 1, 1)
+
+    await site.process("a")
+    site.before(BackupJob, "_save", delete)
+    manifest = await site.back_up()
+    assert site.job.progress.notes == ["topic in is left out: it was deleted while the backup ran"]
+    assert site.job.progress.is_overtaken
+    assert await site.restored(manifest) == (["a"], None)
