@@ -22,6 +22,7 @@ PROMISES = {
     "Consumer groups.": ("simulation/test_members.py", "cluster/groups/test_group_consumer.py"),
     "Queues.": ("simulation/test_queues.py::test_the_same_holds_in_whole_clusters", chaos("queues")),
     "Errors.": ("simulation/test_outcomes.py::test_a_world_ends_well",),
+    "Backups.": ("cluster/backups/test_restore_points.py",),
     "If one node of three": (LASTING,),
     "Health is never": (LASTING,),
     "processes are killed": (ROWS, KILLED),
