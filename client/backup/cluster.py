@@ -282,6 +282,14 @@ class BackupAdmin(Admin):
         )
         return answer.entries
 
+    async def latest_metadata(self) -> pb.ReadMetadataResponse:
+        """Return the entries with all that was committed before the call. Nodes up to version 0.18 may lag."""
+        return await self._caller.read(
+            lambda c: services.BackupServiceStub(c.channel).ReadMetadata,
+            pb.ReadMetadataRequest(min_metadata_version=self._caller.version, is_latest=True),
+            pb.ReadMetadataResponse,
+        )
+
     async def restore_metadata(self, entries: Iterable[bytes], *, validate_only: bool) -> list[str]:
         """Add the entries that the cluster lacks. Return those that it already has with different content."""
         kept: list[str] = []

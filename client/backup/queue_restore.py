@@ -75,7 +75,7 @@ class QueueRestore:
         self._planned: list[_QueueToRestore] = []
         self._found: Sequence[TopicToRestore] = ()
         self._present: Mapping[str, TopicDescription] = {}
-        self._missing_topics: dict[str, None] = {}
+        self.missing_topics: dict[str, None] = {}
         """Dead-letter topics that neither the backup nor the cluster has."""
 
     async def plan(
@@ -155,7 +155,7 @@ class QueueRestore:
             if any(topic.name == dlq for topic in manifest.topics):
                 advice = f"add `--topics {shell_word(dlq)}`, or run `{command_line('penstock topic create', dlq)}`"
                 raise _refusal(saved.name, f"its dead-letter topic is not among the restored ones: {advice}")
-            self._missing_topics[dlq] = None
+            self.missing_topics[dlq] = None
             self._notes.append(f"the backup lacks {dlq}, the dead-letter topic of {saved.name!r}: it begins empty")
         if omitted_topics := sorted({*saved.topics, *saved.other_topics} - {target.topic.name for target in topics}):
             text = f"queue {saved.name!r} comes back without {', '.join(omitted_topics)}"
@@ -164,7 +164,7 @@ class QueueRestore:
 
     async def run(self) -> None:
         """Create the planned queues, and restore their states. Their topics must be complete, and still `restoring`."""
-        for topic in self._missing_topics:
+        for topic in self.missing_topics:
             with contextlib.suppress(TopicExistsError):
                 await self._cluster.create_topic(topic, 1)
         surviving = {topic.topic_id: name for name, topic in self._present.items()}

@@ -1,7 +1,7 @@
 """Restores a backup. It never changes what the cluster has already, and may be repeated after an interruption.
 
-Schemas and users come first, then the records, then the committed offsets of groups and the queues. Until all of that
-is done, a topic has the setting `restoring`, with which it refuses producers and delivers no jobs to queues. The
+Each kind of state (see `state_kinds`) is first compared with the cluster, and then all are written. Until that is
+done, a topic has the setting `restoring`, with which it refuses producers and delivers no jobs to queues. The
 setting's value is the "mark": the backup's name, and after a space the options with which the restore began.
 
 A "tier" is a partition's segments in tiered storage. A restore can "attach" it instead of copying its records: the
@@ -10,10 +10,13 @@ cluster then reads them from the backup's location. Rules are numbered as in doc
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
+from typing import NamedTuple
 
 from penstock.client.admin.descriptions import TopicDescription
+from penstock.client.backup import state_kinds as kinds
 from penstock.client.backup.backup_format import (
     METADATA,
     BackupManifest,
@@ -33,7 +36,9 @@ from penstock.client.backup.backup_format import (
 from penstock.client.backup.backup_plan import chosen
 from penstock.client.backup.cluster import BackupAdmin, RestoreLogWriter
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError
+from penstock.client.backup.errors import NAMED, ArchivedObjectError, BackupError, DamagedObjectError, some
+from penstock.client.backup.metadata_plan import MetadataEntries
+from penstock.client.backup.metadata_restore import MetadataRestore
 from penstock.client.backup.object_store import is_same_location
 from penstock.client.backup.queue_plan import state_at_start
 from penstock.client.backup.queue_restore import QueueRestore, queue_names
@@ -51,6 +56,7 @@ from penstock.client.backup.restore_plan import (
     requests,
     targets,
 )
+from penstock.client.backup.schema_ids import SchemaIdFinder
 from penstock.client.backup.tier_job import attach_restored
 from penstock.client.backup.tier_recovery import save_later_records
 from penstock.client.errors import UnknownGroupError
@@ -61,9 +67,6 @@ from penstock.protocol.health_advice import ATTACHING, SKIPPING
 from penstock.protocol.topology import ClusterTopology
 from penstock.v1 import backup_service_pb2
 from penstock.v1.queue_service_pb2 import QueueStatePage
-
-NAMED = 5
-"""An error message names at most this many ranges of offsets, topics or groups."""
 
 
 class BackupReader:
@@ -107,6 +110,27 @@ class BackupReader:
             self.lacks_metadata = True
             return ()
         return backup_service_pb2.RestoreMetadataRequest.FromString(content).entries
+
+    async def metadata_if_whole(self) -> Sequence[bytes] | None:
+        """Return the same, or None if it is damaged. A restore without metadata does not depend on it."""
+        try:
+            content = await self._repository.read(METADATA + self._manifest.metadata)
+        except DamagedObjectError:
+            return None
+        return backup_service_pb2.RestoreMetadataRequest.FromString(content).entries
+
+    async def schema_ids(
+        self, topics: Sequence[TopicToRestore], saved: MetadataEntries, wanted: Collection[int]
+    ) -> dict[int, str]:
+        """Read all records of the topics. Return the ids that SchemaIdFinder finds, each with a topic that has it."""
+        finders = {name: SchemaIdFinder(topic.name, saved, wanted) for topic, name in topics}
+
+        async def search(log: PartitionToRestore) -> None:
+            for segment in log.saved.segments:
+                finders[log.topic].add(await self.batches(log, segment, segment.start), log.saved.log_start)
+
+        await for_each(logs_of(topics), search, PARTITIONS_AT_ONCE)
+        return {schema_id: topic.name for topic, name in topics for schema_id in finders[name].ids}
 
     async def queue_state(self, queue: QueueBackup) -> QueueStatePage:
         """Return which jobs of a queue are done. If that is lost and damage may be skipped, none counts as done."""
@@ -169,7 +193,7 @@ class RestoreOptions:
     """Settings that differ from those in the backup."""
     replication_factor: int | None = None
     with_metadata: bool = True
-    """Also restore users, ACLs, limits and schemas."""
+    """Also restore all schemas, and users, ACLs and limits unless the cluster is in use."""
     skips_existing: bool = False
     skips_damaged: bool = False
     """Restore the rest of a damaged backup."""
@@ -180,6 +204,12 @@ class RestoreOptions:
     """The records of tiers stay in the location, and the cluster reads them from there."""
     takes_over: bool = False
     """The location may have the tiers of another cluster, which is gone."""
+    forces_access: bool = False
+    """With `with_metadata`, a cluster that is in use gets users, ACLs and limits too."""
+    with_needed_schemas: bool = False
+    """Without `with_metadata`, restore the schemas that the records name."""
+    ignores_schema_ids: bool = False
+    """Restore records whatever their schema ids mean in the cluster."""
 
 
 @dataclass(slots=True)
@@ -199,6 +229,35 @@ class RestoreProgress:
     queues: list[str] = field(default_factory=list)
     lost_queues: Sequence[str] = ()
     """Queues of which the backup has only the settings."""
+    added: dict[str, list[str]] = field(default_factory=dict)
+    """The names of all that the restore adds, by the key of its kind."""
+    left_out: dict[str, list[str]] = field(default_factory=dict)
+    """The users, ACLs and quotas that the cluster lacks, and does not get because it is in use."""
+
+
+class _Step(NamedTuple):
+    """What a restore does for one kind of state."""
+
+    plan: Callable[[], Awaitable[list[str]]]
+    """Changes nothing. Raises an error at a conflict, and returns the names of what will be added."""
+    write: Callable[[], Awaitable[None]]
+
+
+@dataclass(slots=True)
+class _Restore:
+    """What the steps of one restore share."""
+
+    manifest: BackupManifest
+    options: RestoreOptions
+    present: Mapping[str, TopicDescription]
+    topics: Sequence[TopicToRestore]
+    reader: BackupReader
+    queues: QueueRestore
+    holder: str = ""
+
+    @property
+    def mark(self) -> str:
+        return mark_of(self.manifest.name, skips_damaged=self.options.skips_damaged, attaches=self.options.attaches)
 
 
 class RestoreJob:
@@ -253,44 +312,100 @@ class RestoreJob:
         await self._cluster.check_own_addresses()
         present = {topic.name: topic for topic in await self._cluster.list_topics()}
         to_restore = _targets(manifest, wishes, present)
-        groups = await self._plan_groups(offsets_for(manifest.offsets, to_restore), wishes.skipped_groups)
-        self.result.topics = [target.name for target in to_restore]
-        self.result.groups = len(groups)
-        self.result.total_records = sum(
-            one.end - one.log_start for target in to_restore for one in target.topic.partitions
-        )
         reader = BackupReader(self._repository, manifest, skips_damaged=wishes.skips_damaged)
-        await reader.check(logs_of(to_restore))
-        cluster_uuid = await self._check_location(wishes) if wishes.attaches else ""
         queues = QueueRestore(self._cluster, reader.queue_state, self.result.notes)
-        if wishes.with_queues and manifest.queues:
-            self.result.queues = await queues.plan(
-                manifest, to_restore, present, every=not (wishes.topics or wishes.renames)
-            )
-        if wishes.with_metadata:
-            await self._restore_metadata(reader, validate_only=validate_only)
-        mark = mark_of(manifest.name, skips_damaged=wishes.skips_damaged, attaches=wishes.attaches)
-        await self._create(
-            [target for target in to_restore if target.name not in present], mark, wishes, validate_only=validate_only
-        )
+        restore = _Restore(manifest, wishes, present, to_restore, reader, queues)
+        steps = kinds.walk(kinds.CopyTool.BACKUP, await self._steps(restore))
+        for kind, step in reversed(steps):  # what a kind needs is known before the kinds that it refers to are planned
+            self.result.added = {kind.key: await step.plan(), **self.result.added}
         if not validate_only:
-            holder = await self._hold(manifest.name)
-            for _, name in to_restore:
-                if name in present and (wishes.config or present[name].config.restoring != mark):
-                    await self._cluster.alter_topic(name, {**wishes.config, "restoring": mark})
-            if wishes.attaches:
-                self.result.notes += await self._repository.claim(cluster_uuid, takes_over=wishes.takes_over)
-                # Rule 100: no tier is pruned while a topic has the mark. This raises if the backup was pruned before.
-                await self._repository.find(manifest.name)
-            await self._fill(to_restore, mark, reader, wishes)
-            for group, offsets in groups.items():
-                await self._commit(group, offsets)
-            await queues.run()
+            for _, step in steps:
+                await step.write()
             for target in to_restore:
                 await self._cluster.alter_topic(target.name, reset=["restoring"])
-            if holder and manifest.name not in (await self._begun()).values():
-                await self._repository.release(manifest.name, holder)
+            if restore.holder and manifest.name not in (await self._begun()).values():
+                await self._repository.release(manifest.name, restore.holder)
         self.result.lost, self.result.lost_queues = reader.lost, list(reader.lost_queues)
+
+    async def _steps(self, restore: _Restore) -> dict[kinds.StateKind, _Step]:
+        metadata = await self._load_metadata(restore)
+        return {
+            **{kind: _Step(partial(metadata.plan, kind), partial(metadata.write, kind)) for kind in kinds.IN_ENTRIES},
+            kinds.TOPICS: self._topic_step(restore),
+            kinds.RECORDS: self._record_step(restore),
+            kinds.GROUP_OFFSETS: self._group_step(restore),
+            kinds.QUEUES: _Step(partial(self._plan_queues, restore), restore.queues.run),
+        }
+
+    async def _load_metadata(self, restore: _Restore) -> MetadataRestore:
+        reader, options = restore.reader, restore.options
+        entries = await (reader.metadata() if options.with_metadata else reader.metadata_if_whole())
+        self.result.lacks_metadata = reader.lacks_metadata
+        if entries is None or reader.lacks_metadata:
+            self.result.notes.append("the backup has lost its schemas, so schema ids in the records are not checked")
+        metadata = MetadataRestore(self._cluster, options, self.result, partial(reader.schema_ids, restore.topics))
+        await metadata.load(entries or (), restore.present.values())
+        return metadata
+
+    def _topic_step(self, restore: _Restore) -> _Step:
+        options, present, mark = restore.options, restore.present, restore.mark
+        new = [target for target in restore.topics if target.name not in present]
+
+        async def plan() -> list[str]:
+            await self._create(new, mark, options, validate_only=True)
+            self.result.topics = [target.name for target in restore.topics]
+            return [*self.result.topics, *restore.queues.missing_topics]
+
+        async def write() -> None:
+            await self._create(new, mark, options, validate_only=False)
+            restore.holder = await self._hold(restore.manifest.name)
+            for _, name in restore.topics:
+                if name in present and (options.config or present[name].config.restoring != mark):
+                    await self._cluster.alter_topic(name, {**options.config, "restoring": mark})
+
+        return _Step(plan, write)
+
+    def _record_step(self, restore: _Restore) -> _Step:
+        options, cluster_uuid = restore.options, ""
+
+        async def plan() -> list[str]:
+            nonlocal cluster_uuid
+            counts = {name: sum(one.end - one.log_start for one in topic.partitions) for topic, name in restore.topics}
+            self.result.total_records = sum(counts.values())
+            await restore.reader.check(logs_of(restore.topics))
+            cluster_uuid = await self._check_location(options) if options.attaches else ""
+            return [f"up to {count:,} in {name}" for name, count in counts.items() if count]
+
+        async def write() -> None:
+            if options.attaches:
+                self.result.notes += await self._repository.claim(cluster_uuid, takes_over=options.takes_over)
+                # Rule 100: no tier is pruned while a topic has the mark. This raises if the backup was pruned before.
+                await self._repository.find(restore.manifest.name)
+            await self._fill(restore.topics, restore.mark, restore.reader, options)
+
+        return _Step(plan, write)
+
+    def _group_step(self, restore: _Restore) -> _Step:
+        groups: dict[str, list[GroupOffsetBackup]] = {}
+
+        async def plan() -> list[str]:
+            saved = offsets_for(restore.manifest.offsets, restore.topics)
+            groups.update(await self._plan_groups(saved, restore.options.skipped_groups))
+            self.result.groups = len(groups)
+            return list(groups)
+
+        async def write() -> None:
+            for group, offsets in groups.items():
+                await self._commit(group, offsets)
+
+        return _Step(plan, write)
+
+    async def _plan_queues(self, restore: _Restore) -> list[str]:
+        manifest, options = restore.manifest, restore.options
+        if options.with_queues and manifest.queues:
+            every = not (options.topics or options.renames)
+            self.result.queues = await restore.queues.plan(manifest, restore.topics, restore.present, every=every)
+        return self.result.queues
 
     async def _hold(self, name: str) -> str:
         """Protect a backup from the backup service of a location with tiers, which prunes every few minutes.
@@ -317,11 +432,6 @@ class RestoreJob:
             self._repository.check_owner(await self._repository.owner(), tiers.cluster_uuid)
         return tiers.cluster_uuid
 
-    async def _restore_metadata(self, reader: BackupReader, *, validate_only: bool) -> None:
-        kept = await self._cluster.restore_metadata(await reader.metadata(), validate_only=validate_only)
-        self.result.lacks_metadata = reader.lacks_metadata
-        self.result.notes += [f"{what}: exists, and stays as it is" for what in kept]
-
     async def _create(
         self, to_restore: Sequence[TopicToRestore], mark: str, options: RestoreOptions, *, validate_only: bool
     ) -> None:
@@ -329,7 +439,7 @@ class RestoreJob:
         machines = ClusterTopology.of(brokers).machine_count(broker.node_id for broker in brokers)
         for topic, name in to_restore:
             factor = options.replication_factor or min(topic.replication_factor, machines)
-            if factor < topic.replication_factor and options.replication_factor is None:
+            if validate_only and factor < topic.replication_factor and options.replication_factor is None:
                 self.result.notes.append(f"topic {name} gets {factor} replicas instead of {topic.replication_factor}")
             config = config_of(topic, factor, options.config, mark)
             if options.attaches and any(partition.index for partition in topic.partitions):
@@ -427,7 +537,7 @@ class RestoreJob:
         present = {one.group_id for one in await self._cluster.list_groups()}
         await for_each(sorted(present & groups.keys()), check, GROUPS_AT_ONCE)
         if problems:
-            text = f"offsets cannot be restored: {_some(sorted(problems))}"
+            text = f"offsets cannot be restored: {some(sorted(problems))}"
             raise BackupError(f"{text}. Nothing was changed. {_WAYS_OUT}")
         return groups
 
@@ -447,10 +557,6 @@ class RestoreJob:
 _WAYS_OUT = "Stop the consumers and run this again, or leave groups out with --skip-groups"
 
 
-def _some(names: Sequence[str]) -> str:
-    return ", ".join(names[:NAMED]) + (f" and {len(names) - NAMED} more" if len(names) > NAMED else "")
-
-
 def _targets(
     manifest: BackupManifest, options: RestoreOptions, present: Mapping[str, TopicDescription]
 ) -> list[TopicToRestore]:
@@ -459,7 +565,7 @@ def _targets(
     marks = {name: topic.config.restoring for name, topic in present.items()}
     existing = [name for _, name in selected if name in marks and marks[name].partition(" ")[0] != manifest.name]
     if existing and not options.skips_existing:
-        text = f"nothing is overwritten, but these topics exist: {_some(existing)}"
+        text = f"nothing is overwritten, but these topics exist: {some(existing)}"
         raise BackupError(f"{text}. Choose others (--topics), other names (--rename), or --skip-existing")
     to_restore = [target for target in selected if target.name not in existing]
     for topic, name in to_restore:

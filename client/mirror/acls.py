@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from penstock.client.admin import Admin
 from penstock.client.admin.access import CLUSTER_NAME, OPERATIONS, RESOURCE_TYPES, Acl
+from penstock.client.backup.acl_text import acl_text
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.source import MirrorSource
 from penstock.protocol.limits import MAX_ACLS, MAX_USER_NAME
@@ -39,6 +40,7 @@ class AclCopy:
     """ACLs of the source that are not copied."""
     notes: Sequence[str] = ()
     """Sentences that the operator must see, the most urgent first."""
+    added_names: Sequence[str] = ()
 
 
 class AclPlan(NamedTuple):
@@ -66,7 +68,9 @@ async def copy_acls(source: MirrorSource, target: Admin, names: Mapping[str, str
         for first in range(0, len(new), ACLS_IN_REQUEST):
             await target.add_acls(new[first : first + ACLS_IN_REQUEST])
     left_out = plan.left_out + len(unsupported_notes)
-    return AclCopy(len(new), len(plan.acls) - len(new), left_out, tuple(map(printable, notes)))
+    return AclCopy(
+        len(new), len(plan.acls) - len(new), left_out, tuple(map(printable, notes)), tuple(map(acl_text, new))
+    )
 
 
 async def _target_notes(target: Admin, acls: Sequence[Acl]) -> list[str]:
@@ -303,10 +307,7 @@ def _other_notes(copied: Collection[Acl], unrelated: Sequence[Acl], renaming: To
 
 
 def _text(acl: Acl) -> str:
-    resource = f"{acl.resource_type} {acl.resource_name + ANY * acl.prefixed!r}"
-    host = "" if acl.host == ANY else f" from {acl.host!r}"
-    verb = "denies" if acl.denies else "allows"
-    return f"the ACL that {verb} {acl.principal!r} {acl.operation.upper()} on {resource}{host}"
+    return f"the ACL that {acl_text(acl)}"
 
 
 def _some(names: Iterable[str]) -> str:

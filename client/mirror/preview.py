@@ -3,12 +3,14 @@
 "Here" means the target cluster, to which the mirror copies.
 """
 
-from collections.abc import Awaitable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Protocol, TypeVar
 
 from penstock.client.admin.descriptions import BrokerDescription, BrokerUsage
 from penstock.client.admin.topic_config import config_of as settings_of
+from penstock.client.backup import state_kinds as kinds
 from penstock.client.backup.concurrency import for_each
 from penstock.client.mirror.acls import copy_acls
 from penstock.client.mirror.errors import MirrorError
@@ -85,6 +87,8 @@ class MirrorPreview:
     """A sentence for each thing that would not be copied, or would be changed by the copying."""
     obstacles: list[str] = field(default_factory=list)
     """A sentence for each problem that would make the mirror fail."""
+    added: dict[str, list[str]] = field(default_factory=dict)
+    """The names of all that the mirror would add or follow, by the key of its kind."""
 
     @property
     def size_bytes(self) -> int:
@@ -111,13 +115,18 @@ async def preview_mirror(
     plans = plan_topics(cluster, present, options.topics)
     check_names(options.topics, plans, cluster)
     job = _PreviewJob(source, target, options, cluster)
-    await job.add_topics(plans)
-    await job.add_space()
-    await job.add_retention(await job.add_groups() if options.with_groups else [])
-    if schemas is not None:
-        await job.add_schemas(schemas)
-    if with_acls:
-        await job.add_acls()
+    await job.choose_topics(plans)
+    steps: dict[kinds.StateKind, Callable[[], Awaitable[list[str]]] | None] = {
+        kinds.SCHEMAS: None if schemas is None else partial(job.add_schemas, schemas),
+        kinds.ACLS: job.add_acls if with_acls or options.with_acls else None,
+        kinds.TOPICS: job.add_topics,
+        kinds.RECORDS: job.add_records,
+        kinds.GROUP_OFFSETS: job.add_groups if options.with_groups else None,
+        kinds.QUEUES: job.add_queues if options.with_groups else None,
+    }
+    for kind, step in kinds.walk(kinds.CopyTool.MIRROR, steps):
+        job.result.added[kind.key] = [] if step is None else await step()
+    await job.add_retention()
     await job.add_unmovable()
     return job.result
 
@@ -134,8 +143,9 @@ class _PreviewJob:
         self._options = options
         self._cluster = cluster
         self._queues = QueueFollower(source, target, options.groups)
+        self._groups: list[SourceGroup] = []
 
-    async def add_topics(self, plans: Sequence[TopicPlan]) -> None:
+    async def choose_topics(self, plans: Sequence[TopicPlan]) -> None:
         copied: list[tuple[TopicPlan, SourceTopic]] = []
         for plan in plans:
             if plan.action is TopicAction.SKIP:
@@ -154,7 +164,11 @@ class _PreviewJob:
         machines = await self._target.machine_count()
         for plan, topic in copied:
             self._add_topic(plan, topic, [reads[one] for one in _partitions(topic)], sizes or {}, machines)
-        await self._validate([one for one in self.result.topics if one.is_new])
+
+    async def add_topics(self) -> list[str]:
+        new = [one for one in self.result.topics if one.is_new]
+        await self._validate(new)
+        return [one.name for one in new]
 
     async def _inspect(self, copied: Sequence[tuple[TopicPlan, SourceTopic]]) -> dict[TopicPartition, SourceRead]:
         """Ask the source about the positions at which the mirror would resume."""
@@ -234,15 +248,16 @@ class _PreviewJob:
         await for_each(topics, validate, TOPICS_AT_ONCE)
         self.result.obstacles += [f"topic {name} cannot be created: {why}" for name, why in sorted(refused.items())]
 
-    async def add_space(self) -> None:
+    async def add_records(self) -> list[str]:
         result = self.result
         usages = await _or_say(self._target.broker_usage(), result.notes, "the free space here is not known")
         if usages is not None:
             result.free_bytes = free_bytes(await self._target.list_brokers(), usages)
         if result.free_bytes is not None and result.stored_bytes > result.free_bytes:
             result.obstacles.append("the copies do not fit here: add space, or choose fewer topics with --topics")
+        return [f"up to {one.records:,} in {one.name}" for one in result.topics if one.records]
 
-    async def add_groups(self) -> list[SourceGroup]:
+    async def add_groups(self) -> list[str]:
         names, result = {one.source_name for one in self.result.topics}, self.result
         source_groups = await _or_say(self._source.groups(None), result.obstacles, "groups cannot be copied")
         if source_groups is None:
@@ -250,14 +265,21 @@ class _PreviewJob:
         chosen = (one for one in source_groups if self._options.groups.wants(one.group_id))
         groups = [one for one in chosen if any(at.topic in names for at in one.offsets)]
         target_group_ids = {one.group_id for one in await self._target.list_groups()}
-        queue_problem = await self._queues.follow((), {one.source_name: one.name for one in result.topics})
-        result.obstacles += filter(None, [*self._queues.left_out, queue_problem])
-        result.groups = sorted([*(one.group_id for one in groups), *self._queues.there])
-        result.notes += self._queues.notes
         result.obstacles += filter(None, [fitting(groups, target_group_ids, COPIED_GROUPS - len(target_group_ids))[1]])
-        return groups
+        self._groups, result.groups = groups, sorted(one.group_id for one in groups)
+        return result.groups
 
-    async def add_retention(self, groups: Sequence[SourceGroup]) -> None:
+    async def add_queues(self) -> list[str]:
+        result = self.result
+        if result.groups is None:  # the source does not list its groups, which is an obstacle already
+            return []
+        problem = await self._queues.follow((), {one.source_name: one.name for one in result.topics})
+        result.obstacles += filter(None, [*self._queues.left_out, problem])
+        result.groups = sorted([*result.groups, *self._queues.there])
+        result.notes += self._queues.notes
+        return sorted(self._queues.there)
+
+    async def add_retention(self) -> None:
         result, topics = self.result, self._cluster.topics
         configs = {
             one.source_name: settings_of(
@@ -267,24 +289,26 @@ class _PreviewJob:
         }
         call = expiring_offsets(self._source, self._cluster, configs, self._target.clock.wall_ms())
         expiring = await _or_say(call, result.notes, "what retention deletes is not known")
-        readers = still_reading(groups, expiring or {})
+        readers = still_reading(self._groups, expiring or {})
         names = {one.source_name: one.name for one in result.topics}
         findings = retention_findings(expiring or {}, readers | first_jobs(self._queues.there), names)
         result.notes += findings.deleted
         result.obstacles += [f"{text}. {KEEP_UNREAD}" for text in findings.unread]
 
-    async def add_schemas(self, schemas: SchemaPlanner) -> None:
+    async def add_schemas(self, schemas: SchemaPlanner) -> list[str]:
         plan = self.result.schemas = await _or_say(schemas.plan(), self.result.obstacles, "schemas cannot be copied")
         if plan is not None:
             self.result.notes += plan.notes
             self.result.obstacles += plan.conflicts
+        return [] if plan is None else list(plan.added_names)
 
-    async def add_acls(self) -> None:
+    async def add_acls(self) -> list[str]:
         names = {one.source_name: one.name for one in self.result.topics}
         call = copy_acls(self._source, self._target, names, validate_only=True)
         if (acl_result := await _or_say(call, self.result.obstacles, "ACLs cannot be copied")) is not None:
             self.result.acls = acl_result.added
             self.result.notes += acl_result.notes
+        return [] if acl_result is None else list(acl_result.added_names)
 
     async def add_unmovable(self) -> None:
         notes = self.result.notes

@@ -8,12 +8,14 @@ Rule numbers refer to docs/replication-rules.md.
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import count
 
+from penstock.client.backup import state_kinds as kinds
 from penstock.client.backup.concurrency import for_each
 from penstock.client.errors import is_retriable, is_unknown
+from penstock.client.mirror.acls import copy_acls
 from penstock.client.mirror.copier import CopyOptions, HeldTopic, RecordCopier
 from penstock.client.mirror.ends import source_logs
 from penstock.client.mirror.errors import FINAL_ERRORS, MirrorError, MirrorReplacedError, SourceUnavailableError
@@ -66,6 +68,7 @@ class MirrorOptions:
     records: CopyOptions = field(default_factory=CopyOptions)
     with_groups: bool = True
     groups: GroupSelection = field(default_factory=GroupSelection)
+    with_acls: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,6 +133,7 @@ class MirrorRunner:
         self._source = source
         self._target = target
         self._options = options
+        self._tell = tell
         self._messages = _OperatorMessages(tell)
         self._schemas = None if schemas is None else SchemaBarrier(schemas, target.clock)
         self._copier: RecordCopier | None = None
@@ -151,6 +155,8 @@ class MirrorRunner:
         """The partition count of each wanted topic at the last complete refresh, by its name at the source."""
         self._left_out: dict[str, Sequence[str]] = {}
         """Sentences about what is not copied, by the kind of thing."""
+        self._can_wait_long = False
+        """False if the topics must be compared again soon."""
 
     def progress(self) -> list[TopicProgress]:
         """Return how far the topics are that this process copies."""
@@ -173,17 +179,57 @@ class MirrorRunner:
             copier = RecordCopier(self._source, self._target, self._schemas, self._options.records, tasks)
             self._copier, copier.on_doubt, copier.outlasts_refusals = copier, tasks.wake, True
             copier.coverage = self._coverage
+            steps = kinds.walk(kinds.CopyTool.MIRROR, self._steps(copier, tasks))
+            for start in dict.fromkeys(step for _, step in steps):
+                await start()
+            while True:
+                await self._pause(tasks, TOPICS_MS if self._can_wait_long else TOPICS_SOON_MS)
+                self._can_wait_long = await self._look_again(copier)
+
+    def _steps(
+        self, copier: RecordCopier, tasks: BackgroundTasks
+    ) -> dict[kinds.StateKind, Callable[[], Awaitable[None]]]:
+        """Return what starts the copying of each kind of state. One task follows both groups and queues."""
+
+        async def schemas() -> None:
             if self._schemas is not None:
                 await self._schemas.wait()
-            can_wait_long = await self._follow_topics(copier)
+
+        async def topics() -> None:
+            self._can_wait_long = await self._follow_topics(copier)
             self.has_started = True
+
+        async def records() -> None:  # the copier has begun with each topic that it holds
             tasks.spawn(self._watch(copier))
             tasks.spawn(self._notice_topics(copier, tasks))
+
+        async def positions() -> None:
             if self._options.with_groups:
                 tasks.spawn(self._follow_groups(copier))
-            while True:
-                await self._pause(tasks, TOPICS_MS if can_wait_long else TOPICS_SOON_MS)
-                can_wait_long = await self._look_again(copier)
+
+        return {
+            kinds.SCHEMAS: schemas,
+            kinds.ACLS: self._copy_acls,
+            kinds.TOPICS: topics,
+            kinds.RECORDS: records,
+            kinds.GROUP_OFFSETS: positions,
+            kinds.QUEUES: positions,
+        }
+
+    async def _copy_acls(self) -> None:
+        """Copy the ACLs. This comes before the topics, so that nobody reads here what the source denies them."""
+        if not self._options.with_acls:
+            return
+        selection, present = self._options.topics, await self._target.topics()
+        cluster = await self._source.describe(selection.wants)
+        plans = plan_topics(cluster, present, selection)
+        check_names(selection, plans, cluster)
+        left_out = {TopicAction.SKIP, TopicAction.TAKEN}
+        names = {one.source.name: one.name for one in plans if one.source and one.action not in left_out}
+        copied = await copy_acls(self._source, self._target, names, validate_only=False)
+        self._tell(f"ACLs: {copied.added:,} added, {copied.present:,} here already, {copied.left_out:,} left out")
+        for note in (*copied.notes, *(f"added the ACL that {name}" for name in copied.added_names)):
+            self._tell(note)
 
     async def _pause(self, tasks: BackgroundTasks, most_ms: int) -> None:
         await self._target.clock.sleep_ms(WATCH_MS)  # a minimum pause, even if `wake` is called

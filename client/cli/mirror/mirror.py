@@ -18,13 +18,12 @@ from penstock.client.cli.mirror.progress import show_progress
 from penstock.client.cli.mirror.source_options import GivenSource, with_source
 from penstock.client.cli.settings import Settings, command
 from penstock.client.cli.tools.backup import EXIT_INTERRUPTED, Topics, pairs_option, size_text
-from penstock.client.mirror.acls import copy_acls
 from penstock.client.mirror.copier import DEFAULT_MEMORY_BYTES, CopyOptions
 from penstock.client.mirror.errors import MirrorError, MirrorReplacedError
 from penstock.client.mirror.preview import preview_mirror
 from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
 from penstock.client.mirror.target import MirrorTarget
-from penstock.client.mirror.topics import GroupSelection, TopicAction, TopicSelection, check_names, plan_topics
+from penstock.client.mirror.topics import GroupSelection, TopicSelection
 from penstock.client.mirror.waiting import background_tasks
 
 EXIT_REPLACED = 11
@@ -106,7 +105,7 @@ def run(  # noqa: PLR0913  the options of the command
     except (MirrorError, InvalidRequestError) as error:
         raise typer.BadParameter(getattr(error, "message", str(error))) from None
     chosen_groups = groups_option(group, exclude_group, with_groups=groups)
-    options = MirrorOptions(selection, CopyOptions(memory_bytes(memory), accept_gap), groups, chosen_groups)
+    options = MirrorOptions(selection, CopyOptions(memory_bytes(memory), accept_gap), groups, chosen_groups, acls)
     source_options = given.resolve()
 
     async def work(target: MirrorTarget) -> int:
@@ -117,11 +116,9 @@ def run(  # noqa: PLR0913  the options of the command
             if not selection.entry:  # the selection is too long to be stored in the copies' settings
                 say(LONG_CHOICE)
             if settings.dry_run:
-                preview = await preview_mirror(source.records, target, chosen, source.schemas, with_acls=acls)
+                preview = await preview_mirror(source.records, target, chosen, source.schemas)
                 show_preview(settings, preview, source_options)
                 return EXIT_FAILED if preview.obstacles else EXIT_OK
-            if acls:
-                await _copy_acls(source, target, chosen.topics)
             return await _follow(settings, source, target, chosen)
 
     return with_target(settings, work, code_at_signal=EXIT_INTERRUPTED if settings.dry_run else EXIT_OK)
@@ -158,20 +155,6 @@ def _within_one_cluster(selection: TopicSelection) -> TopicSelection:
             "within this one with --rename OLD=NEW"
         )
     return replace(selection, excluded=("*",))  # a renamed topic is copied even if it is excluded
-
-
-async def _copy_acls(source: OpenSource, target: MirrorTarget, selection: TopicSelection) -> None:
-    """Copy the ACLs. This comes before the topics, so that nobody reads here what the source denies them."""
-    present = await target.topics()
-    cluster = await source.records.describe(selection.wants)
-    plans = plan_topics(cluster, present, selection)
-    check_names(selection, plans, cluster)
-    left_out = {TopicAction.SKIP, TopicAction.TAKEN}  # TAKEN: an unrelated topic has the name here
-    names = {one.source.name: one.name for one in plans if one.source and one.action not in left_out}
-    copied = await copy_acls(source.records, target, names, validate_only=False)
-    say(f"ACLs: {copied.added:,} added, {copied.present:,} here already, {copied.left_out:,} left out")
-    for note in copied.notes:
-        say(note)
 
 
 async def _follow(settings: Settings, source: OpenSource, target: MirrorTarget, options: MirrorOptions) -> int:

@@ -4,10 +4,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from typing import Any
 
+from penstock.client.backup.state_kinds import RECORDS, TOPICS
 from penstock.client.cli.common.output import Cell, OutputTable, printable, say, show
 from penstock.client.cli.mirror.source_options import SourceOptions
 from penstock.client.cli.settings import Format, Settings
-from penstock.client.cli.tools.backup import count_text, size_text
+from penstock.client.cli.tools.backup import added_lines, count_text, size_text
 from penstock.client.mirror.preview import MirrorPreview, TopicPreview
 
 COLUMNS = ("topic", "source_topic", "action", "partitions", "replicas", "records", "bytes")
@@ -21,7 +22,9 @@ def show_preview(settings: Settings, preview: MirrorPreview, source: SourceOptio
     lists = [*listed("To know", preview.notes), *listed("In the way", preview.obstacles)]
     verdict = "the mirror would not copy everything" if preview.obstacles else "the mirror can run"
     parts: list[OutputTable | str] = [table, ""] if preview.topics or exact else []
-    parts += [*_summary(preview, source), *lists]
+    # The table has the topics and their records.
+    added = added_lines({key: names for key, names in preview.added.items() if key not in {TOPICS.key, RECORDS.key}})
+    parts += [*_summary(preview, source), *([""] if added else []), *added, *lists]
     show(settings, _document(preview), *parts, "", f"Nothing was changed; {verdict}.")
     for sentence in preview.obstacles if exact else ():
         say(f"penstock: {printable(sentence)}")
@@ -77,6 +80,7 @@ def _document(preview: MirrorPreview) -> dict[str, Any]:
         "bytes": preview.size_bytes,
         "bytes_with_replicas": preview.stored_bytes,
         "free_bytes": preview.free_bytes,
+        "added": preview.added,
         "groups": preview.groups,
         "schemas": None if preview.schemas is None else asdict(preview.schemas),
         "acls": preview.acls,

@@ -8,7 +8,7 @@ import asyncio
 import signal
 import sys
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Annotated, Any
 
@@ -23,12 +23,14 @@ from penstock.client.backup.prune_job import KeptBackups
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository, DamagedObject, damaged_objects
 from penstock.client.backup.restore_job import RestoreJob, RestoreOptions, RestoreProgress
+from penstock.client.backup.state_kinds import STATE_KINDS
 from penstock.client.cli.common.arguments import bytes_option
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, EXIT_UNHEALTHY, Cell, OutputTable, say, show
 from penstock.client.cli.common.terminal import ProgressBar
 from penstock.client.cli.common.times import parse_duration
 from penstock.client.cli.settings import Settings, command
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.printable import printable
 
 EXIT_INTERRUPTED = 130
 MIN_EVERY_MS = 1_000
@@ -393,7 +395,8 @@ def restore(  # noqa: PLR0913  the options of the command
         bool | None,
         typer.Option(
             "--metadata/--no-metadata",
-            help="Users, ACLs, limits and schemas. Default: with all topics, but not with some.",
+            help="Users, ACLs, limits and schemas. Default: with all topics, but a cluster in use gets only the "
+            "schemas; with some topics, the schemas of their records.",
         ),
     ] = None,
     queues: Annotated[
@@ -405,6 +408,9 @@ def restore(  # noqa: PLR0913  the options of the command
     ] = None,
     skip_damaged: Annotated[
         bool, typer.Option("--skip-damaged", help="Restore the rest of a damaged backup, and list what it has lost.")
+    ] = False,
+    ignore_schema_ids: Annotated[
+        bool, typer.Option("--ignore-schema-ids", help="Restore records whatever their schema ids mean here.")
     ] = False,
     attach: Annotated[
         bool, typer.Option("--attach", help="Copy no record of a tier: the cluster reads them from PLACE.")
@@ -440,6 +446,9 @@ def restore(  # noqa: PLR0913  the options of the command
         skipped_groups=skip_groups or (),
         attaches=attach,
         takes_over=take_over,
+        forces_access=bool(metadata),
+        with_needed_schemas=metadata is None,
+        ignores_schema_ids=ignore_schema_ids,
     )
     pace = pace_of(rate)
 
@@ -468,13 +477,21 @@ def restore(  # noqa: PLR0913  the options of the command
             "lost": [one._asdict() for one in result.lost],
             "lacks_metadata": result.lacks_metadata,
             "lost_queues": result.lost_queues,
+            "added": result.added,
+            "left_out": result.left_out,
             "dry_run": settings.dry_run,
         }
         tables = [OutputTable(LostOffsets._fields, result.lost)] if result.lost else []
-        show(settings, document, f"{counts} {verb} from backup {manifest.name}", *_losses(result), *tables)
+        lines = [f"{counts} {verb} from backup {manifest.name}", *added_lines(result.added), *_losses(result)]
+        show(settings, document, *lines, *tables)
         return EXIT_UNHEALTHY if result.lost or result.lacks_metadata or result.lost_queues else EXIT_OK
 
     return with_cluster(settings, once)
+
+
+def added_lines(added: Mapping[str, Sequence[str]]) -> list[str]:
+    """Return a line for each thing that a restore or a mirror adds. `added` has their names by the key of the kind."""
+    return [f"+ {kind.name}: {printable(name)}" for kind in STATE_KINDS for name in added.get(kind.key, ())]
 
 
 def _losses(result: RestoreProgress) -> list[str]:

@@ -11,7 +11,7 @@ one, which shows that the source has taken over since.
 
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import islice
 
 from penstock.client.backup.cluster import BackupAdmin
@@ -59,6 +59,8 @@ class SchemaPlan:
     """A sentence for each version that would stop the mirror."""
     notes: Sequence[str] = ()
     """A sentence for each other thing that the operator should know."""
+    added_names: Sequence[str] = field(default=(), compare=False)
+    """The versions that `new_versions` counts."""
 
 
 async def release_schemas(target: BackupAdmin) -> bool:
@@ -103,11 +105,13 @@ class SchemaWriter:
         if target is not None:
             notes += _registry_notes(source, target)
             conflicts += _lack_of_room(outcomes, source, target)
+        added = [_name(key, source) for key, one in outcomes.items() if one.outcome == pb.IMPORT_OUTCOME_ADDED]
         return SchemaPlan(
             subjects=len({key.subject for key in source.versions}),
             versions=len(source.versions),
             schemas=len({version.id for version in source.versions.values()}),
-            new_versions=sum(one.outcome == pb.IMPORT_OUTCOME_ADDED for one in outcomes.values()),
+            new_versions=len(added),
+            added_names=tuple(added),
             conflicts=tuple(conflicts),
             notes=tuple(map(printable, notes)),
         )

@@ -1,0 +1,10 @@
+"""Names an ACL in the reports of restores and mirrors. Pure."""
+
+from penstock.client.admin.access import Acl
+
+
+def acl_text(acl: Acl) -> str:
+    """Return a phrase such as "allows 'User:alice' READ on topic 'orders'"."""
+    resource = f"{acl.resource_type} {acl.resource_name + '*' * acl.prefixed!r}"
+    host = "" if acl.host == "*" else f" from {acl.host!r}"
+    return f"{'denies' if acl.denies else 'allows'} {acl.principal!r} {acl.operation.upper()} on {resource}{host}"

@@ -1,0 +1,167 @@
+"""Compares the users, ACLs, quotas and schemas of a backup with those of the cluster that it is restored into. Pure.
+
+Both are given as the entries of ReadMetadata, which are metadata commands. `saved` is the backup's side, and `present`
+the cluster's.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, field
+
+from penstock.client.admin.access import acl_of
+from penstock.client.backup.acl_text import acl_text
+from penstock.client.backup.state_kinds import ACLS, PRODUCER_IDS, QUOTAS, SCHEMAS, USERS, StateKind
+from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.v1 import access_service_pb2
+
+RESERVED = "__reserved"
+"""The subject of the placeholder with which the entries use up the ids of schemas that were deleted for good."""
+MAX_ADDED_PRODUCER_IDS = 1_000_000
+"""Nodes up to version 0.18 can only add to their count of producer ids, and are asked for at most this many."""
+_KINDS = {"allocate_producer_ids": PRODUCER_IDS, "alter_quotas": QUOTAS, "alter_acls": ACLS, "alter_users": USERS}
+
+
+class MetadataEntries:
+    """The entries of a backup or of a cluster, by kind. Raises DecodeError."""
+
+    def __init__(self, entries: Iterable[bytes] = ()) -> None:
+        self.commands = defaultdict[StateKind, list[pb.MetadataCommand]](list)
+        for command in map(pb.MetadataCommand.FromString, entries):
+            # An entry that this version does not know goes with the schemas to the node, which judges it.
+            self.commands[_KINDS.get(command.WhichOneof("kind") or "", SCHEMAS)].append(command)
+        blocks = [one.allocate_producer_ids for one in self.commands[PRODUCER_IDS]]
+        self.producer_ids = sum(one.at_least or one.count for one in blocks)
+        registered = [one.register_schema for one in self.commands[SCHEMAS] if one.HasField("register_schema")]
+        self.last_schema_id = max((one.schema_id for one in registered), default=0)
+        self.schemas = {one.schema_id: one.schema for one in registered if one.subject != RESERVED}
+        self.versions = {(one.subject, one.version): one.schema_id for one in registered if one.subject != RESERVED}
+        self.schema_ids = {schema.fingerprint: schema_id for schema_id, schema in self.schemas.items()}
+
+
+def counter_commands(saved: MetadataEntries, present: MetadataEntries) -> list[pb.MetadataCommand]:
+    """Return the command that raises the cluster's count of producer ids to the backup's, if it is lower."""
+    count = min(saved.producer_ids - present.producer_ids, MAX_ADDED_PRODUCER_IDS)
+    if count <= 0:
+        return []
+    return [pb.MetadataCommand(allocate_producer_ids=pb.AllocateProducerIds(count=count, at_least=saved.producer_ids))]
+
+
+def added_names(commands: Iterable[pb.MetadataCommand], present: Iterable[pb.MetadataCommand]) -> list[str]:
+    """Return the names of what the commands would add to a cluster."""
+    known = {name for command in present for name in _names(command)}
+    return [name for command in commands for name in _names(command) if name not in known]
+
+
+def _names(command: pb.MetadataCommand) -> Iterator[str]:
+    yield from (change.name for change in command.alter_users.changes)
+    for record in command.alter_acls.add:
+        yield acl_text(acl_of(access_service_pb2.Acl(**{one.name: value for one, value in record.ListFields()})))
+    for change in command.alter_quotas.changes:
+        yield " ".join(f"{one.name} {repr(name) if name else '(default)'}" for one, name in change.entity.ListFields())
+    if command.allocate_producer_ids.at_least:
+        yield f"{command.allocate_producer_ids.at_least:,} count as used"
+    if command.HasField("configure_schemas"):
+        subject = command.configure_schemas.subject
+        yield f"the rules of subject {subject!r}" if subject else "the rules of all subjects"
+    if command.HasField("register_schema") and command.register_schema.subject != RESERVED:
+        yield _version_name(command.register_schema)
+    if (deletion := command.delete_schemas).subject != RESERVED:
+        yield from (f"the deletion of version {one} of subject {deletion.subject!r}" for one in deletion.versions)
+
+
+def _version_name(version: pb.RegisterSchema) -> str:
+    return f"version {version.version} of subject {version.subject!r} (schema {version.schema_id})"
+
+
+# ---- schemas
+
+
+@dataclass(slots=True)
+class SchemaAdditions:
+    """The schemas that a restore adds, and those that it cannot add."""
+
+    commands: list[pb.MetadataCommand] = field(default_factory=list)
+    ids: set[int] = field(default_factory=set)
+    """The ids of the versions that the commands add."""
+    kept: list[str] = field(default_factory=list)
+    """The versions that the cluster has with the same schema under another id."""
+    conflicts: list[str] = field(default_factory=list)
+
+
+def plan_schemas(
+    saved: MetadataEntries, present: MetadataEntries, only: Collection[int] | None = None
+) -> SchemaAdditions:
+    """Plan to add the whole registry, or `only` the schemas with these ids and those that they refer to."""
+    plan, wanted = SchemaAdditions(), None if only is None else _with_references(saved, only)
+    added: set[tuple[str, int]] = set()
+    left_out: set[tuple[str, int]] = set()
+    for command in saved.commands[SCHEMAS]:
+        version, deletion = command.register_schema, command.delete_schemas
+        place = version.subject, version.version
+        if place not in saved.versions:
+            deleted = {(deletion.subject, number) for number in deletion.versions}
+            if deleted & added or (wanted is None and not (deleted and deleted <= left_out)):
+                plan.commands.append(command)
+        elif wanted is not None and version.schema_id not in wanted:
+            continue
+        elif is_same_schema(saved, version.schema_id, present, present.versions.get(place, 0)):
+            if present.versions[place] != version.schema_id:
+                left_out.add(place)
+                plan.kept.append(_version_name(version))
+        elif obstacle := _obstacle(version, present, left_out):
+            left_out.add(place)
+            plan.conflicts.append(f"{_version_name(version)}: {obstacle}")
+        else:
+            added.add(place)
+            plan.ids.add(version.schema_id)
+            plan.commands.append(command)
+    return plan
+
+
+def _obstacle(version: pb.RegisterSchema, present: MetadataEntries, left_out: Collection[tuple[str, int]]) -> str:
+    known_id = present.schema_ids.get(version.schema.fingerprint)
+    if known_id not in {None, version.schema_id}:
+        return f"the schema has id {known_id} here"
+    if known_id is None and version.schema_id in present.schemas:
+        return f"another schema has id {version.schema_id}"
+    if (version.subject, version.version) in present.versions:
+        return "another schema has this version"
+    if any((one.subject, one.version) in left_out for one in version.schema.references):
+        return "it refers to a version that differs here"
+    return ""
+
+
+def _with_references(saved: MetadataEntries, ids: Iterable[int]) -> set[int]:
+    found, waiting = set[int](), list(ids)
+    while waiting:
+        if (schema_id := waiting.pop()) in saved.schemas and schema_id not in found:
+            found.add(schema_id)
+            waiting += [one.schema_id for one in saved.schemas[schema_id].references]
+    return found
+
+
+def is_same_schema(saved: MetadataEntries, saved_id: int, present: MetadataEntries, present_id: int) -> bool:
+    """Return whether both schemas exist and are equal, and so are all that they refer to."""
+    seen, waiting = {(saved_id, present_id)}, [(saved_id, present_id)]
+    while waiting:
+        ids = waiting.pop()
+        old, new = saved.schemas.get(ids[0]), present.schemas.get(ids[1])
+        if old is None or new is None or not _has_same_text(old, new):
+            return False
+        targets = {one.name: one.schema_id for one in new.references}
+        pairs = {(one.schema_id, targets.get(one.name, 0)) for one in old.references} - seen
+        seen |= pairs
+        waiting += pairs
+    return True
+
+
+def _has_same_text(old: pb.StoredSchema, new: pb.StoredSchema) -> bool:
+    """A mirror may give a schema another fingerprint, so the texts count too."""
+    hashes = {old.fingerprint, old.normalized} & {new.fingerprint, new.normalized}
+    return any(hashes) or (old.type, old.text) == (new.type, new.text)
+
+
+def taken_ids(saved: MetadataEntries, present: MetadataEntries) -> set[int]:
+    """Return the ids that the backup's registry had given out, and that name another schema in the cluster."""
+    given_out = (one for one in present.schemas if one <= saved.last_schema_id)
+    return {one for one in given_out if not is_same_schema(saved, one, present, one)}

@@ -1,0 +1,240 @@
+"""What a restore does about a cluster's own schemas, users and counters. A node's real restorer takes the entries."""
+
+from dataclasses import replace
+
+import pytest
+
+from penstock.client.backup.backup_format import METADATA, BackupSegmentBuilder, name_of
+from penstock.client.backup.errors import BackupError
+from penstock.client.backup.rate_limiter import ByteRateLimiter
+from penstock.client.backup.repository import BackupRepository
+from penstock.client.backup.restore_job import BackupReader, RestoreJob, RestoreOptions
+from penstock.client.errors import InvalidRequestError
+from penstock.client.schemas.codec import head_of
+from penstock.internal.v1 import controller_pb2, data_pb2
+from penstock.internal.v1.metadata_pb2 import MetadataCommand
+from penstock.node.cluster.metadata_restore import MetadataRestorer
+from penstock.protocol.batch import NewRecord, build
+from penstock.protocol.payload import to_kafka
+from penstock.raft.metadata.command import encode
+from penstock.raft.metadata.recreation import commands_of
+from penstock.v1.backup_service_pb2 import ReadMetadataResponse, RestoreMetadataRequest
+from penstock.v1.schema_service_pb2 import ImportSchemasResponse
+from tests.client.backup.test_restoring import NEW, MemoryCluster
+from tests.client.backup.world import write_backup
+from tests.node.cluster.test_metadata_restore import CountingNode
+from tests.raft.metadata.access_world import acl, acls, user, users
+from tests.raft.metadata.metadata_world import World
+from tests.raft.metadata.quota_world import quota, quotas
+from tests.raft.metadata.schema_world import delete, register
+from tests.raft.metadata.test_recreation import content
+
+WHOLE = RestoreOptions()
+NO_METADATA = RestoreOptions(with_metadata=False)
+SOME = replace(NO_METADATA, topics=["orders"], with_needed_schemas=True)
+RENAMED = replace(SOME, topics=(), renames={"orders": "copy"})
+ALL_WAYS = pytest.mark.parametrize("options", [WHOLE, NO_METADATA, SOME, RENAMED], ids=["whole", "bare", "some", "new"])
+
+
+class Target(MemoryCluster, CountingNode):
+    """A cluster with metadata. `requests`: how many with entries it takes until it is interrupted."""
+
+    def __init__(self, world=None, has_deleted_topics=False):
+        MemoryCluster.__init__(self)
+        CountingNode.__init__(self, world)
+        self.has_deleted_topics = has_deleted_topics
+        self.requests = 1000
+
+    async def latest_metadata(self):
+        entries = map(encode, commands_of(self.world.image))
+        return ReadMetadataResponse(entries=entries, has_deleted_topics=self.has_deleted_topics)
+
+    async def restore_metadata(self, entries, *, validate_only):
+        self.requests -= not validate_only
+        if self.requests < 0:
+            raise ConnectionError
+        self.view.publish(self.world.image)
+        return await MetadataRestorer(self.view, self).restore(entries, 1.0, validate_only=validate_only)
+
+    async def import_schemas(self, request):
+        if not request.validate_only:
+            self.world.do(configure_schemas={"mirror": {"last_schema_id": request.last_id}})
+        return ImportSchemasResponse(locked=self.world.image.schemas.locked)
+
+    async def alter_access(self, request, timeout_s):
+        ((kind, change),) = request.ListFields()
+        result = self.world.do(**{f"alter_{kind.name}": change})
+        self.view.publish(self.world.image)
+        return controller_pb2.AlterAccessResponse(result=result, metadata_version=self.world.index)
+
+
+def registry(names):
+    """Return a cluster with a subject and a schema for each name."""
+    world = World.with_nodes()
+    for name in names:
+        register(world, name, name)
+    return world
+
+
+@pytest.fixture
+def backup(tmp_path):
+    """Saves a cluster with the topic `orders`, and returns the function that restores it."""
+
+    async def save(source, *values, key=None, is_kafka=False, commands=None):
+        place, cutter, last = BackupRepository(str(tmp_path)), BackupSegmentBuilder(), len(values) - 1
+        payload = build([NewRecord(key, value, 7) for value in values]).SerializeToString()
+        batch = {"kafka_batch": to_kafka(payload, last).run()} if is_kafka else {"batch": payload}
+        cutter.add(data_pb2.StoredBatch(last_offset=last, **batch))
+        entries = RestoreMetadataRequest(entries=map(encode, commands or commands_of(source.image))).SerializeToString()
+        await place.store.write(METADATA + name_of(entries), entries)
+        manifest = replace(await write_backup(place, NEW, {"orders": [[cutter.finish()]]}), metadata=name_of(entries))
+
+        async def restore(target, options=WHOLE, *, validate_only=False):
+            job = RestoreJob(target, place, ByteRateLimiter(None), lambda: 0.0)
+            await job.run(manifest, options, validate_only=validate_only)
+            return job.result
+
+        return restore
+
+    return save
+
+
+async def check_refused(restore, target, options, text, error=BackupError):
+    before = target.world.image
+    for validate_only in (True, False):
+        with pytest.raises(error, match=text):
+            await restore(target, options, validate_only=validate_only)
+    assert (target.world.image, target.restoring) == (before, {})
+
+
+# ---- schemas
+
+
+@ALL_WAYS
+@pytest.mark.parametrize("is_kafka", [False, True])
+@pytest.mark.parametrize(("key", "value"), [(None, head_of(1) + b"x"), (head_of(1), b"x")], ids=["value", "key"])
+async def test_an_id_that_names_another_schema_is_refused(backup, options, is_kafka, key, value):
+    restore = await backup(registry("ab"), b"no schema", None, value, key=key, is_kafka=is_kafka)
+    target = Target(registry("ba"))
+    await check_refused(restore, target, options, "schema id 1 of topic orders is another schema here")
+    assert (await restore(target, replace(options, ignores_schema_ids=True))).records == 3
+
+
+@ALL_WAYS
+@pytest.mark.parametrize(
+    "values", [[b"text"], [head_of(3)], [(5).to_bytes(8), (2**24).to_bytes(8)]], ids=["text", "same id", "numbers"]
+)
+async def test_records_that_name_no_such_id_are_restored(backup, options, values):
+    restore = await backup(registry("abc"), *values)
+    assert (await restore(Target(registry("bac")), options)).records == len(values)
+
+
+async def test_the_values_of_a_topic_with_a_subject_are_never_taken_for_numbers(backup):
+    restore = await backup(registry(["orders-value"]), (5).to_bytes(8), (2**24).to_bytes(8))
+    await check_refused(restore, Target(registry("x")), SOME, "is another schema here")
+
+
+async def test_the_same_text_with_other_references_is_another_schema(backup):
+    source, target = World.with_nodes(), World.with_nodes()
+    for world, text in ((source, "cents"), (target, "dollars")):
+        register(world, "money", text)
+        register(world, "order", "order", ("money", 1))
+    await check_refused(await backup(source, head_of(2)), Target(target), SOME, "id 2 .* is another schema")
+
+
+async def test_a_registry_that_does_not_fit_is_refused_before_any_of_it_is_added(backup):
+    target = registry("xy")
+    for permanent in (False, True):
+        delete(target, "x", permanent=permanent)
+    restore = await backup(registry("ab"), b"text")
+    await check_refused(restore, Target(target), WHOLE, "another schema has id 2", InvalidRequestError)
+
+
+async def test_an_id_that_the_cluster_would_give_out_later_is_refused_unless_its_schema_can_come(backup):
+    restore = await backup(registry("ab"), head_of(2))
+    await check_refused(restore, Target(), NO_METADATA, "would be given to another schema")
+    await check_refused(restore, Target(registry("b")), SOME, "conflicts with a version here")
+    mirrored = World.with_nodes()
+    mirrored.do(configure_schemas={"mirror": {"lock": True}})
+    await check_refused(restore, Target(mirrored), SOME, "would be given to another schema")
+
+
+async def test_some_topics_bring_the_schemas_of_their_records_and_the_others_can_follow(backup):
+    source, target = registry("ab"), Target()
+    register(source, "c", "c", ("a", 1))
+    register(source, "d", "d")
+    restore = await backup(source, head_of(3))
+    added = (await restore(target, SOME)).added["schemas"]
+    assert added == ["version 1 of subject 'a' (schema 1)", "version 1 of subject 'c' (schema 3)"]
+    assert target.world.image.schemas.last_schema_id == 4
+    await restore(target, replace(WHOLE, skips_existing=True))
+    assert content(target.world.image) == content(source.image)
+
+
+@pytest.mark.parametrize("options", [WHOLE, SOME], ids=["whole", "some"])
+async def test_the_id_of_a_schema_that_was_deleted_for_good_never_names_another(backup, options):
+    source, target = registry("a"), Target()
+    for permanent in (False, True):
+        delete(source, "a", permanent=permanent)
+    restore = await backup(source, head_of(1))
+    await check_refused(restore, Target(registry("x")), options, "is another schema here")
+    await restore(target, options)
+    assert register(target.world, "x", "x").schema_id == 2
+
+
+@pytest.mark.parametrize(("options", "present"), [(WHOLE, ""), (SOME, "abc")], ids=["new", "same"])
+async def test_records_are_not_searched_if_the_registries_agree(backup, monkeypatch, options, present):
+    monkeypatch.setattr(BackupReader, "schema_ids", lambda *_: pytest.fail("the records were searched"))
+    restore = await backup(registry("ab"), head_of(1))
+    assert (await restore(Target(registry(present)), options)).records == 1
+
+
+# ---- users, ACLs, quotas and counters
+
+
+@pytest.fixture
+def source():
+    world = registry("a")
+    users(world, user("eve", tokens=["t"]))
+    acls(world, [acl("User:eve", 3)])
+    quotas(world, quota(user="eve", producer_byte_rate=1))
+    world.do(allocate_producer_ids={"count": 10})
+    return world
+
+
+@pytest.mark.parametrize("sign", ["a topic", "a deleted topic", "the counter of an older node"])
+async def test_a_cluster_in_use_gets_rights_only_on_request(backup, source, sign):
+    restore, target = await backup(source, b"x"), Target(has_deleted_topics=sign == "a deleted topic")
+    if sign == "a topic":
+        target.restoring["other"] = ""
+    elif sign != "a deleted topic":
+        target.has_deleted_topics = None
+        target.world.do(allocate_producer_ids={"count": 10})
+    left_out = (await restore(target)).left_out
+    image = target.world.image
+    assert (image.access.users, image.access.acls, image.quotas) == ({}, frozenset(), {})
+    assert (left_out["users"], left_out["quotas"], len(left_out["acls"])) == (["eve"], ["user 'eve'"], 1)
+    added = (await restore(target, replace(WHOLE, skips_existing=True, forces_access=True))).added
+    assert {key: names for key, names in added.items() if names} == left_out
+    assert content(target.world.image) == content(source.image)
+
+
+@pytest.mark.parametrize("has_deleted_topics", [False, None], ids=["new nodes", "older nodes"])
+@pytest.mark.parametrize("requests", range(6))
+async def test_a_new_cluster_gets_everything_wherever_it_is_interrupted(backup, source, requests, has_deleted_topics):
+    restore, target = await backup(source, b"x"), Target(has_deleted_topics=has_deleted_topics)
+    target.requests, target.room = requests, 0
+    with pytest.raises(ConnectionError):
+        await restore(target)
+    target.requests = target.room = 1000
+    assert (await restore(target)).notes == []
+    assert content(target.world.image) == content(source.image)
+    assert target.world.image.next_producer_id == 10
+
+
+async def test_the_producer_ids_of_an_earlier_version_take_one_commit(backup):
+    restore = await backup(None, b"x", commands=[MetadataCommand(allocate_producer_ids={"count": 1_000_000})] * 401)
+    target = Target()
+    before = target.world.index
+    await restore(target)
+    assert (target.world.index - before, target.world.image.next_producer_id) == (1, 401_000_000)
