@@ -146,6 +146,7 @@ def test_schemas_and_acls_come_along_and_a_late_record_is_told(sites, monkeypatc
         admin.add_acls([acl])
     preview = sites.json(f"run {source} --topics {topic} --acls --dry-run")
     assert (preview["schemas"]["new_versions"], preview["acls"]) == (1, 1)
+    assert [len(preview["added"][kind]) for kind in ("schemas", "acls", "topics")] == [1, 1, 1]
     with sites.mirror(f"{source} --topics {topic} --acls") as mirror:
         read_until(mirror, "following")
     set_mirror = MirrorTarget.set_mirror
