@@ -11,14 +11,16 @@ that may write there. The "former" backup is the latest readable one in the repo
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import asdict, dataclass, field, replace
+from functools import partial
 from typing import Any
 
 from penstock.client.admin.descriptions import TopicDescription
 from penstock.client.admin.queues import QueueSummary
 from penstock.client.backup import positions
+from penstock.client.backup import state_kinds as kinds
 from penstock.client.backup.backup_format import (
     METADATA,
     SEGMENTS,
@@ -130,6 +132,11 @@ class _Attempt:
     first_jobs: list[tuple[LogId, int]] = field(default_factory=list)
     needed: Mapping[LogId, int] = field(default_factory=dict)
     """See `positions.first_needed`."""
+    # These become the fields of the manifest.
+    queues: tuple[QueueBackup, ...] = ()
+    offsets: tuple[GroupOffsetBackup, ...] = ()
+    topics: tuple[TopicBackup, ...] = ()
+    metadata: str = ""
 
     def lose(self, where: object, why: str) -> None:
         """Give the restore point up. Raises NoRestorePointError if another attempt follows."""
@@ -215,32 +222,47 @@ class BackupJob:
     async def _save_all(self, cluster_id: str, patterns: Sequence[str]) -> BackupManifest:
         """Save all but the manifest. Raises NoRestorePointError."""
         attempt, before = self._attempt, self._topics(await self.cluster.list_topics(), patterns)
-        committed = await self._committed()
-        queues = await self._save_queues(before, every=not patterns)
+
+        async def queues() -> None:
+            attempt.queues = await self._save_queues(before, every=not patterns)
+
+        async def offsets() -> None:
+            attempt.offsets = tuple(await self._committed())
+
+        steps: dict[kinds.StateKind, Callable[[], Awaitable[None]]] = {
+            kinds.QUEUES: queues,
+            kinds.GROUP_OFFSETS: offsets,
+            **dict.fromkeys((kinds.RECORDS, kinds.TOPICS), partial(self._save_topics, before, patterns)),
+            **dict.fromkeys(kinds.IN_ENTRIES, self._save_metadata),
+        }
+        for save in dict.fromkeys(step for _, step in reversed(kinds.walk(kinds.CopyTool.BACKUP, steps))):
+            await save()
+        created_ms = self.cluster.now_ms()
+        contents = attempt.metadata, attempt.topics, attempt.offsets, attempt.queues
+        return BackupManifest(name_at(created_ms), created_ms, cluster_id, *contents, tuple(attempt.inexact.values()))
+
+    async def _save_topics(self, before: Sequence[TopicDescription], patterns: Sequence[str]) -> None:
+        """Find the ends of the logs, save the topics up to there, and fit offsets and queues to them."""
+        attempt, queues = self._attempt, self._attempt.queues
         found = await RestorePointFinder(self._leaders, lambda topics: self._topics(topics, patterns)).find()
-        offsets = positions.offsets_at(found, committed, before)
+        offsets = positions.offsets_at(found, attempt.offsets, before)
         if found.inexact:
             attempt.is_last, attempt.inexact = True, {found.inexact: found.inexact}
         if found.held_up and (offsets or queues):
             offsets, queues = await self._earlier_positions(found, offsets, queues)
         attempt.needed = positions.first_needed(offsets, attempt.first_jobs, found)
-        saved = await self._save(found)
+        attempt.topics = await self._save(found)
+        names = {topic.name for topic in attempt.topics}
+        kept = [_clamped(one, self._saved[key[1]].end) for key, one in offsets.items() if one.topic in names]
+        attempt.offsets, attempt.queues = tuple(kept), tuple(_within(queue, names) for queue in queues)
+        copies = [f"topic {one.name!r} is a mirror's copy" for one in found.topics if one.config.mirror]
+        attempt.inexact |= {why: why for why in copies[:1]}
+
+    async def _save_metadata(self) -> None:
         entries = await self.cluster.read_metadata()
         metadata = backup_service_pb2.RestoreMetadataRequest(entries=entries).SerializeToString()
-        await self.write(METADATA + name_of(metadata), metadata)
-        names, created_ms = {topic.name for topic in saved}, self.cluster.now_ms()
-        kept = [_clamped(one, self._saved[key[1]].end) for key, one in offsets.items() if one.topic in names]
-        copies = [f"topic {one.name!r} is a mirror's copy" for one in found.topics if one.config.mirror]
-        return BackupManifest(
-            name_at(created_ms),
-            created_ms,
-            cluster_id,
-            name_of(metadata),
-            saved,
-            tuple(kept),
-            tuple(_within(queue, names) for queue in queues),
-            (*attempt.inexact.values(), *copies[:1]),
-        )
+        self._attempt.metadata = name_of(metadata)
+        await self.write(METADATA + self._attempt.metadata, metadata)
 
     async def _former(self, cluster_id: str, *, takes_over: bool = False) -> BackupManifest | None:
         """Return the last backup that can be read. A damaged one must not prevent new ones."""
