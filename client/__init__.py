@@ -28,8 +28,10 @@ if TYPE_CHECKING:  # Type checkers read these lines, and so do tools that bundle
     from penstock.client.admin.descriptions import PartitionDescription as PartitionDescription
     from penstock.client.admin.descriptions import StoreCheck as StoreCheck
     from penstock.client.admin.descriptions import StoreRoom as StoreRoom
+    from penstock.client.admin.descriptions import TopicAncestor as TopicAncestor
     from penstock.client.admin.descriptions import TopicConfig as TopicConfig
     from penstock.client.admin.descriptions import TopicDescription as TopicDescription
+    from penstock.client.admin.descriptions import TopicLineage as TopicLineage
     from penstock.client.admin.descriptions import TrimmedPartition as TrimmedPartition
     from penstock.client.admin.descriptions import VoterChange as VoterChange
     from penstock.client.admin.groups import AlteredOffset as AlteredOffset
@@ -155,7 +157,7 @@ else:
         "admin.clients": "BrokerClients ClientUsage",
         "admin.descriptions": "BrokerDescription BrokerListener BrokerLogs BrokerUsage ClusterDescription DamagedRange "
         "HealthProblem HealthReport LogDescription PartitionDescription StoreCheck StoreRoom TopicConfig "
-        "TopicDescription TrimmedPartition VoterChange",
+        "TopicAncestor TopicDescription TopicLineage TrimmedPartition VoterChange",
         "admin.groups": "AlteredOffset GroupDescription GroupEvent GroupLag GroupPartitionDescription "
         "GroupRebalanced GroupSummary MemberDescription MemberPartitionDescription MemberShare OffsetReset "
         "OffsetsCommitted ResetPoint Shift",

@@ -9,6 +9,9 @@ from typing import Self
 
 from penstock.client.admin.topic_config_fields import TopicConfig as TopicConfig
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.lineage import NO_LINEAGE
+from penstock.protocol.lineage import TopicAncestor as TopicAncestor
+from penstock.protocol.lineage import TopicLineage as TopicLineage
 from penstock.v1 import cluster_service_pb2
 
 
@@ -41,6 +44,8 @@ class TopicDescription:
     replication_factor: int
     config: TopicConfig
     partitions: tuple[PartitionDescription, ...]
+    lineage: TopicLineage = NO_LINEAGE
+    """The topics that this one continues, after restores and promotions."""
 
 
 @dataclass(frozen=True, slots=True)

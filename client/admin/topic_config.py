@@ -14,6 +14,7 @@ from penstock.client.errors import InvalidRequestError
 from penstock.protocol.limits import (
     MAX_DURATION_MS,
 )
+from penstock.protocol.lineage import TopicLineage
 from penstock.protocol.reasons import Reason
 from penstock.protocol.topic_settings import TOPIC_SETTINGS, SettingType, TopicSetting
 from penstock.v1 import topic_service_pb2 as pb
@@ -33,13 +34,17 @@ _KAFKA_FOR_EVER = 2**63 - 1
 _TRUTH = {"true": True, "1": True, "yes": True, "on": True, "false": False, "0": False, "no": False, "off": False}
 
 
-def config_message(config: Mapping[str, ConfigValue] | None) -> pb.TopicConfig:
+def config_message(config: Mapping[str, ConfigValue | TopicLineage] | None) -> pb.TopicConfig:
     """Make the message for these settings. Raises InvalidRequestError for an unknown name or an invalid value.
 
-    Settings with the value "none" (unlimited) are left out: see `names_of_none`.
+    Settings with the value "none" (unlimited) are left out: see `names_of_none`. A restore passes the topic's lineage
+    among the settings.
     """
     message = pb.TopicConfig()
     for name, value in (config or {}).items():
+        if isinstance(value, TopicLineage):
+            message.lineage = str(value)
+            continue
         setting = _known(name)
         if setting.type is not SettingType.DURATION:
             setattr(message, setting.field, _parsed(setting, value))
@@ -62,9 +67,9 @@ def named_as(names: Iterable[str]) -> Iterator[None]:
         raise InvalidRequestError(error.reason, message, error.metadata) from None
 
 
-def names_of_none(config: Mapping[str, ConfigValue] | None) -> list[DurationField]:
+def names_of_none(config: Mapping[str, ConfigValue | TopicLineage] | None) -> list[DurationField]:
     """Return the API's names of the settings given as "none". That is their default, so they are reset, not set."""
-    named = [(_known(name), value) for name, value in (config or {}).items()]
+    named = [(_known(name), value) for name, value in (config or {}).items() if not isinstance(value, TopicLineage)]
     return [setting.field for setting, value in named if _is_none(setting, value)]
 
 

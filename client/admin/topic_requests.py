@@ -17,6 +17,7 @@ from penstock.client.admin.topic_config import (
 )
 from penstock.client.network.retry import CallRetryPolicy
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.lineage import TopicLineage
 from penstock.protocol.reasons import Reason
 from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.v1 import topic_service_pb2
@@ -112,6 +113,7 @@ def topic_of(topic: topic_service_pb2.Topic) -> TopicDescription:
         topic.replication_factor,
         config_of(topic.config),
         tuple(map(_partition, topic.partitions)),
+        TopicLineage.parse(topic.lineage),
     )
 
 

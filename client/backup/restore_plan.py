@@ -17,7 +17,9 @@ from penstock.client.backup.errors import BackupError
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.health_advice import ATTACHING
 from penstock.protocol.health_advice import SKIPPING as SKIPPING
+from penstock.protocol.lineage import TopicLineage
 from penstock.protocol.payload import plain
+from penstock.protocol.topic_settings import min_insync_of_copy
 
 MAX_REQUEST_BYTES = 4 * 1024 * 1024
 """The maximum size of the batches in one request. A single batch may exceed it."""
@@ -77,8 +79,19 @@ def targets(manifest: BackupManifest, patterns: Sequence[str], renames: Mapping[
 def config_of(topic: TopicBackup, replication_factor: int, changes: Mapping[str, str], mark: str) -> dict[str, Any]:
     """Return the settings of a new topic that is restored with this replication factor. For `mark`, see `mark_of`."""
     config = {name: value for name, value in topic.config.items() if value is not None}
-    config["min_insync_replicas"] = min(config["min_insync_replicas"], replication_factor)
-    return config | dict(changes) | {"restoring": mark}
+    config["min_insync_replicas"] = min_insync_of_copy(
+        config["min_insync_replicas"], topic.replication_factor, replication_factor
+    )
+    return config | lineage_config(topic) | dict(changes) | {"restoring": mark}
+
+
+def lineage_config(topic: TopicBackup) -> dict[str, Any]:
+    """Return the lineage of a restored topic, for the requests that create it and open it. Raises BackupError."""
+    try:
+        saved, topic_id = TopicLineage.parse(topic.lineage), bytes.fromhex(topic.topic_id)
+    except ValueError as error:
+        raise BackupError(f"the backup of topic {topic.name} has an invalid id or lineage: {error}") from None
+    return {"lineage": saved.continued(topic_id, [one.end for one in topic.partitions])}
 
 
 def offsets_for(

@@ -26,11 +26,14 @@ from penstock.client.clock import Clock, SystemClock
 from penstock.client.consumer.marks import DeduplicationError, DeduplicationRetention, DeduplicationStore
 from penstock.client.consumer.processing.calls import is_asynchronous
 from penstock.client.records import Record
+from penstock.protocol.lineage import ContinuedTopicId
 
 __all__ = ["DeduplicationError", "Deduplicator", "by_header"]
 
 MessageId: TypeAlias = Callable[[Record], str | bytes]
 """A function that returns the id of a message, which is the same wherever the message is stored."""
+_RecordIds: TypeAlias = tuple[bytes, ...]
+"""The id of a record, and then those that it had in its topic's ancestors, oldest first."""
 MAX_ID_BYTES = 1024
 DAY_MS = 24 * 60 * 60 * 1000
 _RECORD_ID = struct.Struct(">IqqH")
@@ -56,7 +59,8 @@ class Deduplicator:
     - `key`: returns the message id of a record. By default, a record is identified by topic, partition, offset and
       timestamp.
     - `topic_id`: returns the id of a topic, for example `consumer.topic_id`. Without it the topic's name is used. Then
-      only the timestamp distinguishes a record from one of an earlier topic with the same name.
+      only the timestamp distinguishes a record from one of an earlier topic with the same name. With
+      `consumer.topic_id`, a record is also recognized in a restored or mirrored copy of its topic, under any name.
     - `scope`: a name for the handler, if several handlers share the file.
     - `keep_ms`, `keep_records`: how long marks are kept, and how many. Choose them to cover all records that may be
       delivered again.
@@ -105,11 +109,11 @@ class Deduplicator:
 
     def seen(self, record: Record) -> bool:
         """Return whether the record is marked as done."""
-        return self._marks.has(self._identity(record))
+        return self._marks.has(*self._ids(record))
 
     def done(self, record: Record) -> None:
         """Mark the record as done. Return when the mark is durable."""
-        self._marks.put(self._identity(record))
+        self._marks.put(*self._ids(record))
 
     def wrap(self, handler: H) -> H:
         """Return a handler that skips marked records, calls this one for the others, and marks them when it returns.
@@ -138,58 +142,60 @@ class Deduplicator:
         The transaction is committed when the block ends. Do not commit in the block. It blocks the thread, and other
         threads that use this object, so do not await in the block.
         """
-        return self._transaction(self._identity(record))
+        return self._transaction(self._ids(record))
 
     @contextmanager
-    def _transaction(self, identity: bytes) -> Iterator[Connection | None]:
-        with self._marks.transaction(identity) as connection:
+    def _transaction(self, ids: _RecordIds) -> Iterator[Connection | None]:
+        with self._marks.transaction(*ids) as connection:
             if connection is None:
                 self._count_duplicate()
             yield connection
 
     def _run(self, handler: Callable[[Record], object], record: Record) -> object:
-        identity = self._identity(record)
-        while (running_claim := self._claim(identity)) is not None:
+        ids = self._ids(record)
+        while (running_claim := self._claim(ids)) is not None:
             wait([running_claim])
         try:
-            if self._is_duplicate(identity):
+            if self._is_duplicate(ids):
                 return None
             result = handler(record)
             if inspect.isawaitable(result):
                 raise DeduplicationError("the handler returned an awaitable: wrap the coroutine function itself")
-            self._marks.put(identity)
+            self._marks.put(*ids)
             return result
         finally:
-            self._release(identity)
+            self._release(ids)
 
     async def _run_async(self, handler: Callable[[Record], Awaitable[object]], record: Record) -> object:
-        identity = self._identity(record)
-        while (running_claim := self._claim(identity)) is not None:
+        ids = self._ids(record)
+        while (running_claim := self._claim(ids)) is not None:
             await asyncio.shield(asyncio.wrap_future(running_claim))
         try:
-            if await asyncio.to_thread(self._is_duplicate, identity):
+            if await asyncio.to_thread(self._is_duplicate, ids):
                 return None
             result = await handler(record)
-            await _to_the_end(asyncio.create_task(asyncio.to_thread(self._marks.put, identity)))
+            await _to_the_end(asyncio.create_task(asyncio.to_thread(self._marks.put, *ids)))
             return result
         finally:
-            self._release(identity)
+            self._release(ids)
 
-    def _claim(self, identity: bytes) -> "Future[None] | None":
-        """Claim an id. If another handler has it, return a future that is done when that one has ended."""
+    def _claim(self, ids: _RecordIds) -> "Future[None] | None":
+        """Claim the ids. If another handler has one, return a future that is done when that one has ended."""
         with self._lock:
-            running_claim = self._claims.get(identity)
+            running_claim = next((self._claims[one] for one in ids if one in self._claims), None)
             if running_claim is None:
-                self._claims[identity] = Future()
+                self._claims.update(dict.fromkeys(ids, Future()))
             return running_claim
 
-    def _release(self, identity: bytes) -> None:
+    def _release(self, ids: _RecordIds) -> None:
         with self._lock:
-            claim = self._claims.pop(identity)
+            claim = self._claims[ids[0]]
+            for one in set(ids):
+                del self._claims[one]
         claim.set_result(None)
 
-    def _is_duplicate(self, identity: bytes) -> bool:
-        if self._marks.has(identity):
+    def _is_duplicate(self, ids: _RecordIds) -> bool:
+        if self._marks.has(*ids):
             self._count_duplicate()
             return True
         return False
@@ -198,8 +204,8 @@ class Deduplicator:
         with self._lock:
             self._duplicates += 1
 
-    def _identity(self, record: Record) -> bytes:
-        """Return the id for the mark. It differs for two records that count as different."""
+    def _ids(self, record: Record) -> _RecordIds:
+        """Return the ids for the mark. Two records that count as different have none in common."""
         if not isinstance(record, Record):
             raise DeduplicationError(f"{type(record).__name__} is not a Record: parse in the handler, not before it")
         if self._key is not None:
@@ -210,8 +216,13 @@ class Deduplicator:
                     f"the message id of the record at {_where(record)} is {raw_id!r}, not 1 to {MAX_ID_BYTES} bytes"
                 )
             # The first byte keeps the kinds of ids apart: "m" message id, "n" topic name, "i" topic id.
-            return b"m" + len(self._scope).to_bytes(4) + self._scope + message_id
+            return (b"m" + len(self._scope).to_bytes(4) + self._scope + message_id,)
         topic = record.topic.encode() if self._topic_id is None else self._topic_id(record.topic)
+        ancestors = topic.lineage.ancestors if isinstance(topic, ContinuedTopicId) else ()
+        former = (one.topic_id for one in ancestors if one.shared(record.partition, record.offset + 1) > record.offset)
+        return tuple(self._id_in(one, record) for one in (topic, *former))
+
+    def _id_in(self, topic: bytes, record: Record) -> bytes:
         packed = _RECORD_ID.pack(record.partition, record.offset, record.timestamp_ms, len(topic))
         return (b"n" if self._topic_id is None else b"i") + packed + topic + self._scope
 

@@ -4,6 +4,10 @@ Owns one table, `penstock_done`, and one connection, which a lock protects. The 
 application. The database uses a write-ahead log and synchronous=FULL, so a mark is on the disk when `put` or
 `transaction` returns. Several processes on one machine may share the file. Marks are limited by age and by number: with
 every PURGE_EVERY new marks some of the oldest are deleted.
+
+A record that a restore or a mirror has copied also has *former* ids, oldest first: those in the topics that it came
+through. It is marked if any of its ids is. Its row has its present id, which is all that versions up to 0.18 look for,
+and its first one, by which other copies of the record are recognized.
 """
 
 import sqlite3
@@ -27,6 +31,12 @@ CREATE TABLE IF NOT EXISTS penstock_done (number INTEGER PRIMARY KEY AUTOINCREME
     done_ms INTEGER NOT NULL);
 CREATE INDEX IF NOT EXISTS penstock_done_by_time ON penstock_done (done_ms);
 """
+_HAS_FIRST_ID = "SELECT 1 FROM pragma_table_info('penstock_done') WHERE name = 'first_id'"
+_ADD_FIRST_ID = (
+    "ALTER TABLE penstock_done ADD COLUMN first_id BLOB",
+    "CREATE INDEX penstock_done_by_first_id ON penstock_done (first_id) WHERE first_id IS NOT NULL",
+)
+_MARKED = "SELECT 1 FROM penstock_done WHERE id = :id OR first_id = :id"
 _TOO_OLD = "SELECT number FROM penstock_done WHERE done_ms < ? ORDER BY done_ms LIMIT ?"
 _TOO_MANY = "SELECT number FROM penstock_done WHERE number <= (SELECT max(number) FROM penstock_done) - ? LIMIT ?"
 
@@ -78,6 +88,7 @@ class DeduplicationStore:
             (mode,) = connection.execute("PRAGMA journal_mode=WAL").fetchone()
             connection.execute("PRAGMA synchronous=FULL")
             connection.executescript(_TABLES)
+            _add_first_id(connection)
         except BaseException:
             connection.close()
             raise
@@ -87,25 +98,25 @@ class DeduplicationStore:
             raise DeduplicationError(text)
         return connection
 
-    def has(self, identity: bytes) -> bool:
+    def has(self, identity: bytes, *former: bytes) -> bool:
         """Return whether this id is marked."""
         with self._held(), self._wrapping_errors():
-            return self._has(identity)
+            return self._has(identity, *former)
 
-    def put(self, identity: bytes) -> None:
+    def put(self, identity: bytes, *former: bytes) -> None:
         """Mark this id. Return when the mark is durable."""
         with self._held(), self._wrapping_errors(), self._written():
-            self._insert(identity)
+            self._insert(identity, *former)
 
     @contextmanager
-    def transaction(self, identity: bytes) -> Iterator[sqlite3.Connection | None]:
+    def transaction(self, identity: bytes, *former: bytes) -> Iterator[sqlite3.Connection | None]:
         """Yield the connection in a transaction that also writes the mark, or None if the id is already marked.
 
         An exception rolls the transaction back. The statements in the block cannot end the transaction.
         """
         with self._held(), self._written():
             with self._wrapping_errors():
-                is_marked = self._has(identity)
+                is_marked = self._has(identity, *former)
             if is_marked:
                 yield None
                 return
@@ -119,20 +130,20 @@ class DeduplicationStore:
             finally:
                 self._connection.set_authorizer(None)
             with self._wrapping_errors():
-                self._insert(identity)
+                self._insert(identity, *former)
 
     def close(self) -> None:
         """Close the database. Marks stay."""
         with self._held():
             self._connection.close()
 
-    def _has(self, identity: bytes) -> bool:
-        return self._connection.execute("SELECT 1 FROM penstock_done WHERE id = ?", (identity,)).fetchone() is not None
+    def _has(self, identity: bytes, *former: bytes) -> bool:
+        return any(self._connection.execute(_MARKED, {"id": one}).fetchall() for one in (identity, *former))
 
-    def _insert(self, identity: bytes) -> None:
+    def _insert(self, identity: bytes, *former: bytes) -> None:
         now_ms = self._clock.wall_ms()
-        statement = "INSERT INTO penstock_done (id, done_ms) VALUES (?, ?) ON CONFLICT DO NOTHING"
-        self._connection.execute(statement, (identity, now_ms))
+        statement = "INSERT INTO penstock_done (id, done_ms, first_id) VALUES (?, ?, ?) ON CONFLICT DO NOTHING"
+        self._connection.execute(statement, (identity, now_ms, former[0] if former else None))
         if self._puts % PURGE_EVERY == 0:
             self._purge(now_ms)
         self._puts += 1
@@ -176,6 +187,16 @@ class DeduplicationStore:
             yield
         except sqlite3.Error as error:
             raise DeduplicationError(f"the store of marks at {self._path} failed: {error}") from error
+
+
+def _add_first_id(connection: sqlite3.Connection) -> None:
+    """Add the column unless the table has it. Another process may do so at the same time."""
+    if connection.execute(_HAS_FIRST_ID).fetchall():
+        return
+    connection.execute("BEGIN IMMEDIATE")
+    for statement in () if connection.execute(_HAS_FIRST_ID).fetchall() else _ADD_FIRST_ID:
+        connection.execute(statement)
+    connection.execute("COMMIT")
 
 
 def _deny_commit_and_rollback(action: int, *_: object) -> int:

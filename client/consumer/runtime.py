@@ -29,6 +29,7 @@ from penstock.client.network.session import ClientSession
 from penstock.client.records import CommitPoint, Isolation, Position, TopicPartition
 from penstock.client.schemas.serdes import DeserializerSettings, RecordDeserializer
 from penstock.client.tasks import end_tasks
+from penstock.protocol.lineage import NO_LINEAGE, id_with_lineage
 
 _LOG = logging.getLogger("penstock.client")
 
@@ -321,7 +322,7 @@ class ConsumerRuntime:
     def topic_id(self, name: str) -> bytes | None:
         """Return the id of a topic if it is known now."""
         known = self.session.metadata.catalog.topics.get(name)
-        return None if known is None else known.topic_id
+        return None if known is None else id_with_lineage(known.topic_id, known.lineage or NO_LINEAGE)
 
     def in_queue(self) -> QueueReader:
         """Return the queue reader. Raises InvalidRequestError without a queue."""

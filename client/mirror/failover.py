@@ -106,9 +106,11 @@ class ForcedPromotionJob:
     async def _open(self, topic: TargetTopic) -> None:
         """Remove the topic's setting `mirror`, which makes it writable."""
         ends = [self._ends.get(TopicPartition(topic.name, index)) for index in range(topic.partitions)]
-        # If all ends are known, the topic records their sum, which shows a mirror later whether the source has grown.
-        await self._target.set_mirror(topic if None in ends else topic.ending_at(filter(None, ends)), None)
+        await self._target.set_mirror(topic.ending_at(ends), None)
         self.result.promoted.append(topic.name)
+        if None in ends and topic.lineage.ancestors:
+            text = "programs that remember what they have handled will repeat the partitions whose end is not known"
+            self.result.notes.append(f"topic {topic.name}: {text}")
 
     async def _ask_ends(self) -> None:
         """Ask with the new token, so that the ends are committed and no former mirror adds to them.

@@ -9,7 +9,7 @@ records that it wrote before a commit. Rule numbers refer to docs/replication-ru
 
 import contextlib
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from penstock.client.admin.topic_config import config_of
 from penstock.client.backup.concurrency import for_each
@@ -199,7 +199,7 @@ class PromotionJob:
         ]
         await self._persist(lambda: self._look_last(ends), "the copies cannot be compared", "Try again")
         self.result.notes += _skipped(copier.partitions())
-        await for_each(list(self._topics.values()), lambda topic: self._open(topic, ends), TOPICS_AT_ONCE)
+        await for_each(list(self._topics.values()), lambda topic: self._open(topic, cluster, ends), TOPICS_AT_ONCE)
         await self._look_for_late_records(topics, ends)
 
     # ---- before the topics are taken from the mirror
@@ -455,11 +455,13 @@ class PromotionJob:
         self._positions = [copy.position for copy in copies.values()]
         return ""
 
-    async def _open(self, topic: TargetTopic, ends: Ends) -> None:
+    async def _open(self, topic: TargetTopic, cluster: SourceCluster, ends: Ends) -> None:
         """Make a topic writable by removing its `mirror` setting, and record where its partitions ended."""
         origin = topic.setting.origin.topic
         reached = [ends[TopicPartition(origin, index)].high_watermark for index in range(topic.partitions)]
-        await self._target.set_mirror(topic.ending_at(reached), None)
+        # The source was described after it had reached these ends, so its lineage holds even if it is mirrored itself.
+        lineage = cluster.topics[origin].lineage.continued(topic.setting.origin.topic_id, None)
+        await self._target.set_mirror(replace(topic, lineage=lineage).ending_at(reached), None)
         del self._topics[topic.name], self._taken[topic.name]
         self.result.ends[topic.name] = reached
 

@@ -11,6 +11,7 @@ from typing import NamedTuple, Protocol
 from penstock.client.admin.access import Acl
 from penstock.client.records import TopicPartition
 from penstock.internal.v1.data_pb2 import StoredBatch
+from penstock.protocol.lineage import NO_LINEAGE, TopicLineage
 from penstock.v1.topic_service_pb2 import TopicConfig
 
 NO_EPOCH = -1
@@ -34,6 +35,7 @@ class SourceTopic:
     """Why its settings cannot be read, as a part of a sentence. If this is set, `config` is meaningless."""
     is_of_service: bool = False
     """The topic holds the state of a service that belongs to the source, and is copied only on request."""
+    lineage: TopicLineage = NO_LINEAGE
 
 
 @dataclass(frozen=True, slots=True)

@@ -102,6 +102,8 @@ class MirrorTarget(BackupAdmin):
             request.reset.extend(["mirror", CHOSEN_TOPICS])
             request.config.explicit.append(promoted_from(topic.setting.origin))
             request.config.explicit.extend(one for one in topic.explicit if one.startswith(PROMOTED_AT))
+            if topic.lineage.is_final:
+                request.config.lineage = str(topic.lineage)
         try:
             return await self._alter(request)
         except PenstockError as error:

@@ -20,6 +20,7 @@ from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.partition import PartitionStop, stop_of
 from penstock.client.mirror.source import SourceCluster, SourceTopic
 from penstock.protocol.limits import DEFAULT_DELETE_RETENTION_MS, topic_name_problem
+from penstock.protocol.lineage import NO_LINEAGE, TopicLineage
 from penstock.protocol.mirror_setting import (
     CHOSEN_TOPICS,
     MIRROR_ENTRIES,
@@ -28,7 +29,7 @@ from penstock.protocol.mirror_setting import (
     MirrorOrigin,
     MirrorSetting,
 )
-from penstock.protocol.topic_settings import TIER_SETTINGS, TOPIC_SETTINGS
+from penstock.protocol.topic_settings import TIER_SETTINGS, TOPIC_SETTINGS, min_insync_of_copy
 from penstock.v1 import common_pb2, mirror_service_pb2
 from penstock.v1 import topic_service_pb2 as pb
 
@@ -114,6 +115,7 @@ class TargetTopic:
     explicit: Sequence[str] = ()
     """The names of the explicitly set settings, and the mirror's own entries. See TopicConfig.explicit."""
     config: pb.TopicConfig = field(default_factory=pb.TopicConfig, compare=False, repr=False)
+    lineage: TopicLineage = field(default=NO_LINEAGE, compare=False, repr=False)
 
     @classmethod
     def of(cls, topic: pb.Topic) -> "TargetTopic":
@@ -127,6 +129,7 @@ class TargetTopic:
             config.mirror,
             tuple(config.explicit),
             config,
+            TopicLineage.parse(topic.lineage),
         )
 
     @property
@@ -140,9 +143,15 @@ class TargetTopic:
         texts = (one.removeprefix(PROMOTED_AT) for one in self.explicit if one.startswith(PROMOTED_AT))
         return next((int(text) for text in texts if text.isdecimal()), None)
 
-    def ending_at(self, ends: Iterable[int]) -> "TargetTopic":
-        """Return the topic with an entry in `explicit` that records the sum of these end offsets, for its promotion."""
-        return replace(self, explicit=(*self.explicit, f"{PROMOTED_AT}{sum(ends)}"))
+    def ending_at(self, ends: Iterable[int | None]) -> "TargetTopic":
+        """Return the topic as a promotion at these end offsets leaves it. None stands for an end that is not known.
+
+        If all are known, `explicit` records their sum, which shows a mirror later whether the source has grown.
+        """
+        ends = list(ends)
+        certain = [end or 0 for end in ends]
+        entries = () if None in ends else (f"{PROMOTED_AT}{sum(certain)}",)
+        return replace(self, explicit=(*self.explicit, *entries), lineage=self.lineage.ending_at(certain))
 
     def is_promoted_from(self, cluster_id: str, source: SourceTopic) -> bool:
         """Return whether this topic was a copy of `source` until its promotion."""
@@ -314,7 +323,12 @@ def config_of(source: SourceTopic, selection: TopicSelection, replication_factor
     config.explicit[:] = [one for one in config.explicit if not one.startswith(MIRROR_ENTRIES) and one not in _OF_TIERS]
     config.explicit.extend(filter(None, [selection.entry]))
     if config.HasField("min_insync_replicas"):
-        config.min_insync_replicas = min(config.min_insync_replicas, replication_factor)
+        wanted = config.min_insync_replicas
+        if "min_insync_replicas" not in config.explicit:
+            wanted = min_insync_of_copy(wanted, source.replication_factor, replication_factor)
+        config.min_insync_replicas = min(wanted, replication_factor)
+    if source.lineage.ancestors and source.lineage.is_final:
+        config.lineage = str(source.lineage)
     # Drop what the operator overrides or sets to "none", and the settings of the source's tier.
     for name in (*(changed.name for changed, _ in changes.ListFields()), *names_of_none(selection.config), *_OF_TIERS):
         config.ClearField(name)  # type: ignore[arg-type]  # the name of a field

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from penstock.client.errors import InvalidRequestError
 from penstock.client.network.advertised import AdvertisedBroker, NodeAddressOf, as_advertised, only_one_address
+from penstock.protocol.lineage import TopicLineage
 from penstock.v1 import cluster_service_pb2, common_pb2, topic_service_pb2
 
 NO_LEADER = -1
@@ -36,6 +37,8 @@ class CachedTopicMetadata(NamedTuple):
     """The leader replaces the records' timestamps with the time of the append."""
     compacted: bool = False
     """Every record must have a key."""
+    lineage: TopicLineage | None = None
+    """None if the node's version knows no lineages."""
 
 
 class MetadataCatalog:
@@ -213,6 +216,7 @@ class MetadataCatalog:
             topic.config.max_batch_bytes,
             topic.config.timestamp_type == common_pb2.TIMESTAMP_TYPE_APPEND,
             topic.config.cleanup_policy in _COMPACTING,
+            TopicLineage.parse(topic.lineage) if topic.HasField("lineage") else None,
         )
 
 

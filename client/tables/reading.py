@@ -12,6 +12,7 @@ from penstock.client.schemas.codec import MissingLibraryError
 from penstock.client.tables.latest import latest_of
 from penstock.client.tables.options import Bootstrap, TableConfig, TableOptions
 from penstock.client.tables.scan import TopicScan
+from penstock.protocol.lineage import NO_LINEAGE, TopicLineage
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -26,6 +27,8 @@ class TablePiece:
     """The next offset of each partition, after this piece and those before it. Pass it as `since` to continue."""
     topic_id: bytes
     """The topic that the offsets belong to. A topic that is deleted and created again has another id."""
+    lineage: TopicLineage = NO_LINEAGE
+    """The topics that this one continues, after restores and promotions."""
 
     @property
     def undecoded(self) -> int:
@@ -41,7 +44,8 @@ def read_table(bootstrap: Bootstrap, topic: str, **options: Unpack[TableOptions]
 
     - `since`, `until`: the range, without the record at `until`. Each is "earliest", "latest", an offset, a datetime
       with a zone, a text like "-2h", "2026-01-31" or "-100", or a mapping from partitions to offsets. Times are
-      compared with the timestamp of each record.
+      compared with the timestamp of each record. The `offsets` of a piece also hold in a restored or mirrored topic, up
+      to where that took over. In any other topic they raise OffsetOutOfRangeError.
     - `latest`: only the last record of each key in the range, unless that is a tombstone.
     - `partitions`: the partitions to read, by default all.
     - `value_format`, `key_format`: "schema", "json", "text" or "bytes". With "auto", values have a schema or are JSON
@@ -93,6 +97,7 @@ def _pieces(bootstrap: Bootstrap, topic: str, config: TableConfig) -> Generator[
         scan.open()
         builder = TableBuilder(topic, config, scan.schema_ids(), scan.schema)
         chunks = latest_of(scan.chunks(), scan.starts, config) if config.latest else scan.chunks()
+        lineage = scan.topic.lineage or NO_LINEAGE
         for records, offsets in chunks:
-            yield TablePiece(builder.table_of(records), offsets, scan.topic_id)
+            yield TablePiece(builder.table_of(records), scan.topic.saved(offsets), scan.topic_id, lineage)
         builder.warn_of_undecoded()

@@ -19,6 +19,7 @@ from penstock.client.records import CommitPoint, Record, Timestamp, TopicPartiti
 from penstock.client.schemas.codec import SchemaText
 from penstock.client.schemas.registry import SchemaRegistryClient
 from penstock.client.tables.options import Bootstrap, ParsedBound, TableConfig
+from penstock.client.tables.saved_offsets import ScannedTopic
 from penstock.protocol.reasons import Reason
 
 Offsets: TypeAlias = dict[int, CommitPoint]
@@ -68,8 +69,16 @@ def within(records: list[Record], end: int, since: ParsedBound, until: ParsedBou
 class _ScanConsumer(Consumer):
     """A consumer with the few steps that a scan needs beyond the public ones. Each runs on the event loop."""
 
-    def partitions_of(self, topic: str) -> range:
-        return range(len(self._run(self._runtime.topic(topic)).partitions))
+    def described(self, topic: str) -> ScannedTopic:
+        known = self._run(self._runtime.topic(topic))
+        return ScannedTopic(topic, known.topic_id, len(known.partitions), known.lineage)
+
+    def has_been_promoted(self, topic: ScannedTopic) -> bool:
+        """Return whether a topic that was described as mirrored has another lineage by now."""
+        if topic.lineage is None or topic.lineage.is_final:
+            return False
+        self._run(self._runtime.session.metadata.refresh(self.config.request_timeout_ms, at_controller=True))
+        return self.described(topic.name).lineage != topic.lineage
 
     def offsets_at(
         self, partitions: Iterable[TopicPartition], at: ParsedBound, default: Literal["earliest", "latest"]
@@ -109,7 +118,7 @@ class TopicScan:
     """One pass over a range of a topic. Used from one thread."""
 
     def __init__(self, bootstrap: Bootstrap, topic: str, config: TableConfig) -> None:
-        self.topic_id = b""
+        self.topic = ScannedTopic(topic, b"", 0, None)
         self.starts: Offsets = {}
         self._ends: dict[TopicPartition, int] = {}
         self._bootstrap, self._topic, self._config = bootstrap, topic, config
@@ -126,10 +135,22 @@ class TopicScan:
 
     def open(self) -> None:
         """Connect, and find where each partition starts and ends. Raises PenstockError."""
+        self._consumer.open()
+        bounds = self._since, self._until
+        self._find_range(*bounds)
+        if self._consumer.has_been_promoted(self.topic):  # the range may include records that its source never had
+            self._find_range(*bounds)
+
+    @property
+    def topic_id(self) -> bytes:
+        """The id of the topic, once the scan is open."""
+        return self.topic.topic_id
+
+    def _find_range(self, *bounds: ParsedBound) -> None:
         consumer = self._consumer
-        consumer.open()
+        self.topic = consumer.described(self._topic)
+        self._since, self._until = (self.topic.resolved(one) if isinstance(one, dict) else one for one in bounds)
         partitions = self._partitions()
-        self.topic_id = consumer.topic_id(self._topic)
         self.starts = consumer.offsets_at(partitions, self._since, "earliest")
         self._check_starts(consumer.end_offsets(partitions, "read_uncommitted"))
         # Timestamps may be out of order, so a scan with a time as `until` must read to the end.
@@ -140,7 +161,7 @@ class TopicScan:
         self._ends = {one: end for one, end in ends.items() if self.starts[one.partition].offset < end}
 
     def _partitions(self) -> list[TopicPartition]:
-        known, chosen = self._consumer.partitions_of(self._topic), self._config.partitions
+        known, chosen = range(self.topic.partitions), self._config.partitions
         named = [number for bound in (self._since, self._until) if isinstance(bound, dict) for number in bound]
         for number in (*named, *(chosen or ())):
             if number not in known:

@@ -7,17 +7,19 @@ consumer group is used.
 - Of two writers that go on from the same offsets, Delta refuses the second one's commit.
 - Offsets are stored under the topic's id. A topic that is created anew is read from its start, and `_topic_id` tells
   its rows from the former ones.
+- A topic that was restored or mirrored goes on at the offsets of its ancestors, but never beyond where it took over
+  from them. Their offsets advance with its own, so that another copy of them goes on there too.
 - A partition that has no offset in the table, such as one that was added, is read from its start.
 - Each offset has its leader epoch. If an unclean election has removed records that the table has, reading fails.
 """
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import pyarrow as pa
 from deltalake import CommitProperties, DeltaTable, Transaction, write_deltalake
 
-from penstock.client import CommitPoint, TablePiece, concat_pieces, read_pieces
+from penstock.client import CommitPoint, TablePiece, TopicAncestor, concat_pieces, read_pieces
 from penstock.client.blocking import Admin
 
 NO_EPOCH = -1
@@ -35,23 +37,35 @@ class DeltaSink:
         """Append the records up to the topic's present end. Yield the number of rows of each commit."""
         with Admin(bootstrap) as admin:
             known = admin.describe_topic(topic)
-        since = self.offsets(known.topic_id, len(known.partitions))
+        since = self.offsets(known.topic_id, len(known.partitions), known.lineage.ancestors)
         for piece in read_pieces(bootstrap, topic, since=since, max_rows=max_rows):
             if piece.topic_id != known.topic_id:
                 raise RuntimeError(f"topic {topic!r} was created anew just now: start again")
+            if piece.lineage != known.lineage:  # it was promoted just now, so `since` may be too far
+                yield from self.catch_up(bootstrap, topic, max_rows)
+                return
             # The offsets can advance without any rows, past aborted transactions that retention may delete later.
             if any(point.offset > since.get(number, _START).offset for number, point in piece.offsets.items()):
                 self.append(piece)
                 yield len(piece.table)
 
-    def offsets(self, topic_id: bytes, partitions: int) -> dict[int, CommitPoint]:
+    def offsets(
+        self, topic_id: bytes, partitions: int, ancestors: Sequence[TopicAncestor] = ()
+    ) -> dict[int, CommitPoint]:
         """Return the next offset to read, for each partition that the table knows."""
         points = {}
         for partition in range(partitions):
             offset, epoch = map(self._table.transaction_version, _names(topic_id, partition))
             if offset is not None:
                 points[partition] = CommitPoint(offset, None if epoch == NO_EPOCH else epoch)
+            for ancestor in ancestors:
+                shared = ancestor.shared(partition, self._offset(ancestor.topic_id, partition))
+                if shared > points.get(partition, _START).offset:
+                    points[partition] = CommitPoint(shared)  # a copy has leader epochs of its own
         return points
+
+    def _offset(self, topic_id: bytes, partition: int) -> int:
+        return self._table.transaction_version(_names(topic_id, partition)[0]) or 0
 
     def append(self, piece: TablePiece) -> None:
         """Commit the rows with their offsets. Raises deltalake's CommitFailedError if another writer was first."""
@@ -59,6 +73,9 @@ class DeltaSink:
         for partition, (offset, epoch, _) in piece.offsets.items():
             versions = (offset, NO_EPOCH if epoch is None else epoch)
             transactions += map(Transaction, _names(piece.topic_id, partition), versions)
+            for ancestor in piece.lineage.ancestors:
+                if (shared := ancestor.shared(partition, offset)) > self._offset(ancestor.topic_id, partition):
+                    transactions += map(Transaction, _names(ancestor.topic_id, partition), (shared, NO_EPOCH))
         rows = piece.table if len(piece.table) else piece.table.select([])  # only rows fix the types of columns
         rows = rows.rename_columns([re.sub("(?i)^_topic_id_*$", r"\g<0>_", name) for name in rows.column_names])
         rows = rows.append_column("_topic_id", pa.repeat(piece.topic_id.hex(), len(piece.table)))

@@ -18,13 +18,10 @@ from penstock.protocol.limits import (
 )
 from penstock.protocol.lineage import TopicLineage
 from penstock.protocol.mirror_setting import MIRROR_ENTRIES, MirrorSetting
-from penstock.protocol.topic_settings import TOPIC_SETTINGS, SettingType, TopicSetting
+from penstock.protocol.topic_settings import TOPIC_SETTINGS, SettingType, TopicSetting, default_min_insync
 from penstock.raft.metadata.topic_config_fields import TopicConfigFields
 from penstock.v1 import common_pb2 as common
 from penstock.v1 import topic_service_pb2 as pb
-
-FIRST_NODE_COUNT_FOR_TWO = 3
-"""From this replication factor on, min_insync_replicas defaults to 2."""
 
 
 class InvalidConfigError(ValueError):
@@ -121,7 +118,7 @@ MAX_FOREIGN_CHARACTERS = 500
 
 def defaults(replication_factor: int) -> TopicConfig:
     """Return the default settings."""
-    return TopicConfig(min_insync_replicas=2 if replication_factor >= FIRST_NODE_COUNT_FOR_TWO else 1)
+    return TopicConfig(min_insync_replicas=default_min_insync(replication_factor))
 
 
 def initial(asked: pb.TopicConfig, replication_factor: int) -> TopicConfig:

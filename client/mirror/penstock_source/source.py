@@ -19,6 +19,7 @@ from penstock.client.network.list_offsets import list_offsets
 from penstock.client.records import Timestamp, TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import INTERNAL_TOPICS
+from penstock.protocol.lineage import TopicLineage
 from penstock.v1.topic_service_pb2 import Topic, TopicConfig
 
 CALL_TIMEOUT_MS = 30_000
@@ -144,7 +145,10 @@ def _topic_of(topic: Topic) -> SourceTopic:
     config.ClearField("restoring")
     config.ClearField("mirror")
     config.explicit[:] = [name for name in config.explicit if name not in {"restoring", "mirror"}]
-    return SourceTopic(topic.name, topic.topic_id, len(topic.partitions), topic.replication_factor, config)
+    lineage = TopicLineage.parse(topic.lineage)
+    return SourceTopic(
+        topic.name, topic.topic_id, len(topic.partitions), topic.replication_factor, config, lineage=lineage
+    )
 
 
 async def _left_behind(listing: Awaitable[Sized], noun: str, more: str) -> str:

@@ -59,16 +59,39 @@ class TopicLineage:
 
         The oldest ancestors are left out if the limits require it. So is a source without a topic id.
         """
-        ancestors = [*self.ancestors, *([TopicAncestor(topic_id, None)] if len(topic_id) == _ID_BYTES else [])]
-        if ends is not None:
-            ancestors = [one._replace(ends=tuple(map(one.shared, range(len(ends)), ends))) for one in ancestors]
-        lineage = TopicLineage(tuple(ancestors[-MAX_ANCESTORS:]))
-        while len(str(lineage)) > MAX_LINEAGE_CHARACTERS:
-            lineage = TopicLineage(lineage.ancestors[1:])
-        return lineage
+        source = [TopicAncestor(topic_id, None)] if len(topic_id) == _ID_BYTES else []
+        ancestors = (*self.ancestors, *source)
+        return _within_limits(ancestors) if ends is None else TopicLineage(ancestors).ending_at(ends)
+
+    def ending_at(self, ends: Sequence[int]) -> "TopicLineage":
+        """Return the lineage of this topic if its partitions have records of their own from `ends` on."""
+        ancestors = (one._replace(ends=tuple(map(one.shared, range(len(ends)), ends))) for one in self.ancestors)
+        return _within_limits(tuple(ancestors))
 
 
 NO_LINEAGE = TopicLineage()
+
+
+class ContinuedTopicId(bytes):
+    """The id of a topic that has ancestors. Whoever is handed only the id learns the lineage with it."""
+
+    lineage = NO_LINEAGE
+
+
+def id_with_lineage(topic_id: bytes, lineage: TopicLineage) -> bytes:
+    """Return a topic's id, as a ContinuedTopicId if the topic has ancestors."""
+    if not lineage.ancestors:
+        return topic_id
+    continued = ContinuedTopicId(topic_id)
+    continued.lineage = lineage
+    return continued
+
+
+def _within_limits(ancestors: tuple[TopicAncestor, ...]) -> TopicLineage:
+    lineage = TopicLineage(ancestors[-MAX_ANCESTORS:])
+    while len(str(lineage)) > MAX_LINEAGE_CHARACTERS:
+        lineage = TopicLineage(lineage.ancestors[1:])
+    return lineage
 
 
 def _ancestor(text: str) -> TopicAncestor:

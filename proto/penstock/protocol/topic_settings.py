@@ -108,7 +108,7 @@ TOPIC_SETTINGS: tuple[TopicSetting, ...] = (
     TopicSetting(
         "min_insync_replicas",
         SettingType.REPLICA_COUNT,
-        default=1,  # 2 from three replicas on: `defaults` in raft/metadata/topic_config.py
+        default=1,  # 2 from three replicas on: see `default_min_insync`
         feature_level=1,
         kafka_name="min.insync.replicas",
         least=1,
@@ -339,3 +339,15 @@ TOPIC_SETTINGS: tuple[TopicSetting, ...] = (
 )
 TIER_SETTINGS = tuple(one for one in TOPIC_SETTINGS if one.name.startswith(("remote_", "local_")))
 """The settings of tiered storage. They concern the location of one cluster, so a mirror does not copy them."""
+FIRST_NODE_COUNT_FOR_TWO = 3
+"""From this replication factor on, min_insync_replicas defaults to 2."""
+
+
+def default_min_insync(replication_factor: int) -> int:
+    """Return the default of min_insync_replicas."""
+    return 2 if replication_factor >= FIRST_NODE_COUNT_FOR_TWO else 1
+
+
+def min_insync_of_copy(value: int, source_factor: int, factor: int) -> int:
+    """Return min_insync_replicas for a copy of a topic. A default rises with the factor, and no value exceeds it."""
+    return min(max(value, default_min_insync(factor)) if value == default_min_insync(source_factor) else value, factor)

@@ -200,7 +200,7 @@ def test_old_marks_and_marks_beyond_the_number_go(path: Path) -> None:
         clock.now_ms += 1001
         with marks._held(), marks._written():  # without the disk's time for each
             for offset in range(3, PURGE_EVERY):
-                marks._insert(made._identity(record(offset)))
+                marks._insert(*made._ids(record(offset)))
         made.done(record(PURGE_EVERY))  # the one that purges
         assert not made.seen(record(2))
         assert not made.seen(record(PURGE_EVERY - 100))
