@@ -15,10 +15,11 @@ from penstock.client.backup.backup_format import (
 from penstock.client.backup.backup_plan import chosen
 from penstock.client.backup.errors import BackupError
 from penstock.internal.v1 import data_pb2
+from penstock.protocol.copied_batch import strip_producer
 from penstock.protocol.health_advice import ATTACHING
 from penstock.protocol.health_advice import SKIPPING as SKIPPING
 from penstock.protocol.lineage import TopicLineage
-from penstock.protocol.payload import plain
+from penstock.protocol.payload import check_payload
 from penstock.protocol.topic_settings import min_insync_of_copy
 
 MAX_REQUEST_BYTES = 4 * 1024 * 1024
@@ -127,10 +128,7 @@ def requests(batches: Sequence[data_pb2.StoredBatch], log_end: int) -> Iterator[
     for stored in batches:
         if stored.last_offset < log_end:
             continue
-        if stored.kafka_batch:
-            stored.kafka_batch = plain(stored.kafka_batch)
-        else:
-            stored.batch = plain(stored.batch)
+        strip_producer(stored, check_payload(stored.kafka_batch or stored.batch))
         batch_size = len(stored.kafka_batch or stored.batch)
         if portion and size + batch_size > MAX_REQUEST_BYTES:
             yield portion

@@ -22,9 +22,10 @@ from penstock.client.network.session import ClientSession
 from penstock.client.records import TopicPartition
 from penstock.client.tasks import cancelled_afterwards, end_tasks
 from penstock.internal.v1.data_pb2 import ConsumedPartition, ConsumeResponse, StoredBatch
-from penstock.protocol.batch import NO_PRODUCER, InvalidBatchError
+from penstock.protocol.batch import InvalidBatchError
+from penstock.protocol.copied_batch import strip_producer
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.payload import check_payload, plain
+from penstock.protocol.payload import check_payload
 from penstock.protocol.reasons import Reason
 from penstock.v1.common_pb2 import ISOLATION_READ_COMMITTED
 from penstock.v1.consumer_service_pb2 import ConsumeStart
@@ -179,12 +180,12 @@ class StoredBatchStream:
     def _checked(self, batch: StoredBatch, payload: bytes) -> StoredBatch:
         """Check a batch, and copy it. As a part of its response, it would keep the whole response in memory."""
         try:
-            has_producer = check_payload(payload).producer_id != NO_PRODUCER
+            header = check_payload(payload)
         except InvalidBatchError as error:
             text = f"the batch at offset {batch.base_offset} is damaged: {error}"
             raise PenstockError(Reason.CORRUPT_BATCH, text) from error
-        if has_producer and self._strip:
-            setattr(batch, "kafka_batch" if batch.kafka_batch else "batch", plain(payload))
+        if self._strip:
+            strip_producer(batch, header)
         copy = StoredBatch()
         copy.CopyFrom(batch)
         return copy

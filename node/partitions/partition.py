@@ -570,7 +570,7 @@ class Partition:
         return batch
 
     def restore_batch(self, batch: LogBatch, deadline_ms: int, done: Done) -> None:
-        """Append a batch of a backup at the offsets that it has. It belongs to no producer, and may have gaps.
+        """Append a batch of a backup at the offsets that it has. It may have gaps, and the stamp of a request_id.
 
         It must continue the log: raises EXPECTED_OFFSET_MISMATCH. `done` is called as by `append_batch` with acks ALL.
         """
@@ -578,6 +578,7 @@ class Partition:
         self._check_open(core)
         self._check_offset_and_room(batch.base_offset)
         core.append_records(batch.last_offset + 1 - batch.base_offset)
+        self._producers.note(batch, core.log.durable_end)
         self.shell.append_batch(batch._replace(leader_epoch=core.acted_epoch))
         item = PendingAppend(
             batch.base_offset, core.acted_epoch, wall_ms(), ACKS_ALL, duplicate=False, done=done, since_s=perf_counter()
@@ -594,6 +595,8 @@ class Partition:
         self._check_offset_and_room(base)
         core.append_records(end - base)
         epoch, traffic = core.acted_epoch, self.traffic
+        for batch in batches:
+            self._producers.note(batch, core.log.durable_end)
         # Each batch gets this leader's epoch, which is its third field.
         self.shell.append_batches(tuple(new(LogBatch, (*batch[:2], epoch, *batch[3:])) for batch in batches))
         traffic.received_batches += len(batches)

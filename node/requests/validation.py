@@ -22,6 +22,7 @@ from penstock.protocol.batch import (
     read,
 )
 from penstock.protocol.compression import decompress
+from penstock.protocol.copied_batch import with_request_stamp
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.kafka_batch import header_of_kafka, parse_kafka, with_append_time
 from penstock.protocol.kafka_records import decode_records, first_keyless
@@ -427,13 +428,14 @@ _TIMES = frozenset({common_pb2.TIMESTAMP_TYPE_CREATE, common_pb2.TIMESTAMP_TYPE_
 
 def admit_restored(stored: twin.StoredBatch) -> LogBatch:
     """Return a batch as it will be in the log, except for its leader epoch. Raises INVALID_BATCH."""
-    payload, where = stored.kafka_batch or stored.batch, f"the batch at offset {stored.base_offset}"
+    where = f"the batch at offset {stored.base_offset}"
     try:
-        header = check_payload(payload)
+        sent = check_payload(stored.kafka_batch or stored.batch)
+        header, payload = with_request_stamp(stored, sent)
     except (InvalidBatchError, DecodeError) as error:
         raise PenstockError(Reason.INVALID_BATCH, f"{where}: {error}") from error
     timestamp_type = stored.timestamp_type or common_pb2.TIMESTAMP_TYPE_CREATE
-    problem = _restore_problem(stored, header, len(payload), timestamp_type)
+    problem = _restore_problem(stored, sent, len(payload), timestamp_type)
     if problem:
         raise PenstockError(Reason.INVALID_BATCH, f"{where}: {problem}")
     return LogBatch(stored.base_offset, stored.last_offset, 0, stored.append_time_ms, header, payload, timestamp_type)

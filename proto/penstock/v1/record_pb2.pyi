@@ -229,6 +229,7 @@ class StoredBatch(_message.Message):
     BATCH_FIELD_NUMBER: _builtins.int
     TIMESTAMP_TYPE_FIELD_NUMBER: _builtins.int
     KAFKA_BATCH_FIELD_NUMBER: _builtins.int
+    REQUEST_STAMP_FIELD_NUMBER: _builtins.int
     base_offset: _builtins.int
     last_offset: _builtins.int
     """Where the batch ends: the next one begins after it. base_offset + record_count - 1 unless compaction removed records."""
@@ -243,6 +244,12 @@ class StoredBatch(_message.Message):
     """
     @_builtins.property
     def batch(self) -> Global___RecordBatch: ...
+    @_builtins.property
+    def request_stamp(self) -> Global___RequestStamp:
+        """Only in CopyBatches and RestoreBatches, whose batches have no producer fields: those that `batch` had because it
+        was published with a request_id. The leader puts them back, and so recognizes a repetition of that call.
+        """
+
     def __init__(
         self,
         *,
@@ -253,11 +260,40 @@ class StoredBatch(_message.Message):
         batch: Global___RecordBatch | None = ...,
         timestamp_type: _common_pb2.TimestampType.ValueType = ...,
         kafka_batch: _builtins.bytes = ...,
+        request_stamp: Global___RequestStamp | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch", "request_stamp", b"request_stamp"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["append_time_ms", b"append_time_ms", "base_offset", b"base_offset", "batch", b"batch", "kafka_batch", b"kafka_batch", "last_offset", b"last_offset", "leader_epoch", b"leader_epoch", "timestamp_type", b"timestamp_type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["append_time_ms", b"append_time_ms", "base_offset", b"base_offset", "batch", b"batch", "kafka_batch", b"kafka_batch", "last_offset", b"last_offset", "leader_epoch", b"leader_epoch", "request_stamp", b"request_stamp", "timestamp_type", b"timestamp_type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StoredBatch: _TypeAlias = StoredBatch  # noqa: Y015
+
+@_typing.final
+class RequestStamp(_message.Message):
+    """The producer fields that stand for the request_id of a Publish."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PRODUCER_ID_FIELD_NUMBER: _builtins.int
+    PRODUCER_EPOCH_FIELD_NUMBER: _builtins.int
+    BASE_SEQUENCE_FIELD_NUMBER: _builtins.int
+    producer_id: _builtins.int
+    """-2 or below"""
+    producer_epoch: _builtins.int
+    base_sequence: _builtins.int
+    def __init__(
+        self,
+        *,
+        producer_id: _builtins.int = ...,
+        producer_epoch: _builtins.int = ...,
+        base_sequence: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["base_sequence", b"base_sequence", "producer_epoch", b"producer_epoch", "producer_id", b"producer_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RequestStamp: _TypeAlias = RequestStamp  # noqa: Y015

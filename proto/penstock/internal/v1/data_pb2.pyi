@@ -10,6 +10,7 @@ from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.rpc import status_pb2 as _status_pb2
 from penstock.v1 import common_pb2 as _common_pb2
+from penstock.v1 import record_pb2 as _record_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -115,6 +116,7 @@ class StoredBatch(_message.Message):
     BATCH_FIELD_NUMBER: _builtins.int
     TIMESTAMP_TYPE_FIELD_NUMBER: _builtins.int
     KAFKA_BATCH_FIELD_NUMBER: _builtins.int
+    REQUEST_STAMP_FIELD_NUMBER: _builtins.int
     base_offset: _builtins.int
     last_offset: _builtins.int
     leader_epoch: _builtins.int
@@ -123,6 +125,8 @@ class StoredBatch(_message.Message):
     """a serialized penstock.v1.RecordBatch; between nodes also a Kafka batch, see protocol.payload"""
     timestamp_type: _common_pb2.TimestampType.ValueType
     kafka_batch: _builtins.bytes
+    @_builtins.property
+    def request_stamp(self) -> _record_pb2.RequestStamp: ...
     def __init__(
         self,
         *,
@@ -133,10 +137,11 @@ class StoredBatch(_message.Message):
         batch: _builtins.bytes = ...,
         timestamp_type: _common_pb2.TimestampType.ValueType = ...,
         kafka_batch: _builtins.bytes = ...,
+        request_stamp: _record_pb2.RequestStamp | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["request_stamp", b"request_stamp"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["append_time_ms", b"append_time_ms", "base_offset", b"base_offset", "batch", b"batch", "kafka_batch", b"kafka_batch", "last_offset", b"last_offset", "leader_epoch", b"leader_epoch", "timestamp_type", b"timestamp_type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["append_time_ms", b"append_time_ms", "base_offset", b"base_offset", "batch", b"batch", "kafka_batch", b"kafka_batch", "last_offset", b"last_offset", "leader_epoch", b"leader_epoch", "request_stamp", b"request_stamp", "timestamp_type", b"timestamp_type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
