@@ -2,6 +2,7 @@
 
 import asyncio
 import sqlite3
+import struct
 import subprocess
 import sys
 import threading
@@ -14,6 +15,7 @@ import pytest
 from penstock.client import DeduplicationError, Deduplicator, InvalidRequestError, Record, by_header
 from penstock.client.clock import SystemClock
 from penstock.client.consumer.marks import PURGE_EVERY
+from penstock.protocol.lineage import NO_LINEAGE, id_with_lineage
 
 
 def record(offset: int, partition: int = 0, topic: str = "orders", **changes: object) -> Record:
@@ -48,6 +50,25 @@ def test_what_was_handled_is_not_handled_again_also_by_the_next_process(path: Pa
             assert not made.seen(record(3))
     assert handled == [1, 2]
     assert made.duplicates == 3
+
+
+def test_a_file_is_shared_with_a_version_that_knows_no_lineage(path: Path) -> None:
+    original, copy = b"a" * 16, b"b" * 16
+
+    def mark(topic_id: bytes, offset: int) -> bytes:
+        return b"i" + struct.pack(">IqqH", 0, offset, 1000 + offset, 16) + topic_id
+
+    insert = "INSERT INTO penstock_done (id, done_ms) VALUES (?, 1000000) ON CONFLICT DO NOTHING"
+    columns = "number INTEGER PRIMARY KEY AUTOINCREMENT, id BLOB NOT NULL UNIQUE, done_ms INTEGER NOT NULL"
+    continued = id_with_lineage(copy, NO_LINEAGE.continued(original, [3]))
+    with closing(sqlite3.connect(path, isolation_level=None)) as older:
+        older.execute(f"CREATE TABLE penstock_done ({columns})")
+        older.executemany(insert, [(mark(original, 2),), (mark(original, 3),)])
+        with Deduplicator(path, topic_id=lambda _: continued, clock=Clock()) as made:
+            older.execute(insert, (mark(copy, 0),))
+            assert [made.seen(record(offset)) for offset in range(4)] == [True, False, True, False]
+            made.done(record(1))
+        assert (mark(copy, 1),) in older.execute("SELECT id FROM penstock_done").fetchall()
 
 
 def test_a_mark_survives_a_crash(path: Path) -> None:

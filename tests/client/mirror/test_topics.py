@@ -6,6 +6,8 @@ import pytest
 
 from penstock.client import InvalidRequestError
 from penstock.client.admin.topic_config import config_message
+from penstock.client.backup import restore_plan
+from penstock.client.backup.backup_format import TopicBackup
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.source import SourceCluster, SourceTopic
 from penstock.client.mirror.topics import (
@@ -17,6 +19,7 @@ from penstock.client.mirror.topics import (
     resets_for,
     tombstone_retention_ms,
 )
+from penstock.protocol.lineage import NO_LINEAGE
 from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
 from penstock.v1 import mirror_service_pb2 as pb
 
@@ -132,3 +135,22 @@ def test_the_topic_of_a_service_is_copied_only_on_request(selection, action):
 def test_without_its_settings_a_topic_is_not_created_and_not_taken_for_deleted():
     cluster = SourceCluster("old", {name: replace(source_topic(name), problem="denied") for name in "ab"})
     assert planned(cluster, [copy_of("b")]) == [("a", "WAIT", None), ("b", "CONTINUE", None)]
+
+
+@pytest.mark.parametrize(
+    ("value", "source_factor", "factor", "expected"),
+    [(1, 1, 3, 2), (1, 2, 3, 2), (1, 1, 2, 1), (1, 3, 5, 1), (3, 3, 5, 3), (2, 3, 2, 2), (2, 3, 1, 1)],
+)
+def test_a_default_of_min_insync_replicas_rises_in_mirrors_and_restores(value, source_factor, factor, expected):
+    source = replace(source_topic("t", min_insync_replicas=value), replication_factor=source_factor)
+    assert config_of(source, TopicSelection(), factor).min_insync_replicas == expected
+    assert config_of(source, TopicSelection(config={"min_insync_replicas": 1}), factor).min_insync_replicas == 1
+    saved = TopicBackup("t", "00", source_factor, {"min_insync_replicas": value}, ())
+    assert restore_plan.config_of(saved, factor, {}, "b")["min_insync_replicas"] == expected
+
+
+def test_a_lineage_claims_no_end_that_is_not_known():
+    mirrored = NO_LINEAGE.continued(b"a" * 16, None)
+    assert not config_of(replace(source_topic("t"), lineage=mirrored), TopicSelection(), 3).lineage
+    promoted = replace(copy_of("t"), lineage=mirrored).ending_at([5, None])
+    assert (promoted.lineage.ancestors[0].ends, promoted.promoted_offsets) == ((5, 0), None)
