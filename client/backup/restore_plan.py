@@ -92,7 +92,8 @@ def lineage_config(topic: TopicBackup) -> dict[str, Any]:
         saved, topic_id = TopicLineage.parse(topic.lineage), bytes.fromhex(topic.topic_id)
     except ValueError as error:
         raise BackupError(f"the backup of topic {topic.name} has an invalid id or lineage: {error}") from None
-    return {"lineage": saved.continued(topic_id, [one.end for one in topic.partitions])}
+    lineage = saved.continued(topic_id, [one.end for one in topic.partitions])
+    return {"lineage": lineage} if lineage.ancestors else {}
 
 
 def offsets_for(
