@@ -23,7 +23,7 @@ from penstock.client.admin.topic_config import config_message, config_of
 from penstock.node import main as server
 from penstock.node.settings.config import NodeLimits
 from penstock.node.settings.keys import KEYS
-from penstock.protocol.topic_settings import TOPIC_SETTINGS
+from penstock.protocol.topic_settings import FIRST_NODE_COUNT_FOR_TWO, TOPIC_SETTINGS
 from penstock.raft.metadata import topic_config as stored
 
 Option = tuple[str, str]
@@ -71,7 +71,7 @@ def topic_settings() -> str:
 
 
 def _topic_default(name: str) -> str:
-    few = stored.FIRST_NODE_COUNT_FOR_TWO
+    few = FIRST_NODE_COUNT_FOR_TWO
     empty = config_message({})
     below, above = (getattr(config_of(stored.initial(empty, count).to_proto()), name) for count in (few - 1, few))
     shown = "empty" if below == "" else f"`{str(below).lower()}`"
