@@ -407,6 +407,7 @@ class BackupJob:
             topic.replication_factor,
             _saved_config(topic),
             tuple(self._saved[LogId(topic.topic_id, at)] for at in range(len(topic.partitions))),
+            lineage=str(topic.lineage),
         )
 
     def _note_overtaken(self, extent: _PartitionRange) -> None:

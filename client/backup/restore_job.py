@@ -49,6 +49,7 @@ from penstock.client.backup.restore_plan import (
     TopicToRestore,
     config_of,
     fillers,
+    lineage_config,
     logs_of,
     mark_of,
     missing,
@@ -322,7 +323,7 @@ class RestoreJob:
             for _, step in steps:
                 await step.write()
             for target in to_restore:
-                await self._cluster.alter_topic(target.name, reset=["restoring"])
+                await self._cluster.alter_topic(target.name, lineage_config(target.topic), reset=["restoring"])
             if restore.holder and manifest.name not in (await self._begun()).values():
                 await self._repository.release(manifest.name, restore.holder)
         self.result.lost, self.result.lost_queues = reader.lost, list(reader.lost_queues)

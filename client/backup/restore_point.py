@@ -6,6 +6,7 @@ Rules are numbered as in docs/replication-rules/backups.md.
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import NamedTuple
 
 from penstock.client.admin.descriptions import TopicDescription
@@ -157,6 +158,13 @@ class RestorePointFinder:
             waiting = [log for log, one in ends.items() if one.stable < first[log].high_watermark]
             held_up = [log for log in waiting if log.topic_id in leaders.topics]
             if not held_up or self._clock.monotonic_ms() >= deadline_ms:
-                return BackupEnds([one for one in topics if one.topic_id in leaders.topics], ends, (), reason, held_up)
+                return BackupEnds(await self._remaining(topics), ends, (), reason, held_up)
             await self._clock.sleep_ms(LOOK_MS)
             ends |= await leaders.ends(held_up)
+
+    async def _remaining(self, topics: Sequence[TopicDescription]) -> list[TopicDescription]:
+        """Return the topics that still exist. A promotion before the ends were read has changed a topic's lineage."""
+        if not all(one.lineage.is_final for one in topics):
+            await self._leaders.refresh_to_latest()
+        present = self._leaders.topics
+        return [replace(one, lineage=present[one.topic_id].lineage) for one in topics if one.topic_id in present]

@@ -76,7 +76,7 @@ STATE_KINDS = (
     # These belong to running programs, which begin anew in another cluster.
     StateKind("group members", ("groups", "__offsets.rebalance", "__offsets.opaque")),
     StateKind("transactions", ("__transactions.transactional_id", "__offsets.staged")),
-    StateKind("request ids", ("requests",)),
+    StateKind("request ids of CreateTopic", ("requests",)),
     StateKind("progress of mirrors", ("__offsets.mirror",)),
     # These describe the cluster itself.
     StateKind("nodes", ("nodes", "voter_change", "restart", "copy_bytes_per_second")),

@@ -153,6 +153,8 @@ async def test_rule_94_records_leave_the_disks_and_stay_at_their_offsets(tmp_pat
         assert await asyncio.to_thread(read_by_kafka, cluster, "t", len(sent)) == sent
         async with Admin(cluster.bootstrap) as admin:
             assert sum(log.size_bytes for log in (await admin.list_logs(topics=["t"]))[0].logs) < 1_000
+            attached = await admin.describe_topic(f"recovered-{young_id.hex()}")
+            assert attached.lineage.ancestors == ((young_id, (len(young),)),)
             await admin.delete_topic("t")
             await admin.delete_topic(f"recovered-{young_id.hex()}")
         await backup(cluster, "create", location, "--keep", 1)

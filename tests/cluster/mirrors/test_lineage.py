@@ -1,0 +1,208 @@
+"""Programs recognize a topic that goes on elsewhere, up to where it was taken over, and no other topic."""
+
+import asyncio
+import json
+from dataclasses import asdict, dataclass
+
+import grpc
+import pytest
+
+from penstock.client import Deduplicator, OffsetOutOfRangeError, TopicPartition, read_pieces, read_table
+from penstock.client.backup import restore_point
+from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.leaders import BackupLeaders
+from penstock.client.blocking import Admin, Consumer
+from penstock.client.cli import run
+from penstock.client.mirror.failover import ForcedPromotionJob
+from penstock.client.mirror.penstock_source import PenstockSource
+from penstock.client.mirror.promotion import PromotionJob, PromotionOptions
+from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
+from penstock.client.mirror.target import MirrorTarget
+from penstock.client.mirror.topics import TopicSelection
+from penstock.v1.producer_service_pb2 import PublishRequest
+from penstock.v1.producer_service_pb2_grpc import ProducerServiceStub
+from tests.client.tables.samples import send
+from tests.client.tables.test_lake import catch_up, stored
+from tests.cluster.conftest import CALM
+from tests.waiting import poll_until
+
+pytestmark = pytest.mark.long
+
+
+@dataclass(frozen=True)
+class Topic:
+    at: str
+    name: str
+
+    def cli(self, *words):
+        assert run([*map(str, words), "--bootstrap-server", self.at]) == 0
+
+    def write(self, *numbers):
+        """All records have one timestamp, so that only the lineage tells them apart."""
+        send(self.at, self.name, numbers, timestamp_ms=5, partition=0)
+
+    def delete(self):
+        with Admin(self.at) as admin:
+            admin.delete_topic(self.name)
+
+    def save(self, folder):
+        self.cli("backup", "create", folder, "--topics", self.name)
+
+    def restored(self, folder, at, suffix):
+        copy = Topic(at, self.name + suffix)
+        copy.cli("backup", "restore", folder, "--rename", f"{self.name}={copy.name}")
+        return copy
+
+    def mirrored(self, at, *, promotes=False):
+        asyncio.run(self._mirror(at, promotes))
+        return Topic(at, self.name)
+
+    async def _mirror(self, at, promotes):
+        async with BackupAdmin(self.at) as admin, MirrorTarget(at) as target:
+            source = PenstockSource(admin)
+            runner = MirrorRunner(source, target, MirrorOptions(TopicSelection([self.name])), print)
+
+            async def has_caught_up():
+                mirrors = await target.list_mirrors(include_partitions=True)
+                return any(one.name == self.name and one.partitions[0].progress.has_caught_up for one in mirrors)
+
+            task = asyncio.create_task(runner.run())
+            try:
+                await poll_until(has_caught_up)
+                if promotes:
+                    await PromotionJob(source, target, PromotionOptions(quiet_ms=0), print).run([self.name])
+            finally:
+                task.cancel()
+                await asyncio.wait([task])
+                await source.close()
+
+    def force(self):
+        self.cli("mirror", "promote", self.name, "--force", "--yes")
+
+
+class Programs:
+    """The three kinds of programs that remember what they have handled."""
+
+    def __init__(self, folder):
+        folder.mkdir()
+        self.marks, self.lake, self.offsets, self.rows = folder / "marks.db", folder / "lake", "{}", []
+
+    def handle(self, topic, *expected):
+        """Each program reads the topic, and must find just these numbers new."""
+        (piece,) = read_pieces(topic.at, topic.name, since=json.loads(self.offsets))
+        self.offsets = json.dumps(piece.offsets)
+        assert [row["n"] for row in piece.table.to_pylist()] == list(expected)
+        assert self._unmarked(topic, piece.offsets[0].offset) == list(expected)
+        self.rows += expected
+        catch_up(topic.at, topic.name, self.lake)
+        assert stored(self.lake) == sorted(self.rows)
+
+    def _unmarked(self, topic, count):
+        numbers = []
+        with Consumer(topic.at) as consumer, Deduplicator(self.marks, topic_id=consumer.topic_id) as once:
+            consumer.assign({TopicPartition(topic.name, 0): 0})
+            handle = once.wrap(lambda record: numbers.append(json.loads(record.value)["n"]))
+            while len(numbers) + once.duplicates < count:
+                for record in consumer.poll():
+                    handle(record)
+        return numbers
+
+
+@pytest.fixture(scope="module")
+def sites(start_cluster):
+    return [start_cluster(1, offsets_topic_partitions=1, **CALM).bootstrap for _ in range(2)]
+
+
+@pytest.fixture
+def first(sites, request):
+    topic = Topic(sites[0], request.node.name)
+    topic.cli("topic", "create", topic.name)
+    topic.write(0, 1)
+    return topic
+
+
+def test_a_forced_switch_and_the_way_back(sites, first, tmp_path):
+    steady, early, idle = (Programs(tmp_path / name) for name in ("steady", "early", "idle"))
+    early.handle(first, 0, 1)
+    second = first.mirrored(sites[1])
+    early.handle(second)
+    first.write(2, 3)
+    steady.handle(first, 0, 1, 2, 3)
+    idle.handle(first, 0, 1, 2, 3)
+    second.force()
+    second.write(12)
+    steady.handle(second, 12)
+    first.delete()
+    third = second.mirrored(sites[0], promotes=True)
+    third.write(23, 24)
+    steady.handle(third, 23, 24)
+    early.handle(third, 12, 23, 24)
+    idle.handle(third, 12, 23, 24)
+
+
+def test_a_backup_that_is_restored_twice_and_saved_again(sites, first, tmp_path):
+    old, young = Programs(tmp_path / "old"), Programs(tmp_path / "young")
+    first.save(tmp_path / "one")
+    first.write(2)
+    old.handle(first, 0, 1, 2)
+    beside, elsewhere = (first.restored(tmp_path / "one", at, "-copy") for at in sites)
+    beside.write(12)
+    elsewhere.write(22)
+    young.handle(beside, 0, 1, 12)
+    young.handle(elsewhere, 22)
+    young.handle(first, 2)
+    elsewhere.save(tmp_path / "two")
+    last = elsewhere.restored(tmp_path / "two", sites[1], "-again").mirrored(sites[0])
+    last.force()
+    old.handle(last, 22)
+
+
+def test_a_backup_of_a_mirror_that_is_promoted_meanwhile(sites, first, tmp_path, monkeypatch):
+    programs, second = Programs(tmp_path / "programs"), first.mirrored(sites[1])
+    first.write(2)
+    programs.handle(first, 0, 1, 2)
+    ends = BackupLeaders.ends
+
+    async def promoted_before(*arguments):
+        monkeypatch.undo()
+        async with MirrorTarget(second.at) as target:
+            await ForcedPromotionJob(target, 60_000, print).run([second.name])
+        await asyncio.to_thread(second.write, 12)
+        return await ends(*arguments)
+
+    monkeypatch.setattr(restore_point, "WAITS_MS", ())
+    monkeypatch.setattr(BackupLeaders, "ends", promoted_before)
+    second.save(tmp_path / "backups")
+    programs.handle(second.restored(tmp_path / "backups", sites[1], "-copy"), 12)
+
+
+def test_a_topic_that_is_created_anew_with_the_same_settings_is_another(first, tmp_path):
+    programs = Programs(tmp_path / "programs")
+    first.save(tmp_path / "backups")
+    topic = first.restored(tmp_path / "backups", first.at, "-copy")
+    programs.handle(topic, 0, 1)
+    with Admin(topic.at) as admin:
+        config = asdict(admin.describe_topic(topic.name).config)
+        topic.delete()
+        admin.create_topic(topic.name, config=config)
+    topic.write(10, 11, 12)
+    with pytest.raises(OffsetOutOfRangeError, match="offset 2 is of another topic"):
+        read_table(topic.at, topic.name, since=json.loads(programs.offsets))
+    programs.offsets = "{}"
+    programs.handle(topic, 10, 11, 12)
+
+
+def test_a_request_id_is_recognized_after_a_switch_and_a_restore(sites, first, tmp_path):
+    def publish(topic, request_id):
+        request = PublishRequest(topic=topic.name, request_id=request_id, records=[{"value": b"v"}])
+        with grpc.insecure_channel(topic.at) as channel:
+            (record,) = ProducerServiceStub(channel).Publish(request, timeout=60).records
+        return record.offset, record.duplicate
+
+    assert publish(first, "a") == (2, False)
+    second = first.mirrored(sites[1], promotes=True)
+    assert publish(second, "a") == (2, True)
+    second.save(tmp_path)
+    assert publish(second, "b") == (3, False)
+    third = second.restored(tmp_path, sites[0], "-copy")
+    assert [publish(third, "a"), publish(third, "b")] == [(2, True), (3, False)]
