@@ -303,7 +303,7 @@ class LogCompactor:
             log, now_ms = partition.shell.log, self._wall.trusted_ms()
             if now_ms is None:  # rule 30: the time says which records are young, and is stored with tombstones
                 break
-            if log is not None and self._is_unchanged(partition, config):
+            if log is not None and self._is_unchanged(partition, config) and not _is_at_lease(partition, log):
                 await self._compact_and_record(partition, log, config, now_ms)
                 has_compacted = True
         return has_compacted
@@ -473,6 +473,12 @@ class LogCompactor:
         self._replaced += sum(len(write.replaced) for write in group)
         await asyncio.sleep(min(MAX_REST_S, loop.time() - began_s))
         return True
+
+
+def _is_at_lease(partition: Partition, log: Log) -> bool:
+    """Return whether a lease leaves nothing to compact. A compaction in vain would delay the next one."""
+    limit = partition.compaction.limit(monotonic_ms())
+    return limit is not None and limit <= max(log.state.cleaned_offset, log.state.first_offset)
 
 
 def _end_offset(partition: Partition) -> int:

@@ -352,3 +352,17 @@ async def test_rule_30_nothing_is_compacted_without_a_clock_to_be_trusted(store:
     is_trusted = True
     assert await bench.compactor.compact_due()
     assert (bench.runs, log.state.record_count) == (1, 1)
+
+
+async def test_a_lease_limits_compaction_and_does_not_delay_it_afterwards(store, monkeypatch):
+    monkeypatch.setattr(log_compactor, "monotonic_ms", lambda: 0)
+    log = grown(store)
+    done(store, CheckpointHighWatermark(log, BATCHES))
+    bench = Bench(store, log, CONFIG, grows=False)
+    bench.replica.compaction.lease(1, 3, 0)
+    for _ in range(2):
+        await bench.compactor.compact_due()
+    assert (log.state.cleaned_offset, bench.runs) == (3, 1)
+    bench.replica.compaction.release(1)
+    await bench.compactor.compact_due()
+    assert log.state.cleaned_offset == BATCHES
