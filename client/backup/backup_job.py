@@ -1,8 +1,8 @@
 """Makes a backup: reads the cluster, writes what the repository does not have yet, and the manifest last.
 
 The order of the reads makes the backup consistent (docs/replication-rules/backups.md). Committed offsets of groups and
-the states of queues are read first, then the ends of all partitions (see `restore_point`), then the records, and
-finally the schemas. A queue's job that was given up is in the queue's saved state, or in the dead-letter topic, or in
+the states of queues are read first, then the ends of all partitions (see `restore_point`), then the schemas, and
+finally the records. A queue's job that was given up is in the queue's saved state, or in the dead-letter topic, or in
 both. If a log no longer has what it had at its end, the backup begins again, and reuses what it has written.
 
 If the repository is the nodes' `tier.location`, the backup also extends each tiered partition's "tier": its segments in
@@ -14,7 +14,6 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import asdict, dataclass, field, replace
-from functools import partial
 from typing import Any
 
 from penstock.client.admin.descriptions import TopicDescription
@@ -127,6 +126,7 @@ class _Attempt:
     """One attempt to save a restore point."""
 
     is_last: bool
+    found: BackupEnds = field(default_factory=lambda: BackupEnds((), {}))
     inexact: dict[str, str] = field(default_factory=dict)
     """Each reason why the backup is no restore point, with the first place where it applies."""
     first_jobs: list[tuple[LogId, int]] = field(default_factory=list)
@@ -229,22 +229,29 @@ class BackupJob:
         async def offsets() -> None:
             attempt.offsets = tuple(await self._committed())
 
+        async def ends() -> None:
+            attempt.found = await RestorePointFinder(
+                self._leaders, lambda topics: self._topics(topics, patterns)
+            ).find()
+
         steps: dict[kinds.StateKind, Callable[[], Awaitable[None]]] = {
             kinds.QUEUES: queues,
             kinds.GROUP_OFFSETS: offsets,
-            **dict.fromkeys((kinds.RECORDS, kinds.TOPICS), partial(self._save_topics, before, patterns)),
+            **dict.fromkeys((kinds.RECORDS, kinds.TOPICS), ends),
             **dict.fromkeys(kinds.IN_ENTRIES, self._save_metadata),
         }
         for save in dict.fromkeys(step for _, step in reversed(kinds.walk(kinds.CopyTool.BACKUP, steps))):
             await save()
+        await self._save_topics(before)
+        if attempt.inexact:  # a log may have got a later end, with later schemas
+            await self._save_metadata()
         created_ms = self.cluster.now_ms()
         contents = attempt.metadata, attempt.topics, attempt.offsets, attempt.queues
         return BackupManifest(name_at(created_ms), created_ms, cluster_id, *contents, tuple(attempt.inexact.values()))
 
-    async def _save_topics(self, before: Sequence[TopicDescription], patterns: Sequence[str]) -> None:
-        """Find the ends of the logs, save the topics up to there, and fit offsets and queues to them."""
-        attempt, queues = self._attempt, self._attempt.queues
-        found = await RestorePointFinder(self._leaders, lambda topics: self._topics(topics, patterns)).find()
+    async def _save_topics(self, before: Sequence[TopicDescription]) -> None:
+        """Save the topics up to their ends, and fit offsets and queues to them."""
+        attempt, queues, found = self._attempt, self._attempt.queues, self._attempt.found
         offsets = positions.offsets_at(found, attempt.offsets, before)
         if found.inexact:
             attempt.is_last, attempt.inexact = True, {found.inexact: found.inexact}
@@ -390,7 +397,7 @@ class BackupJob:
         # The logs that can lose the restore point come first.
         extents.sort(key=lambda one: (not is_compacted(one.topic), one.log not in self._attempt.needed))
         await for_each(extents, lambda one: self._save_unless_deleted(one, deleted), PARTITIONS_AT_ONCE)
-        await self._leaders.refresh_to_latest()  # so the schemas, which are read next, are the latest too
+        await self._leaders.refresh_to_latest()
         for one in extents:
             topic = self._leaders.topics.get(one.topic.topic_id, one.topic)
             if is_compacted(topic) and not is_compacted(one.topic):
