@@ -55,6 +55,11 @@ class MirrorProcess:
         """What it has printed to standard error."""
         return self.log.read_text(encoding="utf-8", errors="replace")
 
+    @property
+    def has_crashed(self) -> bool:
+        """Whether it has printed a traceback."""
+        return _TRACEBACK in self.messages
+
     def signal(self, number: signal.Signals) -> bool:
         """Send a signal. Return False if the process has ended."""
         if self.code is not None:
@@ -99,7 +104,7 @@ class MirrorProcesses:
         process.kill()
         self._open.remove(process)
         if not process.was_killed:
-            crashed = _TRACEBACK in process.messages
+            crashed = process.has_crashed
             self._recorder.note("runner", "mirror_ended", log=process.log.name, code=process.code, crashed=crashed)
 
     def close(self) -> None:

@@ -3,6 +3,7 @@
 Owns the sequence of these steps and the run's folder: `run.json` (options and plan, enough to repeat the run),
 `history.jsonl`, `verdict.json`, `report.html`, `logs/`, and `cluster/` with the nodes' data. `cluster/` is deleted at
 the end if the run is valid. A run with a mirror has `source/` and `target/` instead, and the steps of `mirror.steps`.
+So has one with backups, beside `backups/`, with the steps of `backups.steps`.
 
 A `Testbed` is a cluster with its proxies and disks, and its `site` is what faults act on. The `Nemesis` injects them.
 With `machines`, each node has a network namespace of its own. A `Tier` is the tiered storage of a run.
@@ -30,6 +31,8 @@ from penstock import __version__
 from penstock.chaos import machines
 from penstock.chaos import plan as plans
 from penstock.chaos import testbed as testbeds
+from penstock.chaos.backups import checker as backup_checker
+from penstock.chaos.backups.steps import BACKUPS, BackupSteps
 from penstock.chaos.checker import Verdict, check
 from penstock.chaos.cluster import ClusterError
 from penstock.chaos.disks import DiskError
@@ -53,7 +56,7 @@ from penstock.client import Admin, PenstockError
 from penstock.client.local.cluster import PENSTOCKD
 
 HISTORY, RUN, VERDICT, REPORT, LOGS = "history.jsonl", "run.json", "verdict.json", "report.html", "logs"
-WORKING = ("cluster", "disks", "shims", TIER, SOURCE, TARGET)
+WORKING = ("cluster", "disks", "shims", TIER, SOURCE, TARGET, BACKUPS)
 """Folders that are needed only during a run, and to find out what went wrong."""
 HEALTH_PATIENCE_S = 180.0
 """How long the cluster may take to be healthy again after everything is healed."""
@@ -129,7 +132,7 @@ class Run:
         except prepare.ProgramError as error:
             raise RunError(str(error)) from error
         try:
-            asyncio.run(self._on_the_testbed() if self._scenario.mirror is None else self._on_two_testbeds())
+            asyncio.run(self._steps())
         except _TROUBLE as error:
             if not (self._folder / HISTORY).exists():
                 raise RunError(str(error)) from error
@@ -173,6 +176,14 @@ class Run:
 
     # ---- the steps
 
+    async def _steps(self) -> None:
+        if self._scenario.mirror is not None:
+            await self._on_two_testbeds()
+        elif self._scenario.backup_every_s:
+            await self._with_backups()
+        else:
+            await self._on_the_testbed()
+
     async def _on_the_testbed(self) -> None:
         async with self._testbed() as testbed:
             plan = self._plan(testbed)
@@ -200,6 +211,32 @@ class Run:
             steps = MirrorSteps(timed, beds, recorder, self._options.seed, self._folder / LOGS)
             async with _in_background(self._progress(recorder, steps)):
                 await steps.perform(plan, self._trouble, self._options.say)
+
+    async def _with_backups(self) -> None:
+        timed = replace(self._scenario, duration_s=self._duration_s)
+        with contextlib.ExitStack() as stack:
+            async with self._new_cluster(SOURCE, "") as testbed:
+                plan = self._plan(testbed)
+                self._write_run(testbed, plan)
+                recorder = stack.enter_context(Recorder(self._folder / HISTORY))
+                steps = BackupSteps(timed, recorder, self._options.seed, self._folder / LOGS, self._options.say)
+                await steps.back_up(testbed, plan)
+            await steps.restore_all(lambda number: self._new_cluster(TARGET, f"{TARGET}-{number}-"))
+
+    @asynccontextmanager
+    async def _new_cluster(self, name: str, log_prefix: str) -> AsyncIterator[Testbed]:
+        """Run a cluster in the subfolder `name`, in place of the one that was there."""
+        scenario, folder = self._scenario, self._folder / name
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir()
+        options = LocalOptions(
+            scenario.nodes, 0, scenario.hosts, scenario.limits, program=self._options.program, kafka=scenario.kafka
+        )
+        async with testbeds.local(folder, options) as testbed:
+            try:
+                yield testbed
+            finally:
+                _copy_logs(testbed, self._folder / LOGS, log_prefix)
 
     @asynccontextmanager
     async def _testbed(self) -> AsyncIterator[Testbed]:
@@ -330,7 +367,7 @@ def judge(folder: Path, trouble: Sequence[str] = ()) -> Document:
     """Check and measure the history in a run's folder and write `verdict.json`. Raises HistoryError, OSError."""
     history = folder / HISTORY
     began = time.monotonic()
-    verdict = mirror_checker.check(history) if mirror_checker.has_mirror(history) else check(history)
+    verdict = _check(history)
     measures = measure(entries(history))
     document = {
         **verdict.to_json(),
@@ -342,6 +379,13 @@ def judge(folder: Path, trouble: Sequence[str] = ()) -> Document:
     }
     _write(folder / VERDICT, document)
     return document
+
+
+def _check(history: Path) -> Verdict:
+    """Check a history with the checker that its first line asks for."""
+    if next((entry["f"] for entry in entries(history)), None) == "backups":
+        return backup_checker.check(entries(history))
+    return mirror_checker.check(history) if mirror_checker.has_mirror(history) else check(history)
 
 
 def _verdict_word(verdict: Verdict, trouble: Sequence[str]) -> str:

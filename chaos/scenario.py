@@ -9,7 +9,7 @@ storage, which the backup service writes to a remote "location". A "mirror" copi
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from penstock.chaos import machines
+from penstock.chaos import bank, machines
 from penstock.chaos.disks import DEFAULT_BYTES, DiskKind
 from penstock.chaos.faults import registry
 from penstock.chaos.member.plan import WorkerClient
@@ -78,6 +78,8 @@ class Scenario:
     """If this is set, there are two clusters of `nodes` each, and a mirror between them."""
     lasting: bool = False
     """Whether clients must make progress while each fault is still active."""
+    backup_every_s: float = 0.0
+    """If set, a backup is made for each such part of the duration. The cluster is lost, and each is restored."""
 
     @property
     def clients(self) -> list[str]:
@@ -437,6 +439,39 @@ def _of_mirrors(name: str, summary: str, options: MirrorOptions) -> Scenario:
     return Scenario(name, summary, profile, 300.0, MIRRORED, limits=limits, tail_s=5.0, direct=True, mirror=options)
 
 
+_BANK = WorkloadOptions(
+    topics=(
+        TopicPlan(bank.ARCHIVE, 4, config={"cleanup_policy": "compact"}),
+        TopicPlan(
+            bank.BALANCES, bank.PARTITIONS, config={"cleanup_policy": "compact", "min_dirty_ratio": 0.1}, drops=True
+        ),
+        TopicPlan(bank.ENTRIES, bank.PARTITIONS),
+        TopicPlan(ORDERS, bank.PARTITIONS),
+    ),
+    senders=(
+        Senders(count=1, rate=10.0),
+        Senders(count=1, rate=5.0, topics=(bank.BALANCES,), sizes=(60_000, 80_000), keyed=True, keys=8),
+    ),
+).only("senders")
+"""The large records make each partition of the balances due for compaction every few seconds."""
+_BACKUPS = Scenario(
+    "backups",
+    "backups of exactly-once programs while nodes and backups are killed; the cluster is lost, and each is restored",
+    Profile(
+        dict.fromkeys(("kill-leader", "kill-coordinator", "kill-controller", "kill-queue-node", "pause-node"), 1.0),
+        QUICK_LENGTH_S,
+        QUICK_PAUSES,
+        quiet_s=(4.0, 10.0),
+        warm_up_s=0.0,
+    ),
+    780.0,
+    _BANK,
+    hosts=("c1",),
+    limits=QUEUE_LIMITS | {"transactions_topic_partitions": 4, "compaction_interval_ms": 500},
+    kafka=True,
+    backup_every_s=12.0,
+)
+
 _ALL: tuple[Scenario, ...] = (
     Scenario("control", "no faults: everything must be acknowledged", Profile({}), 60.0, _PATIENT, tail_s=0.0),
     Scenario(
@@ -607,6 +642,8 @@ _ALL: tuple[Scenario, ...] = (
         "the same faults; then the source is lost under load, and the second cluster is promoted by force",
         MirrorOptions(loses_source=True),
     ),
+    _BACKUPS,
+    replace(_BACKUPS, name="quick-backups", summary="the run of `backups` with four of them", duration_s=48.0),
     _quick("quick-kills", "kill -9", ["kill-leader", "kill-controller", "kill-all"], 22.0),
     _quick("quick-pauses", "frozen processes", ["pause-leader", "pause-controller"], 16.0),
     _quick("quick-restarts", "orderly restarts", ["rolling-restart"], 20.0),

@@ -213,7 +213,7 @@ class KafkaMember:
             }
         )
         try:
-            _with_retries(producer.init_transactions, CALL_TIMEOUT_S)
+            with_retries(producer.init_transactions, CALL_TIMEOUT_S)
         except KafkaException as error:
             self._voice.failed(error)
             raise TransactionEndedError from error
@@ -232,8 +232,8 @@ class KafkaMember:
                 producer.produce(self._plan.moves_to, message.value())
             self._orders.handle()
             metadata = self._consumer.consumer_group_metadata()
-            _with_retries(producer.send_offsets_to_transaction, _partitions(offsets), metadata, CALL_TIMEOUT_S)
-            _with_retries(producer.commit_transaction, CALL_TIMEOUT_S)
+            with_retries(producer.send_offsets_to_transaction, _partitions(offsets), metadata, CALL_TIMEOUT_S)
+            with_retries(producer.commit_transaction, CALL_TIMEOUT_S)
         except KafkaException as error:
             # In the history, "fail" means that the commit had no effect, and "info" that its outcome is unknown.
             self._voice.not_committed(number, "fail" if _is_aborted(producer, error) else "info", error)
@@ -272,7 +272,7 @@ def _partitions(offsets: Mapping[PartitionKey, int]) -> list[TopicPartition]:
     return [TopicPartition(topic, partition, offset) for (topic, partition), offset in offsets.items()]
 
 
-def _with_retries(call: Any, *arguments: Any) -> None:
+def with_retries(call: Any, *arguments: Any) -> None:
     """Make the call, and retry it for up to PATIENCE_S while its error is retriable. Raises KafkaException."""
     deadline = time.monotonic() + PATIENCE_S
     while True:
@@ -290,7 +290,7 @@ def _is_aborted(producer: Producer, error: KafkaException) -> bool:
     if not error.args[0].txn_requires_abort():
         return False
     try:
-        _with_retries(producer.abort_transaction, CALL_TIMEOUT_S)
+        with_retries(producer.abort_transaction, CALL_TIMEOUT_S)
     except KafkaException:
         return False
     return True

@@ -17,7 +17,18 @@ def missing() -> dict[str, str]:
 def test_without_the_libraries_they_are_not_possible(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(prepare, "find_spec", lambda _: None)
     of_python = (
-        ("lasting", "nearest-lasting", "nearest", "kafka", "quick-kafka", "queues", "queue-links", "quick-queues"),
+        (
+            "lasting",
+            "nearest-lasting",
+            "nearest",
+            "kafka",
+            "quick-kafka",
+            "queues",
+            "queue-links",
+            "quick-queues",
+            "backups",
+            "quick-backups",
+        ),
         "it needs the Python package confluent-kafka",
     )
     of_all = ("clients", "quick-clients"), "it needs the Python package aiokafka"
