@@ -234,6 +234,9 @@ class Consumer(ConsumerBase[V, K]):
 
         To restore state from a topic, ask with "read_uncommitted" and read with "read_committed" until `position` is
         there. So nothing is missing that was committed above a transaction that is still open.
+
+        If others write to a compacted topic meanwhile, compaction may remove a key's records below this offset because
+        of one above it. Then keep reading, or use `read_table(latest=True)`, which reads as far as it must.
         """
         return await self._runtime.ends_of(partitions, "latest", isolation)
 

@@ -294,6 +294,12 @@ class ConsumerFetcher:
         self._stream_of[cursor] = stream
         stream.assign(cursor)
 
+    def avoid_followers(self, partitions: Iterable[TopicPartition]) -> None:
+        """Read these partitions only from their leaders from now on."""
+        self._nearest.leader_only.update(partitions)
+        if self._at_followers:
+            self._metadata_changed()
+
     def _fall_back(self, cursor: PartitionCursor, why: str, *, is_refusal: bool) -> None:
         """Read from the leader for a while, because a follower has failed."""
         _LOG.debug("reading %s-%d from its leader for a while: %s", *cursor.partition, why)

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from penstock.client.consumer.cursor import PartitionCursor
 from penstock.client.network.catalog import MetadataCatalog
+from penstock.client.records import TopicPartition
 
 FIRST_PAUSE_MS = 1_000
 """A follower often refuses only because a leadership has just begun. So the first pause is short."""
@@ -30,10 +31,12 @@ class NearestReplicaChooser:
         self._last: dict[PartitionCursor, _Pause] = {}
         self.paused: dict[PartitionCursor, None] = {}
         """Cursors that stay at their leaders for now."""
+        self.leader_only: set[TopicPartition] = set()
+        """Partitions that are never read from a follower."""
 
     def follower_for(self, cursor: PartitionCursor) -> str | None:
         """Return the address of the follower that the cursor reads from, or None if it reads from the leader."""
-        if not self._rack or cursor in self.paused:
+        if not self._rack or cursor in self.paused or cursor.partition in self.leader_only:
             return None
         followers = self._catalog.followers_in(self._rack, *cursor.partition)
         return followers[cursor.partition.partition % len(followers)] if followers else None

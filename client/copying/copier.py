@@ -12,6 +12,7 @@ from typing import NamedTuple
 from penstock.client.admin import Admin
 from penstock.client.admin.descriptions import TopicConfig, TopicDescription
 from penstock.client.consumer import Consumer
+from penstock.client.consumer.end_offsets import EndOffsetTracker
 from penstock.client.copying.merge_queue import TimestampMergeQueue
 from penstock.client.errors import BufferFullError, InvalidRequestError, TransactionAbortedError, UnknownTopicError
 from penstock.client.producer import Producer
@@ -49,6 +50,8 @@ class TopicCopier:
         self._source = source
         self._target = target
         self._parts = parts
+        self._ends = {at: part.stop for at, part in parts.items()}
+        """Where the copy is complete. That is beyond a part if compaction has passed its end."""
         self._offsets = {at: part.start for at, part in parts.items()}
         """Where the next transaction begins."""
         self._queue = TimestampMergeQueue()
@@ -66,14 +69,15 @@ class TopicCopier:
     @property
     def is_done(self) -> bool:
         """Whether all parts are copied."""
-        return all(self._offsets[at] >= part.stop for at, part in self._parts.items())
+        return all(self._offsets[at] >= end for at, end in self._ends.items())
 
     async def run(self, *, follows: bool) -> None:
         """Copy the ranges in `parts`. With `follows`, go on with newer records until stopped.
 
         Raises the errors of transactions.
         """
-        aborts = 0
+        aborts, ends = 0, EndOffsetTracker.of(self._consumer)
+        await ends.add({TopicPartition(self._source, at): end for at, end in self._ends.items()})
         while not self._is_stopped and (follows or not self.is_done):
             try:
                 await self._transaction()
@@ -84,6 +88,9 @@ class TopicCopier:
                 if aborts == MOST_ABORTS:
                     raise
                 _LOG.warning("%s; the same records are copied again", error)
+            await ends.reached({one: self._offsets[one.partition] for one in ends.offsets})
+            self._ends = {one.partition: end for one, end in ends.offsets.items()}
+        ends.warn()
 
     async def _transaction(self) -> None:
         clock = asyncio.get_running_loop().time
@@ -141,7 +148,7 @@ class TopicCopier:
         source_partition = TopicPartition(self._source, partition)
         is_assigned = source_partition in self._consumer.assignment()
         position = self._consumer.position(source_partition) if is_assigned else self._offsets.get(partition, 0)
-        return partition not in self._parts or position >= self._parts[partition].stop
+        return partition not in self._parts or position >= self._ends[partition]
 
 
 # ---- Finds or creates the topic that a copy is written to.

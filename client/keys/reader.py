@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 
 from penstock.client.consumer import Consumer, FetchedBatch
+from penstock.client.consumer.end_offsets import EndOffsetTracker
 from penstock.client.errors import RequestTimeoutError
 from penstock.client.keys.sampling import PartitionSamplePlan
 from penstock.client.keys.sketches import KeyCounter
@@ -55,29 +56,37 @@ class _KeySampleReader:
     async def read(self, windows: dict[int, range]) -> None:
         """Read these windows, at the same time."""
         clock = asyncio.get_running_loop().time
+        ends = await self._ends_of(windows)
         await self._consumer.assign({TopicPartition(self._topic, at): one.start for at, one in windows.items()})
         last_batch_s = clock()
         while windows:
             batches = await self._consumer.poll_batches(timeout=POLL_S)
+            unread = (TopicPartition(self._topic, at) for at in windows)
+            reached = await ends.reached({one: self._consumer.position(one) for one in unread})
             for batch in batches:
-                self._count(batch, windows.get(batch.partition, range(0)))
-            for partition in [at for at, one in windows.items() if self._position(at) >= one.stop]:
-                self._consumer.pause(TopicPartition(self._topic, partition))
-                self._on_read(len(windows.pop(partition)))
+                self._count(batch, ends.offsets[TopicPartition(self._topic, batch.partition)])
+            for one in reached:
+                self._consumer.pause(one)
+                self._on_read(len(windows.pop(one.partition)))
             if batches:
                 last_batch_s = clock()
             elif clock() > last_batch_s + self._timeout_s:
                 silent_partitions = ", ".join(map(str, sorted(windows)))
                 text = f"nothing came from partition {silent_partitions} of {self._topic!r} for {self._timeout_s:g} s"
                 raise RequestTimeoutError(Reason.NOT_SERVING, f"{text}; see `penstock cluster health`")
+        ends.warn()
 
-    def _position(self, partition: int) -> int:
-        return self._consumer.position(TopicPartition(self._topic, partition))
+    async def _ends_of(self, windows: Mapping[int, range]) -> EndOffsetTracker:
+        """Return the ends of windows. Only that of a partition which is read whole follows compaction."""
+        ends = EndOffsetTracker.of(self._consumer)
+        stops = {TopicPartition(self._topic, at): one.stop for at, one in windows.items()}
+        await ends.add(stops, {at: end for at, end in stops.items() if len(self._selections[at.partition].windows) > 1})
+        return ends
 
-    def _count(self, batch: FetchedBatch, window: range) -> None:
-        if batch.base_offset >= window.stop:
+    def _count(self, batch: FetchedBatch, end: int) -> None:
+        if batch.base_offset >= end:
             return
         records = batch.to_records()
-        if batch.last_offset >= window.stop:
-            records = [record for record in records if record.offset < window.stop]
+        if batch.last_offset >= end:
+            records = [record for record in records if record.offset < end]
         self.tally.add(batch.partition, records, self._selections[batch.partition].weight)

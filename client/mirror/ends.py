@@ -1,12 +1,13 @@
 """Compares a mirror's copies with their source's end offsets, and decides when group offsets may be copied.
 
 "Here" is the target cluster. The *bounds* of a log are its start, last stable offset and high watermark.
-See rules 61 and 78 of docs/replication-rules.md.
+See rules 61, 78 and 110 of docs/replication-rules.md.
 """
 
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
+from penstock.client.consumer.compaction_progress import CompactionProgress
 from penstock.client.mirror.partition import open_transaction
 from penstock.client.mirror.source import (
     MirrorSource,
@@ -108,7 +109,8 @@ class OutputBarrier:
     """A barrier that is passed once all records that the source had at the first `look` are copied, in all topics.
 
     A program writes its outputs before it commits its offsets. So offsets that were read before the barrier's first
-    check may be copied once it is passed: the output for all input below them is copied then (rule 78).
+    check may be copied once it is passed: the output for all input below them is copied then (rule 78). An output that
+    compaction has removed counts as copied only with the record that has replaced it (rule 110).
     """
 
     def __init__(
@@ -130,6 +132,8 @@ class OutputBarrier:
         self._ignored = ignored
         self._ends: dict[TopicPartition, int] = {}
         """The first high watermark that the source has reported for each partition, by its name in the target."""
+        self._passed: set[TopicPartition] = set()
+        """The partitions whose copy has been at that offset and ahead of compaction. They lose nothing later."""
 
     async def look(self, own: Collection[TargetTopic] = ()) -> str:
         """Return a text that says what is not copied yet, or "" if the barrier is passed. Raises both clusters' errors.
@@ -177,3 +181,7 @@ class OutputBarrier:
             elif copy.end < (end := min(self._ends.setdefault(here, bounds.high_watermark), bounds.high_watermark)):
                 why = open_transaction(bounds) if bounds.stable_end < end else f"its copy has not reached offset {end}"
                 yield f"in {partition_name(here)}, {why}"
+            elif not CompactionProgress(compacted_below=bounds.compacted_below).has_overtaken(copy.end):
+                self._passed.add(here)
+            elif here not in self._passed:
+                yield f"in {partition_name(here)}, compaction at the source is ahead of the copy, which may lack keys"

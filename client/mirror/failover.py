@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
+from penstock.client.admin.topic_config import config_of
 from penstock.client.backup.concurrency import for_each
 from penstock.client.errors import error_of
 from penstock.client.mirror.errors import MirrorError
@@ -49,6 +50,8 @@ class ForcedPartition:
     """The offsets that groups had this long ago are here. None if they never caught up, or that was not reported."""
     left_out: str = ""
     """What the mirror last reported as not copied, such as a topic or a group."""
+    may_lack_keys: bool = False
+    """The topic is compacted and the copy may be behind, so compaction may have passed its end (rule 110)."""
 
     @property
     def missing_records(self) -> int:
@@ -190,11 +193,15 @@ class ForcedPromotionJob:
         for topic in self._topics.values():
             for partition in (TopicPartition(topic.name, index) for index in range(topic.partitions)):
                 state = states.get(partition, pb.MirrorPartitionState())
-                self.result.partitions.append(_forced(partition, self._ends.get(partition), state))
+                self.result.partitions.append(_forced(topic, partition, self._ends.get(partition), state))
 
 
-def _forced(partition: TopicPartition, end: int | None, state: pb.MirrorPartitionState) -> ForcedPartition:
+def _forced(
+    topic: TargetTopic, partition: TopicPartition, end: int | None, state: pb.MirrorPartitionState
+) -> ForcedPartition:
     progress = state.progress
+    # The source cannot be asked. Only a copy that had everything at its last report is known to be ahead of compaction.
+    had_everything = progress.has_caught_up and end == progress.end_offset >= progress.source_end_offset
     return ForcedPartition(
         partition,
         end,
@@ -205,4 +212,5 @@ def _forced(partition: TopicPartition, end: int | None, state: pb.MirrorPartitio
         state.skipped_below,
         progress.age_ms + progress.offsets_behind_ms if progress.offsets_have_caught_up else None,
         progress.left_out,
+        "compact" in config_of(topic.config).cleanup_policy and not had_everything,
     )

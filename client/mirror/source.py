@@ -64,6 +64,8 @@ class SourceBounds(NamedTuple):
     stable_end: int
     """The last stable offset: below it every transaction is decided."""
     high_watermark: int
+    compacted_below: int = 0
+    """As in v1.FoundOffset. It is 0 where the source does not tell, and in the answers of `fetch`."""
 
 
 class SourceFaultKind(Enum):

@@ -39,6 +39,7 @@ class CachedTopicMetadata(NamedTuple):
     """Every record must have a key."""
     lineage: TopicLineage | None = None
     """None if the node's version knows no lineages."""
+    delete_retention_ms: int = 0
 
 
 class MetadataCatalog:
@@ -217,6 +218,7 @@ class MetadataCatalog:
             topic.config.timestamp_type == common_pb2.TIMESTAMP_TYPE_APPEND,
             topic.config.cleanup_policy in _COMPACTING,
             TopicLineage.parse(topic.lineage) if topic.HasField("lineage") else None,
+            topic.config.delete_retention_time.ToMilliseconds(),
         )
 
 

@@ -1,9 +1,9 @@
 """Looks up offsets by position or time. Asks the leader of each partition."""
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
-from typing import Literal, NamedTuple
+from typing import Literal, NamedTuple, TypeAlias
 
 from penstock.client.errors import (
     RequestTimeoutError,
@@ -26,6 +26,8 @@ ISOLATIONS = {
     "read_committed": common_pb2.ISOLATION_READ_COMMITTED,
 }
 ATTEMPT_TIMEOUT_MS = 5_000
+OnFound: TypeAlias = Callable[[TopicPartition, pb.FoundOffset], None]
+"""A callback that gets the whole answer of a leader for each offset that is found."""
 
 
 class PartitionWithLeaderEpoch(NamedTuple):
@@ -51,6 +53,7 @@ async def list_offsets(
     wanted: Mapping[TopicPartition, Literal["earliest", "latest"] | Timestamp],
     isolation: str,
     timeout_ms: int,
+    on_found: OnFound | None = None,
 ) -> dict[TopicPartition, PartitionOffset]:
     """Look up all offsets of `wanted`, and follow leaders that move.
 
@@ -64,7 +67,7 @@ async def list_offsets(
     last_error: PenstockError | None = None
     while True:
         missing = {partition: position for partition, position in wanted.items() if partition not in offsets}
-        answer = await ask_leaders(session, missing, isolation)
+        answer = await ask_leaders(session, missing, isolation, on_found)
         if answer.final is not None:
             raise answer.final
         offsets |= answer.found
@@ -81,14 +84,17 @@ async def list_offsets(
 
 
 async def ask_leaders(
-    session: ClientSession, wanted: Mapping[TopicPartition, Literal["earliest", "latest"] | Timestamp], isolation: str
+    session: ClientSession,
+    wanted: Mapping[TopicPartition, Literal["earliest", "latest"] | Timestamp],
+    isolation: str,
+    on_found: OnFound | None = None,
 ) -> OffsetLookupResult:
     """Ask each known leader once. Unknown topics are left out. Raises UnknownPartitionError.
 
     Errors of some partitions or leaders do not hide the answers of the others.
     """
     calls = [
-        _ask(session, node, [(led.partition, _query(led, wanted[led.partition])) for led in group], isolation)
+        _ask(session, node, [(led.partition, _query(led, wanted[led.partition])) for led in group], isolation, on_found)
         for node, group in by_leader_node(session, wanted).items()
     ]
     merged = OffsetLookupResult({}, None, None)
@@ -158,7 +164,11 @@ def _query(led: PartitionWithLeaderEpoch, position: Literal["earliest", "latest"
 
 
 async def _ask(
-    session: ClientSession, node: tuple[int, str], group: list[tuple[TopicPartition, pb.OffsetQuery]], isolation: str
+    session: ClientSession,
+    node: tuple[int, str],
+    group: list[tuple[TopicPartition, pb.OffsetQuery]],
+    isolation: str,
+    on_found: OnFound | None,
 ) -> OffsetLookupResult:
     """Ask one leader."""
     request = pb.ListOffsetsRequest(queries=[query for _, query in group], isolation=ISOLATIONS[isolation])
@@ -177,6 +187,8 @@ async def _ask(
         if result.HasField("found"):
             stamp = result.found.timestamp_ms if result.found.HasField("timestamp_ms") else None
             offsets[partition] = PartitionOffset(*partition, result.found.offset, stamp, result.found.leader_epoch)
+            if on_found is not None:
+                on_found(partition, result.found)
             continue
         partition_error = error_of(result.error)
         session.metadata.catalog.learn_leader(query.topic_id, query.partition, partition_error.metadata)

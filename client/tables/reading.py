@@ -4,6 +4,7 @@ from collections.abc import Generator, Iterable, Mapping
 from contextlib import closing
 from dataclasses import dataclass
 from importlib.util import find_spec
+from itertools import chain
 from typing import TYPE_CHECKING, Unpack
 
 from penstock._extras import install_command
@@ -16,6 +17,9 @@ from penstock.protocol.lineage import NO_LINEAGE, TopicLineage
 
 if TYPE_CHECKING:
     import pyarrow as pa
+
+MAX_SCANS = 3
+"""How often the latest values are read, if compaction removes tombstones meanwhile."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,11 +97,19 @@ def check_libraries() -> None:
 def _pieces(bootstrap: Bootstrap, topic: str, config: TableConfig) -> Generator[TablePiece, None, None]:
     from penstock.client.tables.rows import TableBuilder  # noqa: PLC0415 - it imports pyarrow
 
-    with closing(TopicScan(bootstrap, topic, config)) as scan:
-        scan.open()
-        builder = TableBuilder(topic, config, scan.schema_ids(), scan.schema)
-        chunks = latest_of(scan.chunks(), scan.starts, config) if config.latest else scan.chunks()
-        lineage = scan.topic.lineage or NO_LINEAGE
-        for records, offsets in chunks:
-            yield TablePiece(builder.table_of(records), scan.topic.saved(offsets), scan.topic_id, lineage)
-        builder.warn_of_undecoded()
+    for scans_left in reversed(range(MAX_SCANS)):
+        with closing(TopicScan(bootstrap, topic, config)) as scan:
+            scan.open()
+            builder = TableBuilder(topic, config, scan.schema_ids(), scan.schema)
+            chunks = scan.chunks()
+            if config.latest:
+                chunks = latest_of(chunks, scan.starts, config)
+                chunks = chain([next(chunks)], chunks)  # the first chunk comes when all records are read
+                if scan.ends.may_lack_tombstones and scans_left:
+                    continue
+            lineage = scan.topic.lineage or NO_LINEAGE
+            for records, offsets in chunks:
+                yield TablePiece(builder.table_of(records), scan.topic.saved(offsets), scan.topic_id, lineage)
+            scan.ends.warn(of_limits=config.latest)
+            builder.warn_of_undecoded()
+            return

@@ -1,7 +1,8 @@
 """Scans a range of a topic for `read_table`: reads committed records in bounded chunks, and fetches their schemas.
 
-The end offsets are fixed when the scan opens. Each chunk carries offsets that lie after its last record and before the
-next chunk's first one, so a scan that starts from them misses no record and repeats none.
+The end offsets are found when the scan opens, and move only if compaction passes them. Each chunk carries offsets that
+lie after its last record and before the next chunk's first one, so a scan that starts from them misses no record and
+repeats none.
 
 A "bound" is the `since` or `until` of the range: one position for all partitions, or a dict of offsets by partition.
 """
@@ -13,6 +14,7 @@ from penstock.client.blocking.admin import Admin
 from penstock.client.blocking.consumer import Consumer
 from penstock.client.checks import invalid
 from penstock.client.clock import SystemClock, real_monotonic_s
+from penstock.client.consumer.end_offsets import EndOffsetTracker
 from penstock.client.consumer.fetched import FetchedBatch
 from penstock.client.errors import OffsetOutOfRangeError, RequestTimeoutError, UnknownSchemaError, UnknownTopicError
 from penstock.client.records import CommitPoint, Record, Timestamp, TopicPartition
@@ -99,13 +101,18 @@ class _ScanConsumer(Consumer):
 
         self._run(add())
 
-    def poll_until(self, ends: Mapping[TopicPartition, int]) -> tuple[list[FetchedBatch], int]:
+    def track(self, ends: Mapping[TopicPartition, int], limits: Mapping[TopicPartition, int]) -> EndOffsetTracker:
+        tracker = EndOffsetTracker(self._runtime)
+        self._run(tracker.add(ends, limits))
+        return tracker
+
+    def poll_until(self, ends: EndOffsetTracker) -> tuple[list[FetchedBatch], int]:
         """Return the next batches, and how many partitions are not at their ends yet. The others are paused."""
 
         async def poll() -> tuple[list[FetchedBatch], int]:
             runtime = self._runtime
             batches = await runtime.polling.poll_batches(100, POLL_TIMEOUT_S)
-            runtime.pause([one for one in runtime.assignment() if runtime.position(one) >= ends[one]])
+            runtime.pause(await ends.reached({one: runtime.position(one) for one in runtime.assignment()}))
             return batches, len(runtime.assignment()) - len(runtime.paused())
 
         return self._run(poll())
@@ -120,7 +127,8 @@ class TopicScan:
     def __init__(self, bootstrap: Bootstrap, topic: str, config: TableConfig) -> None:
         self.topic = ScannedTopic(topic, b"", 0, None)
         self.starts: Offsets = {}
-        self._ends: dict[TopicPartition, int] = {}
+        self.ends: EndOffsetTracker
+        """The ends of the partitions that have something to read, once the scan is open."""
         self._bootstrap, self._topic, self._config = bootstrap, topic, config
         self._since, self._until = config.bounds(SystemClock().wall_ms())
         self._consumer = _ScanConsumer(
@@ -158,7 +166,11 @@ class TopicScan:
             partitions, "latest" if isinstance(self._until, Timestamp) else self._until, "latest"
         )
         ends = {one: min(end, stops[one.partition].offset) for one, end in consumer.end_offsets(partitions).items()}
-        self._ends = {one: end for one, end in ends.items() if self.starts[one.partition].offset < end}
+        ends = {one: end for one, end in ends.items() if self.starts[one.partition].offset < end}
+        self.ends = consumer.track(ends, {one: stops[one.partition].offset for one in ends if self._has_named_end(one)})
+
+    def _has_named_end(self, partition: TopicPartition) -> bool:
+        return partition.partition in self._until if isinstance(self._until, dict) else self._until != "latest"
 
     def _partitions(self) -> list[TopicPartition]:
         known, chosen = range(self.topic.partitions), self._config.partitions
@@ -184,26 +196,26 @@ class TopicScan:
         return chunked(self._steps(), self.starts, self._config)
 
     def _steps(self) -> Iterator[Chunk]:
-        self._consumer.begin({one: self.starts[one.partition] for one in self._ends})
+        self._consumer.begin({one: self.starts[one.partition] for one in self.ends.offsets})
         if self._consumer.topic_id(self._topic) != self.topic_id:
             raise UnknownTopicError(Reason.UNKNOWN_TOPIC, f"topic {self._topic!r} was deleted while it was read")
-        unread = dict(self._ends)
+        unread = dict.fromkeys(self.ends.offsets)
         for batch in self._batches():
             partition = TopicPartition(batch.topic, batch.partition)
-            end = self._ends[partition]
+            end = self.ends.offsets[partition]
             if partition in unread and batch.base_offset < end:
                 after = CommitPoint(min(batch.last_offset + 1, end), batch.leader_epoch)
                 yield within(batch.to_records(), end, self._since, self._until), {batch.partition: after}
                 if after.offset >= end:
                     del unread[partition]
         # No batch reached the end of these partitions, because their last records were deleted.
-        yield [], {one.partition: CommitPoint(end) for one, end in unread.items()}
+        yield [], {one.partition: CommitPoint(self.ends.offsets[one]) for one in unread}
 
     def _batches(self) -> Iterator[FetchedBatch]:
         timeout_ms = self._consumer.config.request_timeout_ms
-        unfinished, last_s = len(self._ends), real_monotonic_s()
+        unfinished, last_s = len(self.ends.offsets), real_monotonic_s()
         while unfinished:
-            batches, unfinished = self._consumer.poll_until(self._ends)
+            batches, unfinished = self._consumer.poll_until(self.ends)
             if batches:
                 yield from batches
                 last_s = real_monotonic_s()

@@ -41,6 +41,7 @@ def loss_document(result: ForcedPromotion) -> list[dict[str, Any]]:
             "complete_ms": one.complete_ms,
             "problem": one.problem or None,
             "may_lack_tombstones": one.may_lack_tombstones,
+            "may_lack_keys": one.may_lack_keys,
             "skipped_below": one.skipped_below,
             "offsets_complete_ms": one.offsets_ms,
             "left_out": one.left_out or None,
@@ -83,6 +84,9 @@ def _records(result: ForcedPromotion) -> Iterator[str]:
         "No leader here can tell the end": [one for one in partitions if one.end is None],
         "Keys that the source has deleted may still have values": [
             one for one in partitions if one.may_lack_tombstones
+        ],
+        "Compaction at the source may have been ahead of the copy, so keys may lack even their older values": [
+            one for one in partitions if one.may_lack_keys
         ],
         "The source had deleted records before they were copied": [one for one in partitions if one.skipped_below],
     }

@@ -39,6 +39,7 @@ from penstock.client.cli.records.formatters import (
 )
 from penstock.client.cli.records.lines import PropertyError
 from penstock.client.cli.settings import Format, Settings, command
+from penstock.client.consumer.end_offsets import EndOffsetTracker
 from penstock.client.consumer.options import ConsumerOptions
 from penstock.client.places import PLACES, Place
 from penstock.protocol.printable import command_line
@@ -102,8 +103,10 @@ async def _follow_group(
     write: Callable[[Sequence[Record]], None],
 ) -> None:
     records_left, has_joined = job.max_records, False
+    tracker = EndOffsetTracker.of(consumer)
+    await tracker.add(ends or {})
     join_deadline = asyncio.get_running_loop().time() + job.options["request_timeout_ms"] / 1000
-    while records_left != 0 and (ends is None or not _at_end(consumer, ends)):
+    while records_left != 0 and (ends is None or not await _at_end(consumer, tracker)):
         records = await consumer.poll(
             POLL_RECORDS if records_left is None else min(records_left, POLL_RECORDS), POLL_TIMEOUT_S
         )
@@ -115,6 +118,7 @@ async def _follow_group(
             raise RequestTimeoutError(Reason.NOT_SERVING, f"{text}; see `penstock cluster health`")
         if records_left is not None:
             records_left -= len(records)
+    tracker.warn()
 
 
 def _has_joined(consumer: Consumer) -> bool:
@@ -146,11 +150,12 @@ async def _ends(job: GroupConsumeJob) -> dict[TopicPartition, int]:
     return {TopicPartition(one.topic, one.partition): one.offset for one in offsets}
 
 
-def _at_end(consumer: Consumer, ends: Mapping[TopicPartition, int]) -> bool:
+async def _at_end(consumer: Consumer, ends: EndOffsetTracker) -> bool:
     """Return whether the member has partitions and has reached the end of all of them."""
     member, reading = consumer.group_member, set(consumer.assignment())
     assigned = () if member is None else member.assignment
-    return bool(assigned) and all(one in reading and consumer.position(one) >= ends.get(one, 0) for one in assigned)
+    reached = await ends.reached({one: consumer.position(one) for one in assigned if one in reading})
+    return 0 < len(assigned) == len(reached)
 
 
 # ---- `penstock consume` without a group: finds where to begin and where to stop, and reads what is in between.
@@ -183,11 +188,13 @@ async def read_topics(job: StandaloneConsumeJob, write: Callable[[Sequence[Recor
         starts = await _find(admin, job, job.start)
         if isinstance(job.start, int):
             _check_in_log(starts, await _find(admin, job, "earliest"), await _find(admin, job, "latest"))
-        stop_offsets = [await _find(admin, job, job.until)] if job.until is not None else []
-        stop_offsets += [await _find(admin, job, "latest")] if job.exit_at_end else []
-    # With both --until and --exit-at-end, each partition ends at the earlier one.
-    ends = {partition: min(stop[partition] for stop in stop_offsets) for partition in starts} if stop_offsets else None
+        limits = None if job.until is None or job.until == "latest" else await _find(admin, job, job.until)
+        stops = await _find(admin, job, "latest") if job.exit_at_end or job.until == "latest" else limits
     async with Consumer(job.servers, **job.options) as consumer:
+        ends = None
+        if stops is not None:
+            ends = EndOffsetTracker.of(consumer)
+            await ends.add({partition: stops[partition] for partition in starts}, limits)
         await consumer.assign(starts)
         await _follow_topics(job, consumer, ends, write)
 
@@ -195,27 +202,31 @@ async def read_topics(job: StandaloneConsumeJob, write: Callable[[Sequence[Recor
 async def _follow_topics(
     job: StandaloneConsumeJob,
     consumer: Consumer,
-    ends: Mapping[TopicPartition, int] | None,
+    ends: EndOffsetTracker | None,
     write: Callable[[Sequence[Record]], None],
 ) -> None:
     records_left = job.max_records
-    while records_left != 0 and (ends is None or not _is_at_end(consumer, ends)):
+    is_at_end = ends is not None and await _is_at_end(consumer, ends)
+    while records_left != 0 and not is_at_end:
         records = await consumer.poll(
             POLL_RECORDS if records_left is None else min(records_left, POLL_RECORDS), POLL_TIMEOUT_S
         )
         if ends is not None:
-            records = [one for one in records if one.offset < ends[TopicPartition(one.topic, one.partition)]]
+            is_at_end = await _is_at_end(consumer, ends)
+            records = [one for one in records if one.offset < ends.offsets[TopicPartition(one.topic, one.partition)]]
         if records:
             write(records)
         if records_left is not None:
             records_left -= len(records)
+    if ends is not None:
+        ends.warn()
 
 
-def _is_at_end(consumer: Consumer, ends: Mapping[TopicPartition, int]) -> bool:
+async def _is_at_end(consumer: Consumer, ends: EndOffsetTracker) -> bool:
     """Return whether all partitions were read to their ends. Finished ones are paused, so that the others go on."""
-    done = [partition for partition, end in ends.items() if consumer.position(partition) >= end]
+    done = await ends.reached({partition: consumer.position(partition) for partition in ends.offsets})
     consumer.pause(*done)
-    return len(done) == len(ends)
+    return len(done) == len(ends.offsets)
 
 
 async def _find(admin: Admin, job: StandaloneConsumeJob, position: Place) -> dict[TopicPartition, int]:

@@ -13,6 +13,7 @@ import sqlite3
 from collections.abc import Callable
 from contextlib import closing, suppress
 
+from penstock.client.consumer.compaction_progress import CompactionProgress
 from penstock.client.mirror.check.cursor import CheckedLog, LogCursor, UnreadableLogError, bounds_of
 from penstock.client.mirror.check.last_values import ABSENT, COPY, SOURCE, LastValueTable
 from penstock.client.mirror.check.records import (
@@ -164,9 +165,7 @@ class PartitionComparison:
         for _ in range(TAIL_ROUNDS):
             before = read_to.copy()
             for side, log in enumerate(self._logs):
-                (bounds,) = await bounds_of([log])
-                if isinstance(bounds, str):
-                    raise UnreadableLogError(bounds)
+                bounds = await _present_bounds(log)
                 cursor = LogCursor(log, read_to[side], bounds.stable_end)
                 while records := await cursor.take():
                     for record in records:
@@ -176,6 +175,9 @@ class PartitionComparison:
                 read_to[side] = max(read_to[side], bounds.stable_end)
             if read_to == before or not self._keys.has_differences():
                 return
+        for log, offset in zip(self._logs, read_to, strict=True):  # rule 110
+            if CompactionProgress(compacted_below=(await _present_bounds(log)).compacted_below).has_overtaken(offset):
+                raise UnreadableLogError(f"{log.name} is compacted faster than its keys can be compared: check again")
 
     async def _confirm_keys(self, side: int) -> None:
         """Report each key whose last value is newer on `side`, if that record is still there."""
@@ -196,6 +198,13 @@ class PartitionComparison:
         while records := await cursor.take():
             result.late_records += len(records)
         result.late_records += max(0, source.high_watermark - max(source.stable_end, copy.high_watermark))
+
+
+async def _present_bounds(log: CheckedLog) -> SourceBounds:
+    (bounds,) = await bounds_of([log])
+    if isinstance(bounds, str):
+        raise UnreadableLogError(bounds)
+    return bounds
 
 
 async def _fill_both(one: LogCursor, other: LogCursor) -> None:

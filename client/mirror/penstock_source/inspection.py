@@ -118,7 +118,7 @@ def _bounds_of(leader_epoch: int, results: Sequence[pb.OffsetResult]) -> SourceB
             return other_leadership(found.leader_epoch, leader_epoch)
         offsets.append(found.offset)
     start, stable_end, high_watermark = offsets
-    return SourceBounds(start, max(start, stable_end), high_watermark)
+    return SourceBounds(start, max(start, stable_end), high_watermark, results[-1].found.compacted_below)
 
 
 def _judged(position: SourcePosition, fault: SourceFault | None, bounds: SourceBounds | SourceFault) -> SourceRead:

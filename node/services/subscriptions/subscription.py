@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from penstock.client.consumer.end_offsets import EndOffsetTracker
 from penstock.client.consumer.group.reader import ConsumerGroupReader
 from penstock.client.consumer.runtime import ConsumerRuntime
 from penstock.client.errors import CommitFailedError
@@ -189,8 +190,8 @@ class SubscribeStreamHandler:
         self._options = options
         self._reading = reading
         self._client = client
-        self._ends: dict[TopicPartition, int] = {}
-        """For `until_end`: each partition's end offset at the time when this stream first looked it up."""
+        self._ends = EndOffsetTracker(reading)
+        """For `until_end`: each partition's end when this stream first looked it up, or where compaction got to."""
         self.acknowledgements: SubscriberAckHandler | None = None
         if reading.group is not None:
             self.acknowledgements = SubscriberAckHandler(
@@ -216,6 +217,7 @@ class SubscribeStreamHandler:
             records = await self._reading.polling.poll(max_records, poll_s)
             self._client.check()
             await self._send(records)
+        self._ends.warn()
 
     def look(self) -> None:
         """Check whether the stream may go on. If not, wake the waiting poll and make it raise the error."""
@@ -292,10 +294,12 @@ class SubscribeStreamHandler:
         if self.acknowledgements is not None and not (self.acknowledgements.are_complete and self._has_its_share()):
             return False
         partitions = self._reading.assignment()
-        new = [partition for partition in partitions if partition not in self._ends]
+        new = [partition for partition in partitions if partition not in self._ends.offsets]
         if new:
-            self._ends |= await self._reading.ends_of(new, "latest")
-        return all(self._reading.position(partition) >= self._ends[partition] for partition in partitions)
+            await self._ends.add(await self._reading.ends_of(new, "latest"))
+        positions = {partition: self._reading.position(partition) for partition in self._reading.assignment()}
+        # The group may change the assignment while the leaders are asked.
+        return tuple(await self._ends.reached(positions)) == partitions == self._reading.assignment()
 
     def _has_its_share(self) -> bool:
         """Whether the group has given this member its whole target assignment."""

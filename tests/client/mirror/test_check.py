@@ -260,3 +260,20 @@ async def test_progress_rises_to_the_total():
     assert told == sorted(told)
     assert (told[0], told[-1]) == ((0, 18), (18, 18))
     assert len(set(told)) > 4
+
+
+async def test_rule_110_a_key_that_stays_ahead_of_the_check_is_no_difference():
+    class BusyLog(MemoryLog):
+        def _read(self, position):
+            read = super()._read(position)
+            return read._replace(bounds=read.bounds._replace(compacted_below=self.end))
+
+    def write_and_compact():
+        source.append(b"k", b"v")
+        source.compact()
+
+    source = BusyLog([record(0)])
+    source.before_call = write_and_compact
+    result = await check(source, MemoryLog([record(0)]), is_compacted=True)
+    assert not result.differences
+    assert "compacted faster" in result.problem

@@ -11,10 +11,12 @@ import pytest
 
 from penstock.client import Consumer, NewRecord, PenstockError, Producer, TopicPartition
 from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.cli.mirror.loss_text import loss_statement
 from penstock.client.errors import is_retriable
 from penstock.client.mirror import runner as runners
 from penstock.client.mirror.check import check_partitions, pairs_of
 from penstock.client.mirror.copier import CopyOptions, RecordCopier
+from penstock.client.mirror.ends import OutputBarrier
 from penstock.client.mirror.errors import (
     MirrorError,
     MirrorReplacedError,
@@ -34,13 +36,14 @@ from penstock.client.mirror.waiting import background_tasks
 from penstock.protocol.empty_batch import EMPTY_PAYLOAD
 from penstock.v1 import mirror_service_pb2 as pb
 from penstock.v1.topic_service_pb2 import TopicConfig
+from tests.cluster.compacted import AT_REST, KEYS, CompactedTopic
 from tests.cluster.conftest import CALM
 from tests.waiting import poll_until
 
 
 @pytest.fixture(scope="module")
 def clusters(start_cluster):
-    limits = {"offsets_topic_partitions": 1, "transactions_topic_partitions": 1}
+    limits = {"offsets_topic_partitions": 1, "transactions_topic_partitions": 1, "compaction_interval_ms": 500}
     return [start_cluster(1, **limits, **CALM) for _ in range(2)]
 
 
@@ -827,3 +830,37 @@ async def test_retention_that_would_delete_unread_records_is_in_the_way(sites, c
             await sites.promote()
         await sites.target.alter_offsets(group, {TopicPartition(sites.name, 0): 5})
         assert any(note.endswith(f"about {missed + 1} of its records") for note in (await sites.promote()).notes)
+
+
+@pytest.mark.nightly
+async def test_rule_110_an_overtaken_copy_holds_offsets_back_and_is_named(sites, monkeypatch):
+    topic, fetch = CompactedTopic(sites.name, sites.admin, sites.producer), CompactedSource.fetch
+
+    async def fetch_up_to_end(*arguments):
+        return [
+            read._replace(batches=[one for one in read.batches if one.base_offset < len(KEYS)])
+            for read in await fetch(*arguments)
+        ]
+
+    async def has_copied_first_end():
+        return (await sites.status()).partitions[0].progress.end_offset >= len(KEYS)
+
+    await sites.admin.alter_topic(sites.name, AT_REST)
+    async with sites.mirror():
+        await sites.reaches(0)
+    await topic.fill()
+    async with sites.source() as source:
+        barrier = OutputBarrier(source, sites.target)
+        assert "has not reached offset 10" in await barrier.look()
+        await topic.overtake()
+        with monkeypatch.context() as patch:
+            patch.setattr(CompactedSource, "fetch", fetch_up_to_end)
+            async with sites.mirror():
+                await poll_until(has_copied_first_end)
+        assert len(await sites.records(sites.here)) < len(KEYS)
+        assert "compaction at the source is ahead" in await barrier.look()
+        assert "keys may lack" in " ".join(" ".join(loss_statement(await sites.force())).split())
+        async with sites.mirror():
+            await sites.reaches(13)
+        assert await barrier.look() == ""
+        assert not (await sites.force()).partitions[0].may_lack_keys
