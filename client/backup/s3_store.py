@@ -22,6 +22,7 @@ from penstock._extras import install_command
 from penstock.client.backup.backup_plan import StoredObjectInfo
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError
+from penstock.client.backup.s3_loop import run_request
 from penstock.protocol.printable import printable
 from penstock.protocol.text_files import FileError, read_pem
 
@@ -428,7 +429,7 @@ class S3ObjectStore:
         first_failure_s = None
         while True:
             try:
-                result = await request()
+                result = await run_request(request)
             except Exception as error:  # the library has no common class, and a panic of Rust is one more
                 failure = self._failure(error)
                 self._has_answered |= bool(failure.status or failure.code)

@@ -32,6 +32,7 @@ OF_THE_MACHINE = {
 """The modules with the real dependencies, what probes ports, and what looks after forks and exits."""
 BESIDE_THE_LOOP = (
     "backup/folder_store.py",
+    "backup/s3_loop.py",
     "backup/s3_store.py",
     "consumer/deduplication.py",
     "consumer/marks.py",
