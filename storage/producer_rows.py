@@ -77,13 +77,20 @@ def write_producer(rows: ChecksummedRows, data: int, producer_id: int, state: Pr
         rows.put("expiry", layout.expiry_key(state.timestamp_ms, data, producer_id), b"")
 
 
-def take_expired(rows: ChecksummedRows, before_ms: int, max_rows: int) -> list[Identity]:
-    """Remove and return the first rows of `expiry` that are before a time. Their producers may have written since."""
+def take_expired(rows: ChecksummedRows, after: bytes, before_ms: int, max_rows: int) -> list[bytes]:
+    """Remove and return the next keys of `expiry` that are before a time. Their producers may have written since."""
     limit = layout.expiry_key(before_ms, 0, -(2**63))
-    keys = list(islice(takewhile(lambda key: key < limit, rows.keys_from("expiry", b"")), max_rows))
+    later = (key for key in rows.keys_from("expiry", after) if key != after)
+    keys = list(islice(takewhile(lambda key: key < limit, later), max_rows))
     for key in keys:
         rows.delete("expiry", key)
-    return [layout.read_expiry_key(key)[1:] for key in keys]
+    return keys
+
+
+def list_again(rows: ChecksummedRows, data: int, producer_id: int) -> None:
+    """Put a stored producer back into `expiry`. `write_producer` relies on a time no later than that of its row."""
+    if (stored := read_producer(rows, data, producer_id)) is not None:
+        rows.put("expiry", layout.expiry_key(stored.timestamp_ms, data, producer_id), b"")
 
 
 class StateRowSource(Protocol):

@@ -49,6 +49,7 @@ class InMemoryStoreState:
         # By data id and producer id, the most recently changed last.
         self.producer_cache: OrderedDict[tuple[int, int], ProducerState | None] = OrderedDict()
         self.expiring_ms: int | None = None  # if set, sweeps still have producers to expire that are idle since then
+        self.expiring_after = b""  # the last key of `expiry` that they have checked
         self._logs: dict[PartitionKey, Log] = {}
         self._rows = self.snapshots.rows
         self.room = DiskSpaceGuard(environment, self.usage)

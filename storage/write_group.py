@@ -32,7 +32,7 @@ from penstock.storage.errors import (
 from penstock.storage.layout import GARBAGE_ALL, BatchRow, LogRow
 from penstock.storage.log import Log
 from penstock.storage.memtable import ROW_WEIGHT, Memtable
-from penstock.storage.producer_rows import Identity, ProducerStateTable, take_expired, write_producer
+from penstock.storage.producer_rows import Identity, ProducerStateTable, list_again, take_expired, write_producer
 from penstock.storage.refusals import after_failure, check_epoch, check_start_id, dropped
 from penstock.storage.snapshots import LogBatchReader, damage_of
 from penstock.storage.state_transaction import StateStoreTransaction
@@ -105,7 +105,7 @@ class WriteGroup:
         self._created: dict[PartitionKey, Log] = {}
         self._starts: list[bytes] | None = None  # the start ids, if this group changes them
         self._next_id = store.next_id
-        self._expiring_ms = store.expiring_ms
+        self._expiring_ms, self._expiring_after = store.expiring_ms, store.expiring_after
         self._has_expired = False
         self._staged = store.staged
 
@@ -213,7 +213,7 @@ class WriteGroup:
                     store.oldest_pending_ms = producer.timestamp_ms
         store.replace(rows)
         store.remember_producers(self._producers.changed)
-        store.expiring_ms = self._expiring_ms
+        store.expiring_ms, store.expiring_after = self._expiring_ms, self._expiring_after
 
     # ---- helpers
 
@@ -395,8 +395,11 @@ class WriteGroup:
 
     def _expire_producers(self, write: ExpireProducers) -> None:
         before_ms, rows = write.before_ms, self._state.rows
-        expired_entries = take_expired(rows, before_ms, EXPIRE_ROWS)
-        self._expiring_ms = before_ms if len(expired_entries) == EXPIRE_ROWS else None
+        keys = take_expired(
+            rows, self._expiring_after if before_ms == self._expiring_ms else b"", before_ms, EXPIRE_ROWS
+        )
+        self._expiring_ms, self._expiring_after = (before_ms, keys[-1]) if len(keys) == EXPIRE_ROWS else (None, b"")
+        expired_entries = [layout.read_expiry_key(key)[1:] for key in keys]
         self._has_expired |= bool(expired_entries)
         local_by_data = {row.data: local for local, row in self._logs.items()}
         staged = {seed.data for seed in self._staged.values()}
@@ -409,8 +412,8 @@ class WriteGroup:
             state = self._producers.get(data, producer_id) if row is not None and row.data == data else None
             if local is None or row is None or state is None or self._state.garbage.get(data) == GARBAGE_ALL:
                 continue
-            if state.timestamp_ms >= before_ms or producer_id in row.open:  # still active: list it again
-                rows.put("expiry", layout.expiry_key(max(state.timestamp_ms, before_ms), data, producer_id), b"")
+            if state.timestamp_ms >= before_ms or producer_id in row.open:  # it is still active
+                list_again(rows, data, producer_id)
                 continue
             memtable = self._store.memtables.get(data)
             if (data, producer_id) in self._producers.changed or (memtable and producer_id in memtable.producers):

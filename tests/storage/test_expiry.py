@@ -8,6 +8,7 @@ from penstock.protocol.batch import ProducerStamp, request_stamp
 from penstock.storage import Committer, ExpireProducers, Log, Store, write_group
 from tests.storage.integrity import check_integrity, row_counts
 from tests.storage.support import append, batch, done, new_log, new_store, options, settle
+from tests.storage.test_transactions import ended
 
 ROWS = 8
 
@@ -68,4 +69,38 @@ def test_forgetting_goes_in_short_commits_and_on_after_a_restart_but_spares_an_o
         assert (row_counts(store)["producers"], row_counts(store)["expiry"]) == (1, 1)
     assert log.producer(7) is not None
     check_integrity(store)
+    store.close()
+
+
+@pytest.mark.parametrize("is_open", [False, True], ids=["has written", "in a transaction"])
+def test_a_spared_producer_is_due_by_its_last_write_also_if_the_clock_went_back(tmp_path: Path, is_open: bool) -> None:
+    store = new_store(tmp_path, durability="os")
+    log = new_log(store)
+    append(store, log, batch(0, stamp=ProducerStamp(7, 0, 0), append_time_ms=1, transactional=is_open))
+    publish(store, log, 1, 1)
+    settle(store)
+    append(
+        store, log, batch(2, stamp=ProducerStamp(7, 0, 1), append_time_ms=2 if is_open else 99, transactional=is_open)
+    )
+    done(store, ExpireProducers(30))
+    assert log.producer(7) is not None
+    last = ended(3, 7, committed=True) if is_open else batch(3, stamp=ProducerStamp(7, 0, 2))
+    append(store, log, last._replace(append_time_ms=3))
+    settle(store)
+    done(store, ExpireProducers(24))
+    assert log.producer(7) is None
+    store.close()
+
+
+def test_many_open_transactions_hold_up_no_forgetting(tmp_path: Path) -> None:
+    store = new_store(tmp_path, durability="os")
+    log = new_log(store)
+    for at in range(3 * ROWS):
+        append(store, log, batch(at, stamp=ProducerStamp(at, 0, 0), append_time_ms=0, transactional=True))
+    publish(store, log, ROWS, 1)
+    settle(store)
+    done(store, ExpireProducers(10))
+    for _ in range(4):
+        Committer(store).sweep()
+    assert (known(log), row_counts(store)["producers"], store.expiring_ms) == (0, 3 * ROWS, None)
     store.close()
