@@ -41,15 +41,23 @@ def prepare(home: Path, host: str, node_ids: Iterable[int]) -> None:
     from penstock.client.certificates.pem import replace_file  # noqa: PLC0415  the same
 
     now, path = datetime.now(UTC).replace(microsecond=0), (home / FOLDER).absolute()
-    if any(path.glob("*.pem")) and not _is_own(path):
-        raise CertificateError(f"{path} has other certificates; move them away, or choose another folder")
+    if any(file.suffix != ".part" for file in _with_own_names(path)) and not _is_own(path):
+        raise CertificateError(f"{path} has other certificates or settings; move them away, or choose another folder")
+    with suppress(OSError):  # the next line reports it
+        path.mkdir(parents=True, exist_ok=True)
+    replace_file(path / KAFKA_SETTINGS, _kafka_settings(path).encode(), 0o600)  # it comes first: see _is_own
     folder = CertificateFolder(path, now, CertificateLifetimes(LIFETIME, AUTHORITY_LIFETIME))
     folder.add([NodeHostnames(node_id, (host,)) for node_id in node_ids], [ADMINISTRATOR])
     key_and_certificate = (path / f"{ADMINISTRATOR}-key.pem").read_bytes() + (
         path / f"{ADMINISTRATOR}.pem"
     ).read_bytes()
     replace_file(path / "kafka.pem", key_and_certificate, 0o600)
-    replace_file(path / KAFKA_SETTINGS, _kafka_settings(path).encode(), 0o600)
+
+
+def _with_own_names(folder: Path) -> list[Path]:
+    """Return the files that have a name which `prepare` uses. The settings are last, as they vouch for the others."""
+    files = (path for path in folder.glob("*") if _OWN_FILE.fullmatch(path.name))
+    return sorted(files, key=lambda path: path.name == KAFKA_SETTINGS)
 
 
 def _is_own(folder: Path) -> bool:
@@ -63,9 +71,8 @@ def remove_certificates(home: Path) -> None:
     folder = home / FOLDER
     if not _is_own(folder):
         return
-    for path in list(folder.iterdir()):
-        if _OWN_FILE.fullmatch(path.name):
-            path.unlink()
+    for path in _with_own_names(folder):
+        path.unlink()
     with suppress(OSError):
         folder.rmdir()
 

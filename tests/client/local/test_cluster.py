@@ -104,6 +104,31 @@ def test_certificates_that_were_there_before_the_cluster_are_not_deleted(make: M
     assert files_in(tmp_path) >= foreign
 
 
+@pytest.mark.parametrize("name", ["ca.pem", "node-1.pem", "kafka.pem", security.KAFKA_SETTINGS])
+def test_certificates_of_an_interrupted_start_are_the_clusters_own(tmp_path: Path, name: str) -> None:
+    obstacle = tmp_path / security.FOLDER / f"{name}.part"
+    obstacle.mkdir(parents=True)
+    with pytest.raises(CertificateError, match="cannot write"):
+        security.prepare(tmp_path, "127.0.0.1", [1])
+    obstacle.rmdir()
+    security.prepare(tmp_path, "127.0.0.1", [1])
+    security.remove_certificates(tmp_path)
+    assert not files_in(tmp_path)
+
+
+def test_other_settings_for_kafka_are_not_replaced(tmp_path: Path) -> None:
+    put_files(tmp_path, "certificates/kafka.properties")
+    with pytest.raises(CertificateError, match="has other certificates or settings"):
+        security.prepare(tmp_path, "127.0.0.1", [1])
+
+
+def test_certificates_with_other_names_are_not_in_the_way(tmp_path: Path) -> None:
+    foreign = put_files(tmp_path, "certificates/shop.pem")
+    security.prepare(tmp_path, "127.0.0.1", [1])
+    security.remove_certificates(tmp_path)
+    assert files_in(tmp_path) == foreign
+
+
 def test_a_new_cluster_does_not_format_over_other_data(make: Make, tmp_path: Path) -> None:
     foreign = put_files(tmp_path, "node-2/data/store/data.mdb")
     with pytest.raises(DevClusterError, match="node-2/data is not empty"):
