@@ -315,6 +315,7 @@ class JobProcessingLoop:
             raise  # the task is being destroyed with its event loop
         except BaseException as raised:  # noqa: BLE001 - the application's code; see decide
             error = raised
+            self._reader.take_by_hand()  # the policy does not apply to a job that the handler has settled
         del self._running[lease]
         try:
             if error is not None and self._would_be_dead_letter(handling):

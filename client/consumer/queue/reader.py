@@ -148,7 +148,7 @@ class QueueReader:
 
     async def finish(self) -> None:
         """First half of closing: put back all jobs, and send the settlements."""
-        self._take_by_hand()
+        self.take_by_hand()
         self._is_closed = True
         self._notify()
         since_ms = self._coordinator.failing_since_ms
@@ -286,9 +286,9 @@ class QueueReader:
             raise invalid("a job that goes back untouched has no reason")
         reason = reason and shortened(reason, limits.MAX_REASON_BYTES)
         self._by_hand.append((self._leases_of(jobs), action, int(delay_ms), reason))
-        call_on(self._session.loop, self._take_by_hand)
+        call_on(self._session.loop, self.take_by_hand)
 
-    def _take_by_hand(self) -> None:
+    def take_by_hand(self) -> None:
         """Make the settlements that wait. A task may go on after a thread's call before the event loop has turned."""
         while self._by_hand:
             leases, action, delay_ms, reason = self._by_hand.popleft()
@@ -299,7 +299,7 @@ class QueueReader:
     def settle(self, lease: Lease, action: Action, now_ms: int, delay_ms: int = 0, reason: str = "") -> None:
         """Settle a job in the background, unless it is settled. If its lease is lost, the next commit raises that."""
         if self._by_hand:
-            self._take_by_hand()
+            self.take_by_hand()
         self._settle_one(lease, action, now_ms, delay_ms, reason)
 
     def _settle_one(self, lease: Lease, action: Action, now_ms: int, delay_ms: int, reason: str) -> None:
@@ -312,6 +312,7 @@ class QueueReader:
 
     async def extend(self, jobs: Iterable[JobOrMany]) -> None:
         """See Consumer.extend."""
+        self.take_by_hand()
         leases = self._leases_of(jobs)
         if settled := next((lease for lease in leases if lease.is_settled), None):
             raise invalid(f"{settled} is settled, and has no lease to extend")
@@ -322,7 +323,7 @@ class QueueReader:
 
     async def commit(self) -> None:
         """See Consumer.commit."""
-        self._take_by_hand()
+        self.take_by_hand()
         await self._flush(self._timeout_ms)
         lost, self._lost = self._lost, None
         if lost is not None:

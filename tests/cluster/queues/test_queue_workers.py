@@ -421,6 +421,23 @@ async def test_each_kind_of_handler_may_settle_and_stop(calm_cluster, face, kind
         assert (counts.done, counts.delayed) == (0, 3)
 
 
+async def test_the_policy_leaves_out_a_job_that_a_quick_thread_has_settled(calm_cluster):
+    async with raw_queue(calm_cluster, letters=False) as queue:
+        await queue.send(*numbers(1))
+        consumer, skipped = worker(queue, Consumer), []
+
+        async def handler(job):
+            thread = threading.Thread(target=consumer.again, args=(job,), kwargs={"delay_ms": 3_600_000})
+            thread.start()
+            thread.join()
+            consumer.stop()
+            raise ValueError
+
+        async with consumer, asyncio.timeout(PATIENCE_S):
+            counts = await consumer.process(handler, on_failure=Skip(skipped.append))
+        assert (counts.failed, counts.skipped, skipped) == (1, 0, [])
+
+
 async def test_last_deliveries_after_another_workers_end_run_one_at_a_time(calm_cluster):
     async with raw_queue(calm_cluster, letters=False) as queue:
         await queue.call("AlterQueue", settings={"max_deliveries": 2})
