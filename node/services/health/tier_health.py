@@ -97,12 +97,12 @@ class TierHealthMonitor:
 
 
 def _unreadable(tier: PartitionTier, now_ms: int) -> tuple[int, str] | None:
-    """Return an offset that cannot be read from a tier, and the cause."""
+    """Return an offset that cannot be read from a tier, and the cause. A failed read does not hide a loss."""
+    missing, finding = tier.pointer.missing_end_offset - 1, "the last backup has found its object missing"
     if tier.failure is not None and now_ms - tier.failure.since_ms >= UNREADABLE_MS:
-        return tier.failure.offset, tier.failure.text
-    if tier.lacks_segments:
-        return tier.pointer.missing_end_offset - 1, "the last backup has found its object missing"
-    return None
+        also = f"; for offset {missing}, {finding}" if tier.lacks_segments else ""
+        return tier.failure.offset, tier.failure.text + also
+    return (missing, finding) if tier.lacks_segments else None
 
 
 def _unsaved_bytes(partition: Partition, tier: PartitionTier) -> int:
