@@ -158,7 +158,11 @@ async def test_running_clients_notice_that_their_cluster_went_back_in_time(
         shutil.move(tmp_path / "snapshot", cluster.data_dir(1))
         cluster.start()
         assert [topic.name for topic in await admin.list_topics()] == ["t"]
-        await until(lambda: caplog.text.count("has lost later records") >= 7)
+        # Each of the seven clients logs one error. The member repeats its words in a warning.
+        await until(
+            lambda: [line for line in caplog.records if line.levelname == "ERROR"],
+            lambda errors: sum("has lost later records" in line.getMessage() for line in errors) >= 7,
+        )
         await producer.send_and_wait("t", b"new")
         await asyncio.to_thread(threaded.send_and_wait, "t", b"new")
         async with asyncio.timeout(WAIT_MS / 1000):
