@@ -138,9 +138,30 @@ class LossWorld(DamageWorld):
             and differs(batch)
         )
 
+        uncommitted, epoch = self._lost_uncommitted(key), self.checks.partition(key).leader_epoch
         given_up = self._run_client(LossHandler(self.workload._site("handler"), name, key.partition)).given_up
-        if given_up != lost:
+        if given_up - uncommitted != lost:
             raise Violation(f"OnlyTheLostIsGivenUp: {key}: {sorted(given_up)}, lost were {sorted(lost)}")
+        if self.checks.partition(key).leader_epoch != epoch:  # the new leader may have yet to copy the gap (rule 77)
+            self._await(lambda: self._still_damaged(key, lost), "not repaired after giving up")
+
+    def _lost_uncommitted(self, key):
+        """Return the offsets of records that are not committed, and have no good copy.
+
+        A replica that has them may be elected. It cannot know that they are not committed, and gives them up too.
+        """
+        copies = self.faults.copies(key, self.checks.partition(key).replicas).values()
+        return {
+            offset
+            for copy in copies
+            for offset in copy.damaged
+            if offset >= self.checks.truth(key).end
+            and all(offset in one.damaged for one in copies if one.epoch_at(offset) == copy.epoch_at(offset))
+        }
+
+    def _still_damaged(self, key, offsets):
+        copies = self.faults.copies(key, self.checks.partition(key).isr)
+        return next((f"node {node}" for node, copy in copies.items() if offsets & copy.damaged), None)
 
     def _check_the_rest(self):
         """With the records that were given up, the logs must have all that any world's have."""
