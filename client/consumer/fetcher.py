@@ -132,11 +132,13 @@ class ConsumerFetcher:
             self._drop(cursor)
             self.aside[partition] = cursor
 
-    def go_on(self, partition: TopicPartition, position: int) -> None:
-        """Continue to read a partition that was put aside, from this position."""
+    def go_on(self, partition: TopicPartition, position: int, last_epoch: int | None = None) -> None:
+        """Continue to read a partition that was put aside, from this position, after a record of `last_epoch`."""
         kept_cursor = self.aside.pop(partition, None)
         if kept_cursor is not None:
             cursor = self.cursors[partition] = kept_cursor.again(position)
+            if last_epoch is not None:
+                cursor.expect_after(last_epoch)
             self._assign(cursor)
             if kept_cursor.error is not None:
                 self._stop(cursor, kept_cursor.error)  # put_aside took it out of `errors`

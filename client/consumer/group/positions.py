@@ -5,13 +5,27 @@ Records count as done when the application asks for more records, so the point u
 
 Invariants, for each partition: automatic commits cover only records that are done. `asked` is never beyond what was
 handed out (`position`). A seek moves both. Automatic commits go back only after the application has gone back by a
-seek. Nothing is kept of a partition that was lost.
+seek. Nothing is kept of a partition that was lost. After an unclean election, an offset may name another record than
+before, so points are compared with their epochs.
 """
 
 from collections.abc import Iterable
 from dataclasses import dataclass
 
 from penstock.client.records import CommitPoint, TopicPartition
+
+
+def _is_same(point: CommitPoint, other: CommitPoint | None) -> bool:
+    """Return whether two points follow the same record. An unknown epoch matches any."""
+    if other is None or point.offset != other.offset:
+        return False
+    return point.leader_epoch == other.leader_epoch or None in (point.leader_epoch, other.leader_epoch)
+
+
+def _is_ahead(point: CommitPoint, other: CommitPoint) -> bool:
+    """Return whether a point has a higher offset than another one, or follows a record of a later leader."""
+    epoch, other_epoch = point.leader_epoch, other.leader_epoch
+    return point.offset > other.offset or (epoch is not None and other_epoch is not None and epoch > other_epoch)
 
 
 @dataclass(slots=True)
@@ -22,8 +36,8 @@ class _PartitionPositions:
     """The point after the last record that was handed out."""
     asked: CommitPoint
     """The point after the last record that is done: `position` when the application last asked for records."""
-    settled: int | None
-    """The last committed offset that was acknowledged, or the first position if that needs no commit."""
+    settled: CommitPoint | None
+    """The last committed point that was acknowledged, or the first position if that needs no commit."""
     began: CommitPoint
     """The first position."""
     sought: bool = False
@@ -33,29 +47,29 @@ class _PartitionPositions:
     ahead: bool = False
     """The blocking consumer has passed records to the application's thread, and any of them may have been read."""
     restart: int | None = None
-    """The target of a seek that the application made while it had no uncommitted records. An aborted transaction goes
-    back there."""
+    """The target of a seek that the application made while it had no uncommitted records, or the offset at which the
+    log has diverged. An aborted transaction goes back there."""
     withheld: bool = False
     """Only process() commits this partition, since it knows which records are done: `position` and `asked` do not
     count for commits."""
 
     @property
-    def stable(self) -> int:
-        """The last committed offset, or else the first position. This is not Kafka's last stable offset."""
-        return self.began.offset if self.settled is None else self.settled
+    def stable(self) -> CommitPoint:
+        """The last committed point, or else the first position. This is not Kafka's last stable offset."""
+        return self.began if self.settled is None else self.settled
 
     @property
-    def back(self) -> int:
+    def back(self) -> CommitPoint:
         """Where an aborted transaction goes back to."""
-        return self.stable if self.restart is None else self.restart
+        return self.stable if self.restart is None else CommitPoint(self.restart)
 
     def is_due(self) -> bool:
         """Return whether `asked` must be committed: it is ahead of the last commit, or the application went back."""
         if self.asked is self.overruled or self.withheld:
             return False
-        if self.settled is None or self.asked.offset > self.settled:
+        if self.settled is None or _is_ahead(self.asked, self.settled):
             return True
-        return self.sought and self.asked.offset != self.settled
+        return self.sought and not _is_same(self.asked, self.settled)
 
 
 class ConsumerPositions:
@@ -66,10 +80,12 @@ class ConsumerPositions:
         self._in_hand: dict[TopicPartition, None] = {}
         """The partitions of which the application has records that are not done yet."""
 
-    def add_partition(self, partition: TopicPartition, position: int, *, is_settled: bool = True) -> None:
+    def add_partition(
+        self, partition: TopicPartition, position: int, *, is_settled: bool = True, epoch: int | None = None
+    ) -> None:
         """Begin at `position`. Without `is_settled`, this offset must be committed even if nothing is handed out."""
-        point = CommitPoint(position)
-        self._states[partition] = _PartitionPositions(point, point, position if is_settled else None, point)
+        point = CommitPoint(position, epoch)
+        self._states[partition] = _PartitionPositions(point, point, point if is_settled else None, point)
         self._in_hand.pop(partition, None)
 
     def remove(self, partition: TopicPartition) -> None:
@@ -84,8 +100,9 @@ class ConsumerPositions:
     def hand_out(self, partition: TopicPartition, position: int, epoch: int | None) -> None:
         """Note that the records before `position` were handed out. `epoch` is the leader epoch of the last one."""
         state = self._states.get(partition)
-        if state is not None and position != state.position.offset:
-            state.position = CommitPoint(position, epoch)
+        point = CommitPoint(position, epoch)
+        if state is not None and (position != state.position.offset or _is_ahead(point, state.position)):
+            state.position = point
             self._in_hand[partition] = None
 
     def send_ahead(self, partitions: Iterable[TopicPartition]) -> None:
@@ -118,11 +135,18 @@ class ConsumerPositions:
         """Note that the application reads from `position` on."""
         state = self._states.get(partition)
         if state is not None:
-            if state.position.offset == state.back:  # no records are uncommitted
+            if _is_same(state.position, state.back):  # no records are uncommitted
                 state.restart = position
             state.position = state.asked = CommitPoint(position)
             state.sought = True
             self._in_hand.pop(partition, None)
+
+    def diverge(self, partition: TopicPartition, position: int) -> None:
+        """Note that the log has other records from `position` on, and that reading goes on there."""
+        self.seek(partition, position)
+        state = self._states.get(partition)
+        if state is not None and position < state.back.offset:
+            state.restart = position
 
     def withhold(self, partition: TopicPartition) -> None:
         """From now on only process() commits offsets of this partition."""
@@ -149,8 +173,13 @@ class ConsumerPositions:
         if state is None:
             return None
         if state.withheld:
-            return state.stable
+            return state.stable.offset
         return state.position.offset
+
+    def epoch(self, partition: TopicPartition) -> int | None:
+        """Return the leader epoch of the record before `position`, if it is known."""
+        state = self._states.get(partition)
+        return None if state is None else (state.stable if state.withheld else state.position).leader_epoch
 
     def asked_past(self, partitions: Iterable[TopicPartition] | None = None) -> dict[TopicPartition, CommitPoint]:
         """Return the offsets for an automatic commit."""
@@ -164,18 +193,18 @@ class ConsumerPositions:
     def handed_out(self, partitions: Iterable[TopicPartition] | None = None) -> dict[TopicPartition, CommitPoint]:
         """Return the offsets for a commit in which the application names none: all records that were handed out."""
         chosen = [(p, state) for p, state in self._states_of(partitions) if not state.withheld]
-        return {p: state.position for p, state in chosen if state.position.offset != state.settled}
+        return {p: state.position for p, state in chosen if not _is_same(state.position, state.settled)}
 
     def overrule(self, partitions: Iterable[TopicPartition]) -> None:
         """Note that the application commits these partitions itself. Automatic commits wait until its next poll."""
         for _, state in self._states_of(partitions):
             state.overruled = state.asked
 
-    def committed(self, partition: TopicPartition, offset: int) -> None:
-        """Note that this offset is committed."""
+    def committed(self, partition: TopicPartition, offset: int, epoch: int | None = None) -> None:
+        """Note that this offset is committed, with this leader epoch."""
         state = self._states.get(partition)
         if state is not None:
-            state.settled = offset
+            state.settled = CommitPoint(offset, epoch)
             state.restart = None
             # A commit above the position was sent before the seek, so the seek still has to be committed.
             state.sought = state.sought and offset > state.position.offset
@@ -183,7 +212,7 @@ class ConsumerPositions:
     def is_uncommitted(self, partition: TopicPartition) -> bool:
         """Return whether records of this partition were handed out and are not committed."""
         state = self._states.get(partition)
-        return state is not None and not state.withheld and state.position.offset != state.back
+        return state is not None and not state.withheld and not _is_same(state.position, state.back)
 
     def go_back(self) -> dict[TopicPartition, int]:
         """Go back to the committed offsets, or where the application has sought to.
@@ -191,11 +220,11 @@ class ConsumerPositions:
         Return the new positions that differ from the present ones.
         """
         rewind_offsets = {
-            partition: state.back for partition, state in self._states.items() if self.is_uncommitted(partition)
+            partition: state.back.offset for partition, state in self._states.items() if self.is_uncommitted(partition)
         }
-        for partition, offset in rewind_offsets.items():
+        for partition in rewind_offsets:
             state = self._states[partition]
-            state.position = state.asked = CommitPoint(offset)
+            state.position = state.asked = state.back._replace()  # `is_untouched` compares by identity
             state.overruled = None
             self._in_hand.pop(partition, None)
         return rewind_offsets

@@ -95,7 +95,7 @@ class ConsumerGroupReader:
         shared = RebalanceHandlerDependencies(self._core, fetcher, self._commits, self._start_positions)
         self.positions = shared.positions
         # After a log was truncated, the lower offset must be committed, or the next owner would skip new records.
-        fetcher.on_cut = self.positions.seek
+        fetcher.on_cut = self.positions.diverge
         self.rebalances = RebalanceHandler(shared, session, self, auto_commit=group.auto_commit)
         self.rebalances.listener = group.listener
         self.staged_offsets = GroupTransactionOffsets(
@@ -318,7 +318,7 @@ class ConsumerGroupReader:
     def committed(self, offsets: Offsets) -> None:
         """See OffsetCommitterOwner."""
         for partition, point in offsets.items():
-            self.positions.committed(partition, point.offset)
+            self.positions.committed(partition, point.offset, point.leader_epoch)
 
     # -- inside
 

@@ -286,7 +286,8 @@ class RebalanceHandler:
         for hold in holds:
             position = self._dependencies.positions.position(hold.partition)
             if position is not None:
-                self._dependencies.fetcher.go_on(hold.partition, position)
+                epoch = self._dependencies.positions.epoch(hold.partition)
+                self._dependencies.fetcher.go_on(hold.partition, position, epoch)
 
     def _lose(self, change: AssignmentChange) -> None:
         self.version += 1
@@ -384,7 +385,10 @@ class RebalanceHandler:
             )
             self._begun.add(hold)
             dependencies.positions.add_partition(
-                hold.partition, start_position.offset, is_settled=start_position.is_settled
+                hold.partition,
+                start_position.offset,
+                is_settled=start_position.is_settled,
+                epoch=start_position.last_epoch,
             )
             if start_position.error is not None:
                 dependencies.fetcher.stop(cursor, start_position.error)

@@ -103,7 +103,7 @@ class GroupTransactionOffsets:
         """
         for partition, staged in self._staged.items():
             if self._positions.tenure(partition) is staged.tenure:
-                self._positions.committed(partition, staged.point.offset)
+                self._positions.committed(partition, staged.point.offset, staged.point.leader_epoch)
             self._rebalances.given_up.pop(partition, None)
         self._staged.clear()
 
@@ -114,7 +114,7 @@ class GroupTransactionOffsets:
         for partition, offset in self._positions.go_back().items():
             if partition in self._fetcher.cursors:  # else it is being given up
                 self._fetcher.put_aside(partition)
-                self._fetcher.go_on(partition, offset)
+                self._fetcher.go_on(partition, offset, self._positions.epoch(partition))
         self._rebalances.version += 1  # the blocking consumer drops what it has read ahead
 
     def _covers(self, partition: TopicPartition, position: int) -> bool:

@@ -188,3 +188,27 @@ def test_after_an_abort_reading_goes_on_at_the_committed_offsets() -> None:
     assert positions.go_back() == {P0: 12, P1: 20}
     assert positions.handed_out([P0]) == positions.go_back() == {}
     assert not positions.is_in_hand(P1)
+
+
+def test_records_of_a_later_leader_are_committed_although_they_end_at_the_committed_offset() -> None:
+    positions = ConsumerPositions()
+    positions.add_partition(P0, 10, epoch=1)
+    positions.diverge(P0, 2)
+    positions.hand_out(P0, 10, 2)
+    positions.ask()
+    assert positions.handed_out() == positions.asked_past() == {P0: CommitPoint(10, 2)}
+    positions.committed(P0, 10, 1)  # this one was sent before the log diverged
+    assert positions.handed_out() == positions.asked_past() == {P0: CommitPoint(10, 2)}
+    positions.committed(P0, 10, 2)
+    assert positions.handed_out() == positions.asked_past() == {}
+
+
+def test_an_abort_goes_back_with_the_committed_epoch_or_to_where_the_log_has_diverged() -> None:
+    positions = ConsumerPositions()
+    for one in (P0, P1):
+        positions.add_partition(one, 10, epoch=1)
+        positions.hand_out(one, 12, 1)
+    positions.diverge(P1, 2)
+    positions.hand_out(P1, 10, 2)
+    assert positions.go_back() == {P0: 10, P1: 2}
+    assert (positions.epoch(P0), positions.epoch(P1)) == (1, None)
