@@ -258,6 +258,7 @@ class Admin:
         parsed = named(position, session.clock.wall_ms()) if isinstance(position, str) else position
         if isinstance(parsed, int):
             raise InvalidRequestError(Reason.INVALID_ARGUMENT, f"{position!r} is an offset already")
+        await self._caller.refresh_topics([topic])
         topic_metadata = await session.metadata.topic(topic, self._caller.timeout_ms)
         chosen = range(len(topic_metadata.partitions)) if partitions is None else sorted(set(partitions))
         wanted: dict[TopicPartition, FoundPlace] = {TopicPartition(topic, index): parsed for index in chosen}
@@ -265,7 +266,12 @@ class Admin:
         return [offsets[partition] for partition in wanted]
 
     async def trim_topic(
-        self, topic: str, before: TrimPoint | Mapping[int, TrimPoint], *, partitions: Iterable[int] | None = None
+        self,
+        topic: str,
+        before: TrimPoint | Mapping[int, TrimPoint],
+        *,
+        partitions: Iterable[int] | None = None,
+        topic_id: bytes | None = None,
     ) -> list[TrimmedPartition]:
         """Permanently delete the oldest records of all or some partitions of a topic. Return a result for each.
 
@@ -273,11 +279,15 @@ class Admin:
         time or later is kept. Or it is "everything": all records that were committed when the call began. Or it is the
         text of any other position, like "-7d" or "2026-01-31". A mapping has one of these for each partition. The call
         can be repeated without harm, also after an OutcomeUnknownError in a result. The results contain the errors of
-        single partitions. An error that is raised came before any deletion.
+        single partitions. An error that is raised came before any deletion. With `topic_id`, a topic that has another
+        id by now raises UnknownTopicError.
         """
         session = self._caller.open_session()
         with session.connections.cluster.unchanged():  # raises if the cluster was replaced during this read
+            await self._caller.refresh_topics([topic])
             topic_metadata = await session.metadata.topic(topic, self._caller.timeout_ms)
+        if topic_id not in {None, topic_metadata.topic_id}:
+            raise session.metadata.missing(topic, "was deleted meanwhile")
         wanted = points_of(topic, len(topic_metadata.partitions), before, partitions)
         return list((await trim(session, wanted, self._caller.timeout_ms)).values())
 

@@ -112,6 +112,15 @@ class AdminCaller:
                 raise UnknownTopicError(Reason.UNKNOWN_TOPIC, f"topic {name!r} does not exist", {"topic": name})
         return ids_by_name
 
+    async def refresh_topics(self, topics: Iterable[str]) -> None:
+        """Bring the session's cache up to date for these topics, with all changes that this client has made.
+
+        An Admin watches no metadata. So each call that takes partitions or topic ids from the cache begins with this.
+        """
+        if names := tuple(topics):
+            with contextlib.suppress(ClusterGoneError):  # the client has started afresh, with an empty cache
+                await self.open_session().metadata.refresh_topics(names, self.version, self.timeout_ms)
+
     async def _call(
         self, rpc: Callable[[BrokerConnection], Any], request: object, returns: type[T], policy: CallRetryPolicy
     ) -> T:

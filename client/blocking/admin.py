@@ -171,7 +171,12 @@ class Admin(BlockingClient):
         return self._run(self._inner.list_offsets(topic, position, partitions=partitions, isolation=isolation))
 
     def trim_topic(
-        self, topic: str, before: TrimPoint | Mapping[int, TrimPoint], *, partitions: Iterable[int] | None = None
+        self,
+        topic: str,
+        before: TrimPoint | Mapping[int, TrimPoint],
+        *,
+        partitions: Iterable[int] | None = None,
+        topic_id: bytes | None = None,
     ) -> list[TrimmedPartition]:
         """Permanently delete the oldest records of all or some partitions of a topic. Return a result for each.
 
@@ -179,9 +184,10 @@ class Admin(BlockingClient):
         time or later is kept. Or it is "everything": all records that were committed when the call began. Or it is the
         text of any other position, like "-7d" or "2026-01-31". A mapping has one of these for each partition. The call
         can be repeated without harm, also after an OutcomeUnknownError in a result. The results contain the errors of
-        single partitions. An error that is raised came before any deletion.
+        single partitions. An error that is raised came before any deletion. With `topic_id`, a topic that has another
+        id by now raises UnknownTopicError.
         """
-        return self._run(self._inner.trim_topic(topic, before, partitions=partitions))
+        return self._run(self._inner.trim_topic(topic, before, partitions=partitions, topic_id=topic_id))
 
     def describe_cluster(self) -> ClusterDescription:
         """Return the brokers and topics at one metadata version."""

@@ -198,14 +198,27 @@ class MetadataUpdater:
 
     async def refresh(self, timeout_ms: int, *, at_controller: bool = False) -> None:
         """Fetch the metadata of the topics in use. With `at_controller`, the controller is asked first."""
-        names = tuple(self._wanted)
-        request = pb.GetMetadataRequest(
-            topics=pb.TopicSelection(names=names), min_metadata_version=self.catalog.version
-        )
+        await self._fetch(tuple(self._wanted), self.catalog.version, timeout_ms, at_controller=at_controller)
+
+    async def refresh_topics(self, names: Sequence[str], min_version: int, timeout_ms: int) -> None:
+        """Fetch the metadata of only these topics, at this version or a later one."""
+        deadline = self._clock.monotonic_ms() + timeout_ms
+        while True:
+            left_ms = deadline - self._clock.monotonic_ms()
+            version = await self._fetch(names, max(min_version, self.catalog.version), left_ms)
+            if version >= self.catalog.version:  # otherwise a newer answer came first, perhaps for other topics
+                return
+
+    async def _fetch(
+        self, names: Sequence[str], min_version: int, timeout_ms: int, *, at_controller: bool = False
+    ) -> int:
+        """Fetch and store the metadata of these topics. Return its version."""
+        request = pb.GetMetadataRequest(topics=pb.TopicSelection(names=names), min_metadata_version=min_version)
         policy = CallRetryPolicy(timeout_ms, attempt_timeout_ms=REFRESH_TIMEOUT_MS)
         caller = self._controller_caller if at_controller else self._caller
         answer = await caller.call(_get_metadata, request, pb.GetMetadataResponse, policy)
         await self._learn(answer.metadata, names)
+        return answer.metadata.metadata_version
 
     async def _learn(self, metadata: pb.ClusterMetadata, names: Sequence[str]) -> None:
         if metadata.denied_topics and not self._user:

@@ -87,7 +87,7 @@ async def _check_untouched(settings: Settings, admin: Admin, endpoints: TopicCop
         return
     name = endpoints.target.name
     starts, ends = await admin.list_offsets(name, "earliest"), await admin.list_offsets(name, "latest")
-    if any(start.offset < end.offset for start, end in zip(starts, ends, strict=True)):
+    if any(start.offset < end.offset for start, end in zip(starts, ends, strict=False)):  # it may have grown
         confirm(
             settings, f"{name} has records that no known copy of {endpoints.source.name} wrote. Add the copy to them?"
         )
