@@ -84,10 +84,12 @@ async def delete_each(
     *,
     ignored: tuple[type[PenstockError], ...],
     label: Callable[[str], str],
+    more: Mapping[str, Any] | None = None,
 ) -> tuple[list[str], dict[str, PenstockError]]:
     """Call `delete` for each name, and show what was deleted. Returns those names, and the errors for `finish`.
 
     A name that fails with one of the `ignored` errors is left out. `label` gives the words for a name, as "topic a".
+    `more` is added to the JSON object.
     """
     deleted: list[str] = []
 
@@ -98,7 +100,7 @@ async def delete_each(
 
     errors = await each(names, one)
     verb = "could be deleted" if settings.dry_run else "deleted"
-    document = {"deleted": [] if settings.dry_run else deleted, "dry_run": settings.dry_run}
+    document = {"deleted": [] if settings.dry_run else deleted, "dry_run": settings.dry_run, **(more or {})}
     show(settings, with_errors(document, errors), *(f"{label(name)} {verb}" for name in deleted))
     return deleted, errors
 

@@ -3,11 +3,14 @@
 The estimate is an upper bound. It reads no records, and only asks the leaders for offsets and sizes.
 """
 
+from dataclasses import dataclass, field
 from math import inf
 from typing import Any, NamedTuple
 
 from penstock.client import Admin, PenstockError, Timestamp, TopicConfig, TopicDescription
+from penstock.client.checks import MAX_OFFSET
 from penstock.client.cli.common.times import offsets_at
+from penstock.client.cli.topics.readers import RecordDeletion
 from penstock.client.clock import SystemClock
 from penstock.client.places import Place
 from penstock.protocol.limits import MAX_DURATION_MS
@@ -32,42 +35,80 @@ def _limits(config: TopicConfig) -> tuple[float, float, float, bool]:
     return config.retention_ms or inf, config.retention_bytes or inf, finished_ms, "compact" in policy
 
 
-async def deletions_by(admin: Admin, planned: TopicDescription) -> DeletionWarning | None:
-    """Return a warning of what the `planned` settings delete, or None if they delete no more than the present ones.
+@dataclass(slots=True)
+class DeletionEstimate:
+    """What the `planned` settings of a topic delete beyond what its present ones do."""
 
-    Errors of the cluster are not raised: the warning then says that the amount is not known.
-    """
-    (ms, size, finished_ms, compacts), name = _limits(planned.config), planned.name
-    if (ms, size, finished_ms, compacts) == (inf, inf, inf, False):
-        return None
-    leaders = {one.partition: one.leader for one in planned.partitions if one.leader is not None}
-    lines: list[str] = []
-    figures: dict[str, Any] = {"records": None, "bytes": None, "is_known": len(leaders) == len(planned.partitions)}
-    why = f"{len(planned.partitions) - len(leaders)} partition(s) have no leader, and may lose all records"
-    try:
-        old_ms, old_size, old_finished_ms, was_compacted = _limits((await admin.describe_topic(name)).config)
-        lines += ["what its queues have finished, even if a group has not read it"] * (finished_ms < old_finished_ms)
-        if not ((starts_compacting := compacts and not was_compacted) or ms < old_ms or size < old_size or lines):
-            return None
-        if starts_compacting or ms < old_ms:
+    planned: TopicDescription
+    _lines: list[str] = field(default_factory=list)
+    _figures: dict[str, int | None] = field(default_factory=lambda: {"records": None, "bytes": None})
+    _why_unknown: str = ""
+    _before: dict[int, int] = field(default_factory=dict)
+    _finished: bool = False
+
+    @classmethod
+    async def of(cls, admin: Admin, planned: TopicDescription) -> "DeletionEstimate":
+        """Make the estimate. Errors of the cluster are not raised: the warning then says that the amount is unknown."""
+        estimate = cls(planned)
+        try:
+            if _limits(planned.config) != (inf, inf, inf, False):
+                await estimate._compare(admin, (await admin.describe_topic(planned.name)).config)
+        except PenstockError as error:
+            estimate._why_unknown = error.message
+        return estimate
+
+    @property
+    def warning(self) -> DeletionWarning | None:
+        """The warning, or None if nothing more is deleted."""
+        name, why = self.planned.name, self._why_unknown
+        lines = [f"this change deletes from topic {name} {line}" for line in self._lines]
+        lines += [f"it is not known how much this change deletes from topic {name}: {why}"] if why else []
+        return DeletionWarning("\n".join(lines), {"deletes": {**self._figures, "is_known": not why}}) if lines else None
+
+    @property
+    def records(self) -> RecordDeletion:
+        """The records that may go."""
+        return RecordDeletion(None if self._why_unknown else self._before, self._finished)
+
+    async def _compare(self, admin: Admin, present: TopicConfig) -> None:
+        ms, size, finished_ms, compacts = _limits(self.planned.config)
+        old_ms, old_size, old_finished_ms, was_compacted = _limits(present)
+        self._finished, starts_compacting = finished_ms < old_finished_ms, compacts and not was_compacted
+        if not (starts_compacting or ms < old_ms or size < old_size or self._finished):
+            return
+        self._lines += ["what its queues have finished, even if a group has not read it"] * self._finished
+        leaders = {one.partition: one.leader for one in self.planned.partitions if one.leader is not None}
+        if offline := len(self.planned.partitions) - len(leaders):
+            self._why_unknown = f"{offline} partition(s) have no leader, and may lose all records"
+        if starts_compacting:
+            await self._count_records(admin, leaders, "latest", "all but the latest of each key")
+        elif ms < old_ms:
             cutoff = Timestamp(max(0, SystemClock().wall_ms() - int(min(ms, MAX_DURATION_MS)) + MARGIN_MS))
-            positions: tuple[Place, ...] = "earliest", "latest" if starts_compacting else cutoff, "latest"
-            starts, kept, ends = [await offsets_at(admin, name, position, leaders) for position in positions]
-            count = figures["records"] = sum(kept[index] - starts[index] for index in leaders)
-            how = "all but the latest of each key" if starts_compacting else "by their age"
-            lines += [f"up to {count:,} of {sum(ends.values()) - sum(starts.values()):,} records, {how}"] * (count > 0)
+            await self._count_records(admin, leaders, cutoff, "by their age")
         if size < old_size:
-            nodes = await admin.list_logs(leaders.values(), topics=[name])
-            logs = [log for one in nodes for log in one.logs if leaders.get(log.partition) == one.node_id]
-            sizes = [log.size_bytes + log.tier_bytes for log in logs]
-            count = figures["bytes"] = sum(max(0, one - int(size)) for one in sizes)
-            more = ", and what is older than retention_ms behind them" if ms < inf else ""
-            lines += [f"up to {count:,} of {sum(sizes):,} bytes, by the size of the partitions{more}"] * (count > 0)
-            if len(sizes) < len(leaders):
-                unsized = len(planned.partitions) - len(sizes)
-                figures["is_known"], why = False, f"no leader tells the size of {unsized} partition(s)"
-    except PenstockError as error:
-        figures["is_known"], why = False, error.message
-    lines = [f"this change deletes from topic {name} {line}" for line in lines]
-    lines += [] if figures["is_known"] else [f"it is not known how much this change deletes from topic {name}: {why}"]
-    return DeletionWarning("\n".join(lines), {"deletes": figures}) if lines else None
+            await self._count_bytes(admin, leaders, int(size), has_age_limit=ms < inf)
+
+    async def _count_records(self, admin: Admin, leaders: dict[int, int], first_kept: Place, how: str) -> None:
+        positions: tuple[Place, ...] = "earliest", first_kept, "latest"
+        starts, self._before, ends = [await offsets_at(admin, self.planned.name, at, leaders) for at in positions]
+        count = self._figures["records"] = sum(self._before[index] - starts[index] for index in leaders)
+        if count > 0:
+            self._lines.append(f"up to {count:,} of {sum(ends.values()) - sum(starts.values()):,} records, {how}")
+
+    async def _count_bytes(self, admin: Admin, leaders: dict[int, int], limit: int, *, has_age_limit: bool) -> None:
+        nodes = await admin.list_logs(leaders.values(), topics=[self.planned.name])
+        logs = [log for one in nodes for log in one.logs if leaders.get(log.partition) == one.node_id]
+        sizes = {log.partition: log.size_bytes + log.tier_bytes for log in logs}
+        # Sizes tell no offsets, so any record of a partition that is too large may go.
+        self._before |= {index: MAX_OFFSET for index, size in sizes.items() if size > limit}
+        count = self._figures["bytes"] = sum(max(0, size - limit) for size in sizes.values())
+        if count > 0:
+            more = ", and what is older than retention_ms behind them" if has_age_limit else ""
+            self._lines.append(f"up to {count:,} of {sum(sizes.values()):,} bytes, by the size of the partitions{more}")
+        if len(sizes) < len(leaders):
+            self._why_unknown = f"no leader tells the size of {len(self.planned.partitions) - len(sizes)} partition(s)"
+
+
+async def deletions_by(admin: Admin, planned: TopicDescription) -> DeletionWarning | None:
+    """Return a warning of what the `planned` settings delete, or None if they delete no more than the present ones."""
+    return (await DeletionEstimate.of(admin, planned)).warning

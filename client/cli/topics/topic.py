@@ -1,5 +1,6 @@
 """`penstock topic`: create, list, describe, alter, delete topics."""
 
+import asyncio
 import sys
 import textwrap
 from collections.abc import Mapping, Sequence
@@ -36,7 +37,8 @@ from penstock.client.cli.common.partition_logs import PartitionLogSizes
 from penstock.client.cli.common.reassignments import Wait, carry_out
 from penstock.client.cli.common.terminal import terminal
 from penstock.client.cli.settings import Format, Settings, command
-from penstock.client.cli.topics.deletions import DeletionWarning, deletions_by
+from penstock.client.cli.topics.deletions import DeletionEstimate, DeletionWarning
+from penstock.client.cli.topics.readers import AffectedReaders, RecordDeletion, affected_by
 from penstock.protocol.mirror_setting import MirrorSetting
 from penstock.protocol.printable import printable
 
@@ -292,7 +294,8 @@ def alter(  # noqa: PLR0913  the options of the command
 ) -> int:
     """Change settings of a topic, or its replication factor.
 
-    If the new settings delete records, it says how many at most. It asks if you have typed it, but not in a script.
+    If the new settings delete records, it says how many at most, and which groups and queues would lose some.
+    It asks if you have typed it, but not in a script.
 
     \b
     Examples:
@@ -311,9 +314,7 @@ def alter(  # noqa: PLR0913  the options of the command
             plan = await admin.plan_replication_factor(topic_name, replication_factor)
             return await carry_out(settings, admin, plan, wait=wait)
         changed = await admin.alter_topic(topic_name, values, reset=reset or (), validate_only=True)
-        deleted = await deletions_by(admin, changed)
-        if deleted is not None and (not settings.dry_run or settings.format is Format.TSV):
-            say(deleted.text)
+        deleted = await _warn_of_deletions(settings, admin, changed)
         if not settings.dry_run:
             if deleted is not None:
                 confirm_if_typed(settings, "Deleted records do not come back. Change the settings?")
@@ -366,12 +367,18 @@ def delete(
 ) -> int:
     """Delete topics with all their records.
 
+    It first names the groups and queues that would lose something.
+
     \b
     Example: penstock topic delete orders --yes
     """
     wanted = [*(names or ()), *(topic or ())]
     if not wanted:
         raise typer.BadParameter("name the topics to delete")
+    affected = AffectedReaders()
+    if settings.dry_run or settings.yes or sys.stdin.isatty():  # otherwise `confirm` refuses, and needs no cluster
+        affected = asyncio.run(_affected_by_deleting(settings, wanted))
+        affected.warn(settings)
     if not settings.dry_run:
         confirm(settings, f"Delete {', '.join(wanted)} with all records?")
 
@@ -382,10 +389,27 @@ def delete(
             lambda name: admin.delete_topic(name, validate_only=settings.dry_run),
             ignored=(UnknownTopicError,) if if_exists else (),
             label=lambda name: f"topic {name}",
+            more=affected.document,
         )
         return finish(settings, errors)
 
     return ask(settings, once)
+
+
+async def _affected_by_deleting(settings: Settings, topics: Sequence[str]) -> AffectedReaders:
+    async with settings.admin() as admin:
+        return await affected_by(settings, admin, dict.fromkeys(topics, RecordDeletion(whole_topic=True)))
+
+
+async def _warn_of_deletions(settings: Settings, admin: Admin, planned: TopicDescription) -> DeletionWarning | None:
+    estimate = await DeletionEstimate.of(admin, planned)
+    if (warning := estimate.warning) is None:
+        return None
+    if not settings.dry_run or settings.format is Format.TSV:
+        say(warning.text)
+    affected = await affected_by(settings, admin, {planned.name: estimate.records})
+    affected.warn(settings)
+    return warning._replace(document=warning.document | affected.document)
 
 
 def _confirm_moved(settings: Settings, moved: "KeyRemappingWarning") -> None:

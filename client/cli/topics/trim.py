@@ -10,6 +10,7 @@ from penstock.client.cli.common.arguments import Name, TopicOption, confirm, one
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, Cell, OutputTable, ask, error_document, say, show
 from penstock.client.cli.common.times import offsets_at, parse_time, place_option
 from penstock.client.cli.settings import Format, Settings, command
+from penstock.client.cli.topics.readers import AffectedReaders, RecordDeletion, affected_by
 from penstock.client.places import PLACES, Place
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -40,6 +41,8 @@ def trim(  # noqa: PLR0913  the options of the command
 ) -> int:
     """Delete the oldest records of a topic permanently. Safe to repeat.
 
+    It first names the groups and queues that would lose something.
+
     \b
     Examples:
       penstock topic trim orders --before 2026-01-31 --dry-run
@@ -51,13 +54,18 @@ def trim(  # noqa: PLR0913  the options of the command
 
     async def once(admin: Admin) -> int:
         old_starts = await admin.list_offsets(topic_name, "earliest", partitions=partition)
-        new_starts = list((await offsets_at(admin, topic_name, point, partition)).values())
+        topic_id = (await admin.describe_topic(topic_name)).topic_id  # it may be created anew during the question
+        points = await offsets_at(admin, topic_name, point, [one.partition for one in old_starts])
+        new_starts = list(points.values())
+        affected = await affected_by(settings, admin, {topic_name: RecordDeletion(points)})
+        affected.warn(settings)
         if settings.dry_run:
-            latest = await admin.list_offsets(topic_name, "latest", partitions=partition)  # after the goals: ends grow
+            latest = await admin.list_offsets(topic_name, "latest", partitions=points)  # after the goals: ends grow
             return _show(
                 settings,
                 old_starts,
                 [_dry_run_result(new_start, one) for new_start, one in zip(new_starts, latest, strict=True)],
+                affected,
             )
         deleted_count = sum(
             max(0, new_start - one.offset) for new_start, one in zip(new_starts, old_starts, strict=True)
@@ -65,8 +73,7 @@ def trim(  # noqa: PLR0913  the options of the command
         confirm(
             settings, f"Permanently delete {deleted_count} offsets from {len(new_starts)} partition(s) of {topic_name}?"
         )
-        points = {one.partition: new_start for one, new_start in zip(old_starts, new_starts, strict=True)}
-        return _show(settings, old_starts, await admin.trim_topic(topic_name, points))
+        return _show(settings, old_starts, await admin.trim_topic(topic_name, points, topic_id=topic_id), affected)
 
     return ask(settings, once)
 
@@ -95,7 +102,9 @@ def _dry_run_result(goal: int, latest: PartitionOffset) -> TrimmedPartition:
     return TrimmedPartition(latest.topic, latest.partition, None, PenstockError(Reason.OFFSET_ABOVE_END, text))
 
 
-def _show(settings: Settings, before: Sequence[PartitionOffset], after: Sequence[TrimmedPartition]) -> int:
+def _show(
+    settings: Settings, before: Sequence[PartitionOffset], after: Sequence[TrimmedPartition], affected: AffectedReaders
+) -> int:
     documents: list[dict[str, Any]] = []
     rows: list[Sequence[Cell]] = []
     deleted_count = 0
@@ -112,7 +121,7 @@ def _show(settings: Settings, before: Sequence[PartitionOffset], after: Sequence
     verb = "could be trimmed" if settings.dry_run else "trimmed"
     head = f"topic {before[0].topic} {verb}: {deleted_count} offsets" if before else "there are no partitions to trim"
     table = OutputTable(("topic", "partition", "former_start", "start", "error"), rows)
-    document = {"partitions": documents, "offsets": deleted_count, "dry_run": settings.dry_run}
+    document = {"partitions": documents, "offsets": deleted_count, "dry_run": settings.dry_run, **affected.document}
     show(settings, document, *([table] if settings.format is Format.TSV else [head, table]))
     if not settings.is_json:
         for error in errors:
