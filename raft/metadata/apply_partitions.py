@@ -13,11 +13,12 @@ from typing import TypeVar
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.topology import ClusterTopology
-from penstock.raft.metadata.apply_topics import check_replicas
+from penstock.raft.metadata.apply_topics import check_replicas, put_config
 from penstock.raft.metadata.command import CommandRefused, stale
 from penstock.raft.metadata.draft import MetadataImageBuilder
 from penstock.raft.metadata.image import NO_LEADER, NodeInfo, PartitionInfo, TopicInfo
 from penstock.raft.metadata.isr import is_full, is_live, led_by, with_isr
+from penstock.raft.metadata.topic_rules import RULES_LEVEL, fewest_replicas, replication_factor, with_replication_factor
 
 Change = TypeVar("Change", pb.IsrChange, pb.Election, pb.ReplicasChange, pb.Reassignment, pb.ReassignmentCompletion)
 
@@ -189,8 +190,21 @@ def _alter_replicas(draft: MetadataImageBuilder, change: pb.ReplicasChange) -> P
 
 def reassign_partitions(draft: MetadataImageBuilder, command: pb.ReassignPartitions, index: int) -> pb.MetadataResult:
     """Begin reassignments, change their targets, or cancel them."""
-    del index
-    return each(draft, command.reassignments, _reassign)
+    result = each(draft, command.reassignments, _reassign)
+    _derive_minimums(draft, (change.topic_id for change in command.reassignments), index)
+    return result
+
+
+def _derive_minimums(draft: MetadataImageBuilder, topic_ids: Iterable[bytes], index: int) -> None:
+    """Let the default min_insync_replicas of these topics follow the replication factor that the command has left."""
+    if draft.feature_level < RULES_LEVEL:
+        return
+    for topic_id in sorted(draft.topics.keys() & set(topic_ids)):
+        topic = draft.topics[topic_id]
+        moved = tuple(draft.partition(topic_id, info.partition) or info for info in topic.partitions)
+        config = with_replication_factor(topic.config, replication_factor(topic.partitions), replication_factor(moved))
+        if config != topic.config:
+            put_config(draft, topic, config, index)
 
 
 def _reassign(draft: MetadataImageBuilder, change: pb.Reassignment) -> PartitionInfo:
@@ -256,7 +270,7 @@ def _original(info: PartitionInfo) -> tuple[int, ...]:
 
 def _check_target(draft: MetadataImageBuilder, topic: TopicInfo, target: tuple[int, ...]) -> None:
     check_replicas(draft, target)
-    minimum = topic.config.min_insync_replicas
+    minimum = fewest_replicas(topic.config)
     if len(target) < minimum:
         text = f"{len(target)} replicas {target} are fewer than min_insync_replicas {minimum}"
         raise CommandRefused(pb.REFUSAL_INVALID, text)
@@ -266,8 +280,9 @@ def complete_reassignments(
     draft: MetadataImageBuilder, command: pb.CompleteReassignments, index: int
 ) -> pb.MetadataResult:
     """Complete reassignments, as the controller has decided."""
-    del index
-    return each(draft, command.completions, _complete)
+    result = each(draft, command.completions, _complete)
+    _derive_minimums(draft, (change.topic_id for change in command.completions), index)
+    return result
 
 
 def _complete(draft: MetadataImageBuilder, change: pb.ReassignmentCompletion) -> PartitionInfo:

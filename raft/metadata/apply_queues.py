@@ -6,6 +6,7 @@ from penstock.protocol.limits import MAX_QUEUES
 from penstock.raft.metadata.command import CommandRefused, malformed, over_limit, stale
 from penstock.raft.metadata.draft import MetadataImageBuilder
 from penstock.raft.metadata.queues import QueueInfo, name_of_group, name_problem, settings_of, settings_problem
+from penstock.raft.metadata.topic_rules import RULES_LEVEL, dead_letter_topic_problem
 
 
 def alter_queue(draft: MetadataImageBuilder, command: pb.AlterQueue, index: int) -> pb.MetadataResult:
@@ -24,9 +25,17 @@ def alter_queue(draft: MetadataImageBuilder, command: pb.AlterQueue, index: int)
         _check_new(draft, name)
     elif settings.ordered != existing.settings.ordered:
         raise CommandRefused(pb.REFUSAL_INVALID, f"whether queue {name!r} is ordered cannot be changed")
+    if existing is None or settings.dead_letter_topic != existing.settings.dead_letter_topic:
+        _check_dead_letter_topic(draft, settings.dead_letter_topic)
     queue_id = index if existing is None else existing.queue_id
     draft.queues = {**draft.queues, name: QueueInfo(name, queue_id, index, settings)}
     return pb.MetadataResult()
+
+
+def _check_dead_letter_topic(draft: MetadataImageBuilder, name: str) -> None:
+    topic = draft.topics.get(draft.topic_ids.get(name, b""))
+    if draft.feature_level >= RULES_LEVEL and topic is not None and (problem := dead_letter_topic_problem(topic)):
+        raise CommandRefused(pb.REFUSAL_INVALID, problem)
 
 
 def _check_new(draft: MetadataImageBuilder, name: str) -> None:

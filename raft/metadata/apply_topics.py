@@ -17,8 +17,9 @@ from penstock.raft.metadata.apply_tiers import adapt_tiers
 from penstock.raft.metadata.command import CommandRefused, malformed, stale
 from penstock.raft.metadata.draft import MetadataImageBuilder
 from penstock.raft.metadata.image import CompletedTopicCreation, PartitionInfo, TopicConfig, TopicInfo
-from penstock.raft.metadata.isr import is_live, with_isr
+from penstock.raft.metadata.isr import is_live
 from penstock.raft.metadata.records import config_of
+from penstock.raft.metadata.topic_rules import RULES_LEVEL, dead_letter_config_problem, replication_factor
 
 MAX_NAME = 255
 MAX_REQUEST_ID = 255
@@ -44,6 +45,7 @@ def create_topic(draft: MetadataImageBuilder, command: pb.CreateTopic, index: in
         internal=command.internal,
         config_epoch=index,
     )
+    _check_rules(draft, topic, None)
     draft.put_topic(topic)
     if command.request_id:
         draft.remember(command.request_id, CompletedTopicCreation(topic.topic_id, topic.name))
@@ -68,6 +70,17 @@ def _config(record: pb.StoredTopicConfig) -> TopicConfig:
     if not 0 <= record.min_dirty_ratio <= 1:  # NaN would make an image differ from itself
         raise malformed("min_dirty_ratio is not in 0..1")
     return config_of(record)
+
+
+def _check_rules(draft: MetadataImageBuilder, topic: TopicInfo, former: TopicConfig | None) -> None:
+    """Refuse new settings if a queue or a reassignment has come first. The controller then checks the request again."""
+    if draft.feature_level < RULES_LEVEL:
+        return
+    if problem := dead_letter_config_problem(draft.queues, topic.name, former, topic.config):
+        raise stale(problem)
+    minimum = topic.config.min_insync_replicas
+    if former is not None and minimum > max(former.min_insync_replicas, replication_factor(topic.partitions)):
+        raise stale(f"topic {topic.name!r} has fewer replicas than min_insync_replicas {minimum} by now")
 
 
 def _placed(
@@ -120,21 +133,28 @@ def _known(draft: MetadataImageBuilder, topic_id: bytes) -> TopicInfo:
 
 
 def alter_topic_config(draft: MetadataImageBuilder, command: pb.AlterTopicConfig, index: int) -> pb.MetadataResult:
-    """Replace the settings.
-
-    If a lower min_insync_replicas makes an ISR sufficient, the same command empties the partition's ELR (eligible
-    leader replicas, KIP-966), because the high watermark moves without the ELR's members from then on.
-    """
+    """Replace the settings, unless they have changed since the controller saw them."""
     topic = _known(draft, command.topic_id)
     if command.config_epoch != topic.config_epoch:
         raise stale(f"the settings of topic {topic.name!r} have changed since")
     config = _config(command.config)
+    _check_rules(draft, replace(topic, config=config), topic.config)
     adapt_tiers(draft, topic, config)
-    draft.put_topic(replace(topic, config=config, config_epoch=index))
-    for info in topic.partitions:
-        if info.elr and info.copies(info.isr) >= config.min_insync_replicas:
-            draft.put_partition(topic.topic_id, with_isr(info, info.isr, config.min_insync_replicas))
+    put_config(draft, topic, config, index)
     return pb.MetadataResult(topic_id=topic.topic_id)
+
+
+def put_config(draft: MetadataImageBuilder, topic: TopicInfo, config: TopicConfig, index: int) -> None:
+    """Give a topic these settings.
+
+    If a lower min_insync_replicas makes an ISR sufficient, the same command empties the partition's ELR (eligible
+    leader replicas, KIP-966), because the high watermark moves without the ELR's members from then on.
+    """
+    draft.put_topic(replace(topic, config=config, config_epoch=index))
+    for before in topic.partitions:
+        info = draft.partition(topic.topic_id, before.partition) or before  # this command may have changed it already
+        if info.elr and info.copies(info.isr) >= config.min_insync_replicas:
+            draft.put_partition(topic.topic_id, replace(info, elr=(), partition_epoch=before.partition_epoch + 1))
 
 
 def add_partitions(draft: MetadataImageBuilder, command: pb.AddPartitions, index: int) -> pb.MetadataResult:
@@ -148,6 +168,10 @@ def add_partitions(draft: MetadataImageBuilder, command: pb.AddPartitions, index
         # A mirror sends the epoch: after a change of the settings, the topic may belong to another mirror (rule 63).
         raise stale(f"the settings of topic {topic.name!r} have changed since")
     added = _placed(draft, command.partitions, partition_count)
+    if draft.feature_level >= RULES_LEVEL and replication_factor(added) < min(
+        topic.config.min_insync_replicas, replication_factor(topic.partitions)
+    ):
+        raise stale(f"topic {topic.name!r} has more replicas and a higher min_insync_replicas by now")
     draft.put_topic(replace(topic, partitions=topic.partitions + added))
     return pb.MetadataResult(topic_id=topic.topic_id)
 

@@ -124,6 +124,17 @@ async def _give_up(s, offsets):
     await s.settle("q", [job for job in jobs if job.offset not in offsets])
 
 
+async def a_deleted_dead_letter_topic_may_be_restored(s):
+    await _give_up(s, [1])
+    await s.call(topic_service_pb2.DeleteTopicRequest(name=DEAD))
+    await s.alter(**AT_ONCE)
+    await s.stays_at(0, "topic 'dead' does not exist")
+    await s.call(topic_service_pb2.CreateTopicRequest(name=DEAD, config={"restoring": "backup"}))
+    await s.stays_at(0, "topic 'dead' is being restored")
+    await s.call(topic_service_pb2.AlterTopicRequest(name=DEAD, reset=["restoring"]))
+    await s.stays_at(6)
+
+
 async def a_letter_that_leaves_costs_only_its_range(s):
     await _give_up(s, [1, 4, 2, 5, 3])
     with mock.patch.object(holds, "RANGE_OFFSETS", 2):
@@ -343,6 +354,7 @@ SCRIPTS = [
     settings_decide_too,
     new_partitions_and_a_new_topic_are_unread,
     a_job_that_was_given_up_stays_for_its_retry,
+    a_deleted_dead_letter_topic_may_be_restored,
     a_letter_that_leaves_costs_only_its_range,
     slow_letters_hold_only_their_own_queues_topics,
     a_queue_that_cannot_write_names_the_offset_for_a_trim,
@@ -378,6 +390,10 @@ MUTANTS = {
     "unread letters hold nothing": (
         slow_letters_hold_only_their_own_queues_topics,
         (holds, "find_holds", "for hold in found.holds:", "for hold in ():"),
+    ),
+    "a missing topic has no letters": (
+        a_deleted_dead_letter_topic_may_be_restored,
+        (holds, "_letter_partitions", "raise PenstockError(Reason.UNKNOWN_TOPIC, text)", "return []"),
     ),
     "a retry is not noticed": (
         a_retry_crosses_the_reading_of_letters,

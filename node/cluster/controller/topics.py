@@ -18,7 +18,7 @@ from penstock.protocol.limits import MAX_PARTITIONS_PER_TOPIC, topic_name_proble
 from penstock.protocol.reasons import Reason
 from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.protocol.topology import ClusterTopology
-from penstock.raft.metadata import mirrors, topic_config
+from penstock.raft.metadata import mirrors, topic_config, topic_rules
 from penstock.raft.metadata.command import (
     EXPLICIT_LEVEL,
     GROUP_LEVEL,
@@ -67,7 +67,8 @@ def plan_create(image: MetadataImage, request: v1.CreateTopicRequest, topic_id: 
         text = f"a topic named {request.name!r} already exists"
         raise PenstockError(Reason.TOPIC_EXISTS, text, {"topic": request.name})
     assigned = _assigned(image, request) if request.assignments else _placed(image, request, seed)
-    config = _storable(image, _initial_config(request.config, len(assigned[0])))
+    config = _storable(image, _as_chosen(_initial_config(request.config, len(assigned[0])), request.config))
+    _check_queues(image, request.name, None, config)
     if not request.assignments:
         _check_live(image, config.min_insync_replicas)
     placements = [placement(image, replicas, config.min_insync_replicas) for replicas in assigned]
@@ -129,7 +130,7 @@ def _machine_count(image: MetadataImage) -> int:
 
 def factor_of(topic: TopicInfo) -> int:
     """Return the lowest replica count of the topic's partitions, before (`original`) or after (`settled`) a move."""
-    return min(min(len(info.settled), len(info.original)) for info in topic.partitions)
+    return topic_rules.replication_factor(topic.partitions)
 
 
 def place_on(
@@ -205,11 +206,23 @@ def _initial_config(asked: v1.TopicConfig, replication_factor: int) -> TopicConf
         raise _invalid_config(error) from error
 
 
+def _as_chosen(config: TopicConfig, asked: v1.TopicConfig) -> TopicConfig:
+    return topic_rules.with_chosen_minimum(config) if asked.HasField("min_insync_replicas") else config
+
+
 def _storable(image: MetadataImage, config: TopicConfig) -> TopicConfig:
     """Drop what the cluster cannot store, and no request should fail for: a lineage, the list of explicit settings."""
     if image.feature_level < LINEAGE_LEVEL and not all_support(image, LINEAGE_LEVEL):
         config = replace(config, lineage="")
     return config if image.feature_level >= EXPLICIT_LEVEL else replace(config, explicit=frozenset())
+
+
+def _check_queues(image: MetadataImage, name: str, former: TopicConfig | None, config: TopicConfig) -> None:
+    if problem := topic_rules.dead_letter_config_problem(image.queues, name, former, config):
+        validation = "key_schema_validation" if config.key_schema_validation else "value_schema_validation"
+        raise PenstockError(
+            Reason.INVALID_CONFIG, problem, {"setting": "cleanup_policy" if config.compacts else validation}
+        )
 
 
 def _invalid_config(error: topic_config.InvalidConfigError) -> PenstockError:
@@ -259,7 +272,8 @@ def plan_alter(image: MetadataImage, request: v1.AlterTopicRequest) -> TopicChan
     except topic_config.InvalidConfigError as error:
         raise _invalid_config(error) from error
     mirrors.check_change(topic, altered, request.expected_mirror)
-    config = _storable(image, altered)
+    config = _storable(image, _as_chosen(altered, request.config))
+    _check_queues(image, topic.name, topic.config, config)
     if config == topic.config:
         return TopicChangePlan(None, topic)
     command = pb.AlterTopicConfig(

@@ -50,10 +50,9 @@ async def find_holds(at: QueueCoordinator, request: QueueHolds, timeout_s: float
         await at.operate(info, read_open_jobs) if request.committed else read_open_jobs(at.core.view(info))
     )
     name, holds = queue.info.settings.dead_letter_topic, {(one.topic_id, one.partition): one for one in found.holds}
-    topics = [name] if holds and name in at.dependencies.image().topic_ids else []
     try:
         async with asyncio.timeout(READING_SHARE * timeout_s):
-            for dlq in partition_keys(partitions_of(at, topics)):
+            for dlq in _letter_partitions(at, name) if holds and name else ():
                 for partition, letter in await _given_up(at, queue, dlq):
                     if (hold := holds.get((partition.topic_id, partition.index))) and letter.offset < hold.offset:
                         hold.offset, hold.cause = letter.offset, "has given up the job there, and it can be retried"
@@ -64,6 +63,20 @@ async def find_holds(at: QueueCoordinator, request: QueueHolds, timeout_s: float
         for hold in found.holds:
             hold.offset, hold.cause = 0, f"cannot read all its dead letters: {why}"
     return found
+
+
+def _letter_partitions(at: QueueCoordinator, name: str) -> list[TopicPartition]:
+    """Return the partitions of a dead-letter topic. Raises PenstockError if the topic may lack some of its letters."""
+    image = at.dependencies.image()
+    topic = image.topics.get(image.topic_ids.get(name, b""))
+    if topic is None:
+        text = f"topic {name!r} does not exist. Restore it, or create it to do without them"
+        raise PenstockError(Reason.UNKNOWN_TOPIC, text)
+    config = topic.config
+    if config.restoring or config.mirror or config.compacts:
+        state = "being restored" if config.restoring else "not promoted yet" if config.mirror else "compacted"
+        raise PenstockError(Reason.INVALID_CONFIG, f"topic {name!r} is {state}")
+    return partition_keys(partitions_of(at, [name]))
 
 
 def _of_jobs(request: QueueHolds, queue: Queue) -> tuple[Queue, object, QueueHolds]:

@@ -6,6 +6,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.queues import QueueSettings, name_of_group, name_problem
+from penstock.raft.metadata.topic_rules import dead_letter_topic_problem
 from penstock.v1 import queue_service_pb2 as v1
 
 _PLAIN = ("max_deliveries", "dead_letter_topic", "ordered", "start", "max_open")
@@ -49,6 +50,5 @@ def check_dead_letter_topic(image: MetadataImage, name: str) -> None:
     topic = image.topics.get(image.topic_ids.get(name, b""))
     if topic is None:
         raise PenstockError(Reason.UNKNOWN_TOPIC, f"the dead-letter topic {name!r} does not exist", {"topic": name})
-    if topic.internal or topic.config.reads_records:
-        what = "is internal" if topic.internal else "is compacted" if topic.config.compacts else "checks schemas"
-        raise PenstockError(Reason.INVALID_ARGUMENT, f"topic {name!r} {what}, so it cannot take dead letters")
+    if problem := dead_letter_topic_problem(topic):
+        raise PenstockError(Reason.INVALID_ARGUMENT, problem)

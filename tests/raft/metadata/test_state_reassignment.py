@@ -218,7 +218,9 @@ def test_rule_9_nobody_leaves_while_too_few_of_the_target_are_in_sync(world: Wor
     assert world.partition().elr == (2,)
 
 
-def test_a_minimum_raised_meanwhile_is_the_one_that_counts(world: World) -> None:
+def test_a_minimum_raised_meanwhile_is_the_one_that_counts() -> None:
+    world = World.with_nodes(4, level=18)  # later levels refuse such a minimum
+    world.create("t")
     world.reassign([2, 4])
     world.alter_isr([1, 2, 3, 4])
     world.do(alter_topic_config=_minimum(world, 3))

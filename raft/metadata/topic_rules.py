@@ -1,0 +1,87 @@
+"""The rules between a topic's settings and other objects: its replicas, and the queues whose dead letters it takes.
+
+Each rule is checked when either side changes (ADR 82). Nodes check requests, and from RULES_LEVEL on the state machine
+checks the commands too, so that two changes at the same moment cannot break a rule together. Pure.
+"""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+
+from penstock.raft.metadata.image import PartitionInfo, TopicInfo
+from penstock.raft.metadata.queues import QueueInfo
+from penstock.raft.metadata.topic_config import TopicConfig, defaults
+
+RULES_LEVEL = 19
+"""First feature level at which the state machine applies these rules. Older commands keep the results they had."""
+
+# ---- dead-letter topics
+
+
+def against_dead_letters(config: TopicConfig) -> str:
+    """Say what a topic with these settings does that would lose or refuse dead letters. Return "" if nothing."""
+    return "is compacted" if config.compacts else "checks schemas" if config.reads_records else ""
+
+
+def dead_letter_topic_problem(topic: TopicInfo) -> str | None:
+    """Say why no queue can choose this topic for its dead letters, or return None."""
+    what = "is internal" if topic.internal else against_dead_letters(topic.config)
+    return f"topic {topic.name!r} {what}, so it cannot take dead letters" if what else None
+
+
+def dead_letter_config_problem(
+    queues: Mapping[str, QueueInfo], name: str, former: TopicConfig | None, config: TopicConfig
+) -> str | None:
+    """Say why a queue forbids these settings of a topic, or return None. `former` is None for a new topic.
+
+    A topic that breaks the rule already may change in other ways. A mirrored one has to follow its source.
+    """
+    former, what = former or TopicConfig(), against_dead_letters(config)
+    if not what or former.compacts or what == against_dead_letters(former) or former.mirror or config.mirror:
+        return None
+    users = sorted(queue.name for queue in queues.values() if queue.settings.dead_letter_topic == name)
+    if not users:
+        return None
+    more = f" and {len(users) - 1} more" if users[1:] else ""
+    return (
+        f"topic {name!r} takes the dead letters of queue {users[0]!r}{more}, which a topic that {what} cannot do: "
+        "give the queue another dead-letter topic first"
+    )
+
+
+# ---- min_insync_replicas
+
+_CHOSEN = "min_insync_replicas"
+_DERIVED = "min_insync_replicas:derived"
+"""The entry of TopicConfig.explicit which says that the cluster has raised the setting, and may lower it again."""
+
+
+def replication_factor(partitions: Iterable[PartitionInfo]) -> int:
+    """Return the lowest replica count of the partitions, before (`original`) or after (`settled`) a move."""
+    return min(min(len(info.settled), len(info.original)) for info in partitions)
+
+
+def with_chosen_minimum(config: TopicConfig) -> TopicConfig:
+    """Note that a request has set min_insync_replicas, so that moves of partitions leave it alone.
+
+    A restore or a mirror names every setting, so its 1 is not taken for a choice.
+    """
+    is_chosen_one = config.min_insync_replicas == 1 and not (config.restoring or config.mirror)
+    return replace(config, explicit=config.explicit - {_DERIVED} | ({_CHOSEN} if is_chosen_one else set()))
+
+
+def with_replication_factor(config: TopicConfig, former_factor: int, factor: int) -> TopicConfig:
+    """Return a topic's settings after its replication factor has changed.
+
+    A default min_insync_replicas of 1 becomes the default for the new factor, and follows the factor from then on.
+    """
+    minimum = defaults(factor).min_insync_replicas
+    was_default = config.min_insync_replicas == defaults(former_factor).min_insync_replicas == 1
+    follows = _DERIVED in config.explicit or (was_default and _CHOSEN not in config.explicit)
+    if not follows or minimum == config.min_insync_replicas:
+        return config
+    return replace(config, min_insync_replicas=minimum, explicit=config.explicit | {_DERIVED})
+
+
+def fewest_replicas(config: TopicConfig) -> int:
+    """Return the lowest number of replicas to which a partition with these settings may move."""
+    return 1 if _DERIVED in config.explicit else config.min_insync_replicas
