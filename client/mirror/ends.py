@@ -7,7 +7,6 @@ See rules 61, 78 and 110 of docs/replication-rules.md.
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
-from penstock.client.consumer.compaction_progress import CompactionProgress
 from penstock.client.mirror.partition import open_transaction
 from penstock.client.mirror.source import (
     MirrorSource,
@@ -181,7 +180,7 @@ class OutputBarrier:
             elif copy.end < (end := min(self._ends.setdefault(here, bounds.high_watermark), bounds.high_watermark)):
                 why = open_transaction(bounds) if bounds.stable_end < end else f"its copy has not reached offset {end}"
                 yield f"in {partition_name(here)}, {why}"
-            elif not CompactionProgress(compacted_below=bounds.compacted_below).has_overtaken(copy.end):
+            elif not bounds.compaction.has_overtaken(copy.end):
                 self._passed.add(here)
             elif here not in self._passed:
                 yield f"in {partition_name(here)}, compaction at the source is ahead of the copy, which may lack keys"

@@ -9,6 +9,7 @@ from enum import Enum, auto
 from typing import NamedTuple, Protocol
 
 from penstock.client.admin.access import Acl
+from penstock.client.consumer.compaction_progress import CompactionProgress
 from penstock.client.records import TopicPartition
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.protocol.lineage import NO_LINEAGE, TopicLineage
@@ -64,8 +65,17 @@ class SourceBounds(NamedTuple):
     stable_end: int
     """The last stable offset: below it every transaction is decided."""
     high_watermark: int
-    compacted_below: int = 0
-    """As in v1.FoundOffset. It is 0 where the source does not tell, and in the answers of `fetch`."""
+
+    @property
+    def compaction(self) -> CompactionProgress:
+        """How far the log may be compacted. Only `inspect` of a Penstock source tells."""
+        return CompactionProgress()
+
+
+class CompactedSourceBounds(SourceBounds):
+    """Bounds with the progress of compaction. That is no field, because programs unpack bounds as three offsets."""
+
+    compaction = CompactionProgress()
 
 
 class SourceFaultKind(Enum):

@@ -13,7 +13,6 @@ import sqlite3
 from collections.abc import Callable
 from contextlib import closing, suppress
 
-from penstock.client.consumer.compaction_progress import CompactionProgress
 from penstock.client.mirror.check.cursor import CheckedLog, LogCursor, UnreadableLogError, bounds_of
 from penstock.client.mirror.check.last_values import ABSENT, COPY, SOURCE, LastValueTable
 from penstock.client.mirror.check.records import (
@@ -176,7 +175,7 @@ class PartitionComparison:
             if read_to == before or not self._keys.has_differences():
                 return
         for log, offset in zip(self._logs, read_to, strict=True):  # rule 110
-            if CompactionProgress(compacted_below=(await _present_bounds(log)).compacted_below).has_overtaken(offset):
+            if (await _present_bounds(log)).compaction.has_overtaken(offset):
                 raise UnreadableLogError(f"{log.name} is compacted faster than its keys can be compared: check again")
 
     async def _confirm_keys(self, side: int) -> None:

@@ -7,11 +7,19 @@ It reads no records. The bounds come from ListOffsets, which a new leader answer
 import asyncio
 from collections.abc import Sequence
 
+from penstock.client.consumer.compaction_progress import CompactionProgress
 from penstock.client.errors import error_of
 from penstock.client.mirror.penstock_source.epochs import DivergenceChecker, LedPosition
 from penstock.client.mirror.penstock_source.faults import fault_of, other_leadership, unavailable
 from penstock.client.mirror.penstock_source.leaders import PartitionLeader, SourceLeaders
-from penstock.client.mirror.source import SourceBounds, SourceFault, SourceFaultKind, SourcePosition, SourceRead
+from penstock.client.mirror.source import (
+    CompactedSourceBounds,
+    SourceBounds,
+    SourceFault,
+    SourceFaultKind,
+    SourcePosition,
+    SourceRead,
+)
 from penstock.client.network.session import ClientSession
 from penstock.protocol.errors import PenstockError
 from penstock.v1 import common_pb2
@@ -118,7 +126,9 @@ def _bounds_of(leader_epoch: int, results: Sequence[pb.OffsetResult]) -> SourceB
             return other_leadership(found.leader_epoch, leader_epoch)
         offsets.append(found.offset)
     start, stable_end, high_watermark = offsets
-    return SourceBounds(start, max(start, stable_end), high_watermark, results[-1].found.compacted_below)
+    bounds, latest = CompactedSourceBounds(start, max(start, stable_end), high_watermark), results[-1].found
+    bounds.compaction = CompactionProgress(leader_epoch, latest.compacted_below, latest.tombstones_below)
+    return bounds
 
 
 def _judged(position: SourcePosition, fault: SourceFault | None, bounds: SourceBounds | SourceFault) -> SourceRead:

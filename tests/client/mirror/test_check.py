@@ -6,9 +6,10 @@ import tracemalloc
 import pytest
 
 from penstock.client import TopicPartition
+from penstock.client.consumer.compaction_progress import CompactionProgress
 from penstock.client.mirror.check import CheckVerdict, PartitionPair, check_partitions, cursor
 from penstock.client.mirror.check.last_values import COPY, SOURCE, LastValueTable
-from penstock.client.mirror.source import SourceFault, SourceFaultKind
+from penstock.client.mirror.source import CompactedSourceBounds, SourceFault, SourceFaultKind
 from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND
 from tests.client.mirror.logs import MemoryLog, record
 
@@ -266,7 +267,9 @@ async def test_rule_110_a_key_that_stays_ahead_of_the_check_is_no_difference():
     class BusyLog(MemoryLog):
         def _read(self, position):
             read = super()._read(position)
-            return read._replace(bounds=read.bounds._replace(compacted_below=self.end))
+            bounds = CompactedSourceBounds(*read.bounds)
+            bounds.compaction = CompactionProgress(compacted_below=self.end)
+            return read._replace(bounds=bounds)
 
     def write_and_compact():
         source.append(b"k", b"v")
