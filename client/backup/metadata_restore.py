@@ -5,7 +5,7 @@ registries would differ after the restore.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from google.protobuf.message import DecodeError
 
@@ -20,15 +20,13 @@ from penstock.client.backup.metadata_plan import (
     plan_schemas,
     taken_ids,
 )
+from penstock.client.backup.restore_options import RestoreOptions, RestoreProgress
 from penstock.client.backup.state_kinds import PRODUCER_IDS, RECORDS, SCHEMAS, StateKind
 from penstock.client.errors import InvalidRequestError
 from penstock.client.network.failures import UnknownCallError
 from penstock.internal.v1.metadata_pb2 import MetadataCommand
 from penstock.protocol.reasons import Reason
 from penstock.v1.schema_service_pb2 import ImportSchemasRequest
-
-if TYPE_CHECKING:
-    from penstock.client.backup.restore_job import RestoreOptions, RestoreProgress
 
 FindSchemaIds: TypeAlias = Callable[[MetadataEntries, Collection[int]], Awaitable[Mapping[int, str]]]
 """Reads the records to be restored. Returns the ids that SchemaIdFinder finds, each with a topic that has it."""
@@ -43,7 +41,7 @@ class MetadataRestore:
     """The part of a restore that is about the backup's metadata entries. Raises BackupError and PenstockError."""
 
     def __init__(
-        self, cluster: BackupAdmin, options: "RestoreOptions", result: "RestoreProgress", find_ids: FindSchemaIds
+        self, cluster: BackupAdmin, options: RestoreOptions, result: RestoreProgress, find_ids: FindSchemaIds
     ) -> None:
         self._cluster = cluster
         self._options = options
