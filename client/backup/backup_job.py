@@ -96,7 +96,7 @@ class BackupProgress:
     notes: list[str] = field(default_factory=list)
     """Messages for the operator."""
     is_overtaken: bool = False
-    """Whether records were deleted before they were read. An older backup may still have them."""
+    """Whether an older backup may have what this one lacks: records that were deleted meanwhile, or later positions."""
     lost: list[LostOffsets] = field(default_factory=list)
     """Records that are neither on the nodes' disks nor in their tier."""
 
@@ -366,6 +366,7 @@ class BackupJob:
         where = "at the start of their topics" if former is None else f"where backup {former.name} has them"
         why = f"a transaction has stayed open, so groups and queues are saved {where}"
         self._attempt.lose(self._leaders.name_of(found.held_up[0]), why)
+        self.progress.is_overtaken = True
         former_states, earlier = {one.name: one.state for one in former.queues} if former else {}, []
         for queue in queues:
             state, then = (

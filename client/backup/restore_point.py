@@ -6,7 +6,6 @@ Rules are numbered as in docs/replication-rules/backups.md.
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from typing import NamedTuple
 
 from penstock.client.admin.descriptions import TopicDescription
@@ -20,6 +19,8 @@ OFFSETS_TOPIC, TRANSACTIONS_TOPIC = "__offsets", "__transactions"
 WAITS_MS = (0, 100, 500, 1_500, 3_000, 5_000)
 """The time before each attempt. Together they outlast an election, and they let commits through in between."""
 LOOK_MS = 200
+SHORT_TRANSACTION_MS = 2_000
+"""Without a pause, the coordinators are asked about the transactions that have not ended after this time."""
 OLDER_NODES = "a node runs a version before 0.19"
 
 
@@ -151,20 +152,30 @@ class RestorePointFinder:
         """Wait until all that was written before the positions were read is decided, but not beyond the timeout."""
         leaders = self._leaders
         await leaders.refresh_to_latest()
-        topics, deadline_ms = self._topics(), self._clock.monotonic_ms() + leaders.timeout_ms
+        topics, began_ms = self._topics(), self._clock.monotonic_ms()
         first = await leaders.ends(logs_of(topics))
-        ends = dict(first)
-        while True:
-            waiting = [log for log, one in ends.items() if one.stable < first[log].high_watermark]
-            held_up = [log for log in waiting if log.topic_id in leaders.topics]
-            if not held_up or self._clock.monotonic_ms() >= deadline_ms:
-                return BackupEnds(await self._remaining(topics), ends, (), reason, held_up)
-            await self._clock.sleep_ms(LOOK_MS)
-            ends |= await leaders.ends(held_up)
+        ends, held_up = dict(first), [*first]
+        for wait_ms in (min(SHORT_TRANSACTION_MS, leaders.timeout_ms), leaders.timeout_ms):
+            while held_up := [
+                log
+                for log in held_up
+                if log.topic_id in leaders.topics and ends[log].stable < first[log].high_watermark
+            ]:
+                if self._clock.monotonic_ms() >= began_ms + wait_ms:
+                    harmless = await self._with_only_open_transactions(held_up)
+                    ends, held_up = ends | harmless, [log for log in held_up if log not in harmless]
+                    break
+                await self._clock.sleep_ms(LOOK_MS)
+                ends |= await leaders.ends(held_up)
+        return BackupEnds([one for one in topics if one.topic_id in leaders.topics], ends, (), reason, held_up)
 
-    async def _remaining(self, topics: Sequence[TopicDescription]) -> list[TopicDescription]:
-        """Return the topics that still exist. A promotion before the ends were read has changed a topic's lineage."""
-        if not all(one.lineage.is_final for one in topics):
-            await self._leaders.refresh_to_latest()
-        present = self._leaders.topics
-        return [replace(one, lineage=present[one.topic_id].lineage) for one in topics if one.topic_id in present]
+    async def _with_only_open_transactions(self, logs: Sequence[LogId]) -> dict[LogId, LogEnd]:
+        """Return the ends that leave out only transactions which are still open. No position depends on those."""
+        coordinators = [leader for _, leader, _ in self._internal(TRANSACTIONS_TOPIC)] or [None]
+        still_open = {
+            one.producer_id
+            for one in await self._leaders.open_transactions()
+            if one.coordinator == coordinators[one.producer_id % len(coordinators)]
+        }
+        ends = await self._leaders.ends(logs)
+        return {log: end for log, end in ends.items() if await self._leaders.leaves_out_only(log, end, still_open)}

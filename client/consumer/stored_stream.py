@@ -27,7 +27,7 @@ from penstock.protocol.copied_batch import strip_producer
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.payload import check_payload
 from penstock.protocol.reasons import Reason
-from penstock.v1.common_pb2 import ISOLATION_READ_COMMITTED
+from penstock.v1.common_pb2 import ISOLATION_READ_COMMITTED, Isolation
 from penstock.v1.consumer_service_pb2 import ConsumeStart
 
 STREAM_ASSIGNMENTS = 10_000
@@ -57,7 +57,7 @@ class StoredCursor:
 class StoredBatchStream:
     """A Consume stream whose batches stay bytes. It reads in the background, so no cancelled caller can break it."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  the options of v1.ConsumeStart
         self,
         session: ClientSession,
         address: str,
@@ -66,6 +66,7 @@ class StoredBatchStream:
         *,
         strip: bool = False,
         takes_undecided: bool = False,
+        isolation: "Isolation.ValueType" = ISOLATION_READ_COMMITTED,
     ) -> None:
         """With `response_bytes` 0, the node chooses the size of responses. `strip` removes producer fields."""
         self.address = address
@@ -77,7 +78,7 @@ class StoredBatchStream:
         self._source: object = None
         """The call that has brought all batches that wait here."""
         start = ConsumeStart(
-            isolation=ISOLATION_READ_COMMITTED,
+            isolation=isolation,
             max_response_bytes=response_bytes,
             takes_kafka_batches=True,
             takes_undecided=takes_undecided,

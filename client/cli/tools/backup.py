@@ -155,7 +155,7 @@ def create(  # noqa: PLR0913  the options of the command
         _warn_if_inexact(manifest)
         _show_created(settings, manifest, progress, is_service=every_ms is not None)
         if kept is not None and progress.is_overtaken:
-            say("--keep deletes no backup this time: an older one may have the records that this one lacks")
+            say("--keep deletes no backup this time: an older one may have what this one lacks")
         elif kept is not None:
             try:
                 await prune_job.prune(repository, cluster, kept, _wall_ms(), validate_only=False)

@@ -161,10 +161,20 @@ async def test_rule_110_a_key_that_is_written_during_the_backup_keeps_a_value(si
     assert await site.restored(manifest) == (["new" if lost_leases else "old"], None)
 
 
-async def test_rule_111_positions_stay_behind_outputs_that_a_transaction_holds_up(site, tmp_path, monkeypatch):
-    async def unknown(*_):
-        raise UnknownCallError(Reason.UNSUPPORTED, "a node before 0.19 has no such call")
+async def unknown(*_):
+    raise UnknownCallError(Reason.UNSUPPORTED, "a node before 0.19 has no such call")
 
+
+@pytest.mark.parametrize("missing", [(BackupLeaders, "call"), (RestorePointFinder, "_pause")], ids=["older", "mixed"])
+async def test_rule_111_a_transaction_that_hides_nothing_moves_no_position(site, monkeypatch, missing):
+    monkeypatch.setattr(*missing, unknown)
+    await site.process("a")
+    async with site.transaction("open"):
+        manifest = await site.back_up()
+    assert (manifest.inexact, await site.restored(manifest)) == ((restore_point.OLDER_NODES,), (["a"], 1))
+
+
+async def test_rule_111_positions_stay_behind_outputs_that_a_transaction_holds_up(site, tmp_path, monkeypatch):
     async def have_no_time(finder):
         finder._leaders.timeout_ms = 0
 
@@ -177,6 +187,7 @@ async def test_rule_111_positions_stay_behind_outputs_that_a_transaction_holds_u
         later, site.location = await site.back_up(), tmp_path / "other"
         first = await site.back_up()
     assert "groups and queues are saved at the start of their topics" in first.inexact[1]
+    assert site.job.progress.is_overtaken
     assert await site.restored(first) == (["a"], 0)
     site.location = tmp_path
     assert await site.restored(later) == (["a"], 1)
