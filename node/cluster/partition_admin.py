@@ -108,7 +108,7 @@ async def reassign(
     if not valid:
         return PartitionChangeResults(errors, image.version)
     if image.feature_level < RULES_LEVEL and all_support(image, RULES_LEVEL) and _raises_a_minimum(image, valid):
-        await client.require_level(controller.RequireLevelRequest(feature_level=RULES_LEVEL), timeout_s)
+        await client.require_level(RULES_LEVEL, timeout_s)
     request = controller.ReassignPartitionsRequest(targets=targets(valid))
     response = await client.reassign_partitions(request, timeout_s)
     return _merged(errors, [error_of(result) for result in response.changes], response.metadata_version)

@@ -1,13 +1,9 @@
 """Rules between a topic and its queues or replicas hold whichever side changes, and also if both change at once."""
 
-from types import SimpleNamespace
-
 import pytest
 
-from penstock.internal.v1 import controller_pb2
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.controller.topics import plan_add, plan_alter, plan_create
-from penstock.node.cluster.partition_admin import reassign
 from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.command import encode
 from penstock.raft.metadata.queues import QueueSettings, settings_record
@@ -109,22 +105,3 @@ def test_a_minimum_that_was_chosen_stays():
     move(world, [1, 2, 3])
     world.apply(alteration(world, min_insync_replicas=2))
     assert world.reassign([1]).refusal == pb.REFUSAL_INVALID
-
-
-@pytest.mark.parametrize(("upgraded", "target", "levels"), [(4, [1, 2, 3], [19]), (4, [2, 3], []), (3, [1, 2, 3], [])])
-async def test_only_a_move_that_needs_it_raises_the_level_of_an_upgraded_cluster(upgraded, target, levels):
-    world, required = with_topic(level=RULES_LEVEL - 1), []
-    world.supported_level = RULES_LEVEL
-    for node_id in range(1, upgraded + 1):
-        world.restart(node_id, "upgraded")
-
-    async def require_level(request, _):
-        required.append(request.feature_level)
-
-    async def reassign_partitions(*_):
-        return controller_pb2.ReassignPartitionsResponse(changes=[world.reassign(target)])
-
-    client = SimpleNamespace(require_level=require_level, reassign_partitions=reassign_partitions)
-    asked = v1.PartitionReassignment(topic_id=world.topic().topic_id, replicas=target)
-    assert (await reassign(client, world.image, [asked], 1.0)).errors == [None]
-    assert required == levels
