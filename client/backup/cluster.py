@@ -351,6 +351,7 @@ class BackupAdmin(Admin):
         """Return offsets of all partitions at about the same time. `partitions` has each topic's partition count."""
         session = self._caller.open_session()
         session.metadata.want(partitions)
+        await self._caller.refresh_topics(partitions)
         wanted = {
             TopicPartition(topic, index): position for topic, count in partitions.items() for index in range(count)
         }

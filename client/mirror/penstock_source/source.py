@@ -116,6 +116,7 @@ class PenstockSource:
         """See MirrorSource."""
         async with _reading("the offsets of a time"):
             wanted = dict.fromkeys(partitions, Timestamp(time_ms))
+            await self._caller.refresh_topics(sorted({partition.topic for partition in wanted}))
             offsets = await list_offsets(self._session, wanted, "read_uncommitted", self._caller.timeout_ms)
         return {partition: one.offset for partition, one in offsets.items() if one.timestamp_ms is not None}
 
