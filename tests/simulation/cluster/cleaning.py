@@ -111,8 +111,9 @@ class Readings:
 class Planner:
     """As `CompactionProcess`, in this process, slowly: whatever else happens comes between."""
 
-    def __init__(self, rng: random.Random) -> None:
+    def __init__(self, rng: random.Random, slowness: float = 1.0) -> None:
         self._rng = rng
+        self._slowness = slowness
 
     async def close(self) -> None:
         pass
@@ -120,10 +121,10 @@ class Planner:
     async def plan(self, log: Log, task: CompactionParameters) -> AsyncGenerator[PlannedCompactionWrite, None]:
         taken, stable = [log.stored_rows(0, EVERYTHING, EVERYTHING)], log.stable_offset()
         for _ in range(self._rng.choice((0, 1, 3))):
-            await asyncio.sleep(0.1 * self._rng.random())
+            await asyncio.sleep(self._slowness * 0.1 * self._rng.random())
             taken.append(log.stored_rows(0, EVERYTHING, EVERYTHING))
         run = CompactionRun(Readings(taken, stable), task)
-        pause_s = self._rng.choice((0.002, 0.02, 0.3))
+        pause_s = self._slowness * self._rng.choice((0.002, 0.02, 0.3))
         for item in run.steps():
             await asyncio.sleep(pause_s * self._rng.random())
             if isinstance(item, CompactionSummary):

@@ -52,6 +52,7 @@ TABLES = {
     "damage": "tests.simulation.damage.mutants",
     "queues": "tests.simulation.queues.mutants",
     "tiering": "tests.simulation.tiering.mutants",
+    "disasters": "tests.simulation.disasters.mutants",
     "mirror": "tests.simulation.mirror.mutants",
     "tolerances": "tests.simulation.tolerances.mutants",
 }

@@ -78,7 +78,7 @@ KINDS = {
         Kind("addresses", "tests.simulation.addresses", seeds=100, chunk=10, least=4),
         Kind("silence", "tests.simulation.silence", seeds=80, chunk=8, least=2),
         Kind("lasting", "tests.simulation.lasting", seeds=105, chunk=3, least=4),
-        Kind("copying", "tests.simulation.copying", seeds=200, chunk=10, least=8),
+        Kind("copying", "tests.simulation.copying", seeds=200, chunk=10, least=4),
         Kind("damage", "tests.simulation.damage", seeds=200, chunk=8, least=4),
         Kind("consensus", "tests.simulation.consensus", seeds=6000, chunk=100, least=40),
         Kind("replication", "tests.simulation.replication", seeds=2000, chunk=100, least=30),
@@ -89,6 +89,7 @@ KINDS = {
         Kind("queues", "tests.simulation.queues", seeds=1000, chunk=25, least=14),
         Kind("queueing", "tests.simulation.queues.queueing", seeds=100, chunk=5, least=4),
         Kind("tiering", "tests.simulation.tiering", seeds=100, chunk=5, least=3),
+        Kind("disasters", "tests.simulation.disasters", seeds=200, chunk=5, least=3),
         Kind("outcomes", "tests.simulation.outcomes", seeds=100, chunk=5, least=6),
         Kind("mirror", "tests.simulation.mirror", seeds=200, chunk=10, least=5),
     )

@@ -24,14 +24,17 @@ OF_TWO_SITES = (addressee, "GONE_AFTER_S", 0.5), (every_world, "EVENTS_PER_S", 3
 """Clients follow the name soon. Two clusters and their programs make more events than one."""
 
 
-class FirstSite(World):
-    """It shares time, network and chance with the world."""
+class OtherSite(World):
+    """A cluster that shares time, network and chance with the world."""
 
-    def __init__(self, world, options):
+    machine_type = Machine
+
+    def __init__(self, world, options, cluster_id):
         vars(self).update(vars(world))
-        self.options, self.cluster_id = options, "first"
+        self.options, self.cluster_id = options, cluster_id
         self.checks, self.faults = Checks(self), Faults(self)
-        self.machines = {i: Machine(self, i, founding=True) for i in range(FIRST_NODE, FIRST_NODE + options.nodes)}
+        node_ids = range(FIRST_NODE, FIRST_NODE + options.nodes)
+        self.machines = {node_id: self.machine_type(self, node_id, founding=True) for node_id in node_ids}
         for machine in self.machines.values():
             machine.journal_disk.identity = machine.journal_disk.identity._replace(cluster_id=self.cluster_id)
 
@@ -45,7 +48,7 @@ class SitesWorld(World):
 
     def __init__(self, seed, plan, *, options, record=False):
         super().__init__(seed, plan, options=options[1], record=record)
-        self.first = FirstSite(self, options[0])
+        self.first = OtherSite(self, options[0], "first")
         self.source, self.target = self.first, self
         """They change places on the way back."""
         self.audit = SwitchAudit(self)

@@ -1,0 +1,170 @@
+"""Deliberate bugs in the rules of backups. Each is searched for in small worlds that have just what it endangers."""
+
+from penstock.client.backup import backup_plan, positions
+from penstock.client.backup.backup_job import BackupJob
+from penstock.client.backup.leaders import BackupLeaders
+from penstock.client.backup.log_end import LogEnd
+from penstock.client.backup.restore_job import RestoreJob
+from penstock.client.backup.restore_point import RestorePointFinder
+from penstock.node.coordinators.transaction import commit_pause
+from penstock.node.coordinators.transaction.core import TransactionCoordinatorCore
+from penstock.node.partitions.compaction_bounds import CompactionBounds
+from tests.mutation import Edit, Mutant, failures
+from tests.simulation.disasters import scenes
+
+WORLDS = scenes.__name__
+TORN = "WholeTransactions", "ExactlyOnce", "NoWorkSkipped"
+SKIPS, NO_POINT = ("NoWorkSkipped",), ("RestorePointWithoutFaults",)
+
+
+def _mutant(rule, name, what, change, scene, shows):
+    where = {"worlds": failures(scenes.run), "first_seed": scenes.first_seed(scene), "budget": 40}
+    return Mutant(name, str(rule), what, (change,), shows=shows, **where)
+
+
+async def _nothing(*_): ...
+
+
+MUTANTS = [
+    _mutant(
+        106,
+        "no pause",
+        "commits go on while the ends are read",
+        (TransactionCoordinatorCore, "pause_commits", lambda self: None),
+        "slow calls",
+        TORN,
+    ),
+    _mutant(
+        106,
+        "markers not awaited",
+        "the ends are read while a commit has reached only some of its partitions",
+        (commit_pause, "_await_markers", _nothing),
+        "slow markers",
+        TORN,
+    ),
+    _mutant(
+        106,
+        "a pause outlives its backup",
+        "a backup that is killed holds all commits back",
+        (commit_pause, "PAUSE_S", 3_600.0),
+        "killed in the pause",
+        NO_POINT,
+    ),
+    _mutant(
+        107,
+        "pause not confirmed",
+        "a pause that has lapsed counts as held",
+        (RestorePointFinder, "_check_coordinators", lambda *_: None),
+        "frozen in the pause",
+        TORN,
+    ),
+    _mutant(
+        107,
+        "ends before offsets",
+        "a plain program's offset is saved without its outputs",
+        Edit(BackupJob, "_save_topics", "(found, attempt.offsets,", "(found, await self._committed(),"),
+        "plain programs",
+        SKIPS,
+    ),
+    _mutant(
+        107,
+        "offsets from before the pause",
+        "a commit just before the pause is saved without its offsets",
+        Edit(positions, "offsets_at", "in found.offsets:", "in ():"),
+        "slow calls",
+        ("ExactlyOnce",),
+    ),
+    _mutant(
+        107,
+        "schemas before ends",
+        "a record is saved without its schema",
+        Edit(
+            BackupJob,
+            "_save_all",
+            *("IN_ENTRIES, self._save_metadata", "IN_ENTRIES, ends"),
+            *("attempt, before =", "await self._save_metadata(); attempt, before ="),
+        ),
+        "plain programs",
+        ("SameSchemas",),
+    ),
+    _mutant(
+        108,
+        "ends at the stable offset",
+        "an open transaction hides the outputs behind it",
+        (LogEnd, "end", property(lambda self: self.stable)),
+        "open transactions",
+        (*SKIPS, "Acknowledged"),
+    ),
+    _mutant(
+        108,
+        "later markers count",
+        "the first batches of a transaction that was open are saved",
+        (LogEnd, "as_then", lambda self, batch: batch),
+        "open transactions",
+        ("WholeTransactions", "OnlyCommitted"),
+    ),
+    _mutant(
+        109,
+        "tail is reused",
+        "a transaction that was open during one backup is missing from all later ones",
+        Edit(backup_plan, "takeover", "former.stable.segments", "former.segments"),
+        "open transactions",
+        ("NoGaps", "WholeTransactions", "Acknowledged"),
+    ),
+    _mutant(
+        109,
+        "an attach leaves the tail out",
+        "the records behind an open transaction are not restored",
+        Edit(RestoreJob, "_fill", "tail := log.saved.segments[len(saved.segments) :]", "tail := ()"),
+        "attached",
+        ("Kept",),
+    ),
+    _mutant(
+        110,
+        "compaction not confirmed",
+        "a backup that has lost its lease loses keys",
+        Edit(BackupJob, "_misfit", "if is_compacted(extent.topic):", "if False:"),
+        "frozen in the reading",
+        ("LiveKeys", "Acknowledged"),
+    ),
+    _mutant(
+        110,
+        "compaction ignores leases",
+        "no backup of a busy compacted topic is a restore point",
+        (CompactionBounds, "limit", lambda self, now_ms: None),
+        "long reading",
+        NO_POINT,
+    ),
+    _mutant(
+        110,
+        "leases are not renewed",
+        "no long backup of a busy compacted topic is a restore point",
+        (BackupLeaders, "renew_lease", _nothing),
+        "long reading",
+        NO_POINT,
+    ),
+    _mutant(
+        111,
+        "outputs not awaited",
+        "without a pause, positions are saved whose outputs an open transaction hides",
+        Edit(RestorePointFinder, "_without_pause", "one.stable < first[log].high_watermark", "False"),
+        "older nodes",
+        SKIPS,
+    ),
+    _mutant(
+        111,
+        "offsets are not set back",
+        "after waiting in vain, a group is saved beyond its outputs",
+        (positions, "earlier_offsets", lambda offsets, former, found: offsets),
+        "older nodes",
+        SKIPS,
+    ),
+    _mutant(
+        111,
+        "jobs are not set back",
+        "after waiting in vain, a job is saved as done without its output",
+        (positions, "earlier_state", lambda state, former: state),
+        "older nodes with a queue",
+        SKIPS,
+    ),
+]

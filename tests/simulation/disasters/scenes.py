@@ -1,0 +1,50 @@
+"""Small worlds with set features and faults, each for one hazard to a backup. The seed chooses only the schedule.
+
+Each scene has a hundred seeds in a row, in the order of `SCENES`.
+"""
+
+from tests.simulation import disasters
+from tests.simulation.cluster.plan import Action, from_json, to_json
+from tests.simulation.disasters.plan import ATTACH, FORCED, OLDER_NODES, PLANNED, Traits
+
+__all__ = ["from_json", "plan_of", "run", "to_json"]
+
+SEEDS = 100
+
+
+def _scene(features, *plan, **traits):
+    return Traits(frozenset(features.split(", ")), **traits), plan
+
+
+SCENES = {
+    "slow calls": _scene("totals", call_delay_s=0.15),
+    "slow markers": _scene("totals", marker_delay_s=0.2),
+    "killed in the pause": _scene("transfers", Action(0.3, "kill_in_pause", value=0.1), seconds=16.0),
+    "frozen in the pause": _scene("totals", Action(0.5, "freeze_in_pause", value=0.7), seconds=4.0),
+    "plain programs": _scene("copies, schemas, users", call_delay_s=0.15, is_second_in_use=True),
+    "open transactions": _scene("copies, long transactions", read_delay_s=0.3),
+    "attached": _scene("copies, long transactions, tiers", recovery=ATTACH),
+    "frozen in the reading": _scene("profiles", Action(0.7, "freeze_in_read", value=0.9), seconds=5.0),
+    "long reading": _scene("profiles", read_delay_s=2.0, seconds=9.0),
+    "older nodes": _scene("copies, long transactions", unknown_calls=OLDER_NODES),
+    "older nodes with a queue": _scene("queue, long transactions", unknown_calls=OLDER_NODES, seconds=5.0),
+    "planned switch": _scene("totals, schemas", recovery=PLANNED, seconds=1.5),
+    "forced switch": _scene("totals, queue", recovery=FORCED, seconds=2.0),
+}
+
+
+def first_seed(name):
+    return SEEDS * list(SCENES).index(name)
+
+
+def _scene_of(seed):
+    return list(SCENES.values())[seed // SEEDS % len(SCENES)]
+
+
+def plan_of(seed):
+    return _scene_of(seed)[1]
+
+
+def run(seed, plan=None, *, record=False):
+    """Run a seed's world."""
+    return disasters.run(seed, plan_of(seed) if plan is None else plan, record=record, traits=_scene_of(seed)[0])

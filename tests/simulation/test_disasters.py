@@ -1,0 +1,47 @@
+"""Programs go on after the loss of their cluster, and each rule of backups has a deliberate bug that worlds show."""
+
+import pytest
+
+from tests.mutation import caught
+from tests.simulation import disasters
+from tests.simulation.disasters import scenes
+from tests.simulation.disasters.mutants import MUTANTS
+
+
+def facts_of(scene):
+    result = scenes.run(seed := scenes.first_seed(scene))
+    assert result.failure is None, f"replay: make replay WORLD={scenes.__name__} SEED={seed}"
+    return result.facts
+
+
+@pytest.mark.parametrize(("scene", "fact"), [("slow calls", "restore"), ("planned switch", "planned switch")])
+def test_the_totals_are_exact_in_the_second_cluster(scene, fact):
+    assert facts_of(scene)[f"{fact}, exact"]
+
+
+def test_a_backup_of_older_nodes_skips_no_work():
+    assert facts_of("older nodes")["restore, may repeat work"]
+
+
+def test_a_restore_point_has_all_keys_while_compaction_runs():
+    assert facts_of("long reading")["copies of logs that compaction has changed"]
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("scene", scenes.SCENES)
+def test_a_scene_ends_well(scene):
+    assert facts_of(scene)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("seed", range(10))
+def test_a_world_ends_well(seed):
+    assert disasters.run(seed).failure is None, f"replay: make replay WORLD=disasters SEED={seed}"
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+def test_a_deliberate_bug_is_caught_in_a_world_that_passes_without_it(mutant):
+    seed = caught(mutant)
+    assert seed is not None
+    assert mutant.failure_of(seed) is None
