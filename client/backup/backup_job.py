@@ -49,7 +49,7 @@ from penstock.client.backup.backup_plan import (
 from penstock.client.backup.cluster import BackupAdmin, LogChangedError, LogStartMovedError
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import BackupError, DamagedObjectError
-from penstock.client.backup.leaders import BackupLeaders, is_compacted
+from penstock.client.backup.leaders import BackupLeaders, is_compacted, logs_of
 from penstock.client.backup.log_end import LogEnd, LogId
 from penstock.client.backup.object_store import is_same_location
 from penstock.client.backup.queue_plan import saved_state
@@ -79,6 +79,8 @@ ATTEMPTS = 10
 reader does not count: that can only repeat until the start reaches the end."""
 RESTORE_POINTS = 3
 """The most restore points that one backup tries to save. With the last one it goes on whatever happens to it."""
+_UNPROCESSED = "records were deleted that a group or a queue had yet to process"
+_COMPACTED = "compaction may have passed the backup's end"
 _DIVERGED = "the log has lost records, as by an unclean election"
 
 
@@ -260,6 +262,7 @@ class BackupJob:
         attempt.needed = positions.first_needed(offsets, attempt.first_jobs, found)
         attempt.topics = await self._save(found)
         names = {topic.name for topic in attempt.topics}
+        offsets = await self._after_deletions(offsets, [one for one in found.topics if one.name in names])
         kept = [_clamped(one, self._saved[key[1]].end) for key, one in offsets.items() if one.topic in names]
         attempt.offsets, attempt.queues = tuple(kept), tuple(_within(queue, names) for queue in queues)
         copies = [f"topic {one.name!r} is a mirror's copy" for one in found.topics if one.config.mirror]
@@ -357,6 +360,38 @@ class BackupJob:
         self._attempt.first_jobs += positions.first_jobs(state)
         return name_of(content)
 
+    async def _after_deletions(
+        self, offsets: positions.GroupOffsets, topics: Sequence[TopicDescription]
+    ) -> positions.GroupOffsets:
+        """Look for programs that have processed records which were then deleted. Raises NoRestorePointError.
+
+        They may have had no position there when the backup read it. Return the offsets, with theirs within the logs.
+        """
+        attempt, ends = self._attempt, self._attempt.found.ends
+        starts = {log: self._saved[log].log_start for log in logs_of(topics)}
+        overtaken = {log for log, start in starts.items() if start > ends[log].log_start}
+        behind = {key for key, one in offsets.items() if one.offset < starts.get(key[1], 0)}
+        if not overtaken and not behind:
+            return offsets
+        now = positions.offsets_at(BackupEnds(topics, ends), await self._committed(), topics)
+        moved = {
+            key
+            for key, one in now.items()
+            if key not in offsets or (key in behind and one.offset > offsets[key].offset)
+        }
+        for log in sorted(overtaken.intersection([*(log for _, log in moved), *await self._newly_queued(topics)])):
+            attempt.lose(self._leaders.name_of(log), _UNPROCESSED)
+        return offsets | {key: replace(offsets[key], offset=starts[key[1]]) for key in moved & behind}
+
+    async def _newly_queued(self, topics: Sequence[TopicDescription]) -> list[LogId]:
+        """Return the logs that a queue has begun to read since the queues were saved."""
+        with suppress(UnknownCallError):
+            saved = {(queue.name, name) for queue in self._attempt.queues for name in queue.topics}
+            listed = await self.cluster.list_queues()
+            new = {name for queue in listed for name in queue.topics if (queue.name, name) not in saved}
+            return logs_of(topic for topic in topics if topic.name in new)
+        return []
+
     async def _earlier_positions(
         self, found: BackupEnds, offsets: positions.GroupOffsets, queues: Sequence[QueueBackup]
     ) -> tuple[positions.GroupOffsets, tuple[QueueBackup, ...]]:
@@ -398,15 +433,28 @@ class BackupJob:
         # The logs that can lose the restore point come first.
         extents.sort(key=lambda one: (not is_compacted(one.topic), one.log not in self._attempt.needed))
         await for_each(extents, lambda one: self._save_unless_deleted(one, deleted), PARTITIONS_AT_ONCE)
-        await self._leaders.refresh_to_latest()
-        for one in extents:
-            topic = self._leaders.topics.get(one.topic.topic_id, one.topic)
-            if is_compacted(topic) and not is_compacted(one.topic):
-                await self._save_unless_deleted(replace(one, topic=topic), deleted)
+        await self._save_newly_compacted([one for one in extents if not is_compacted(one.topic)], deleted)
         for one in extents:
             if one.topic.topic_id not in deleted:
                 self._note_overtaken(one)
         return tuple(self._topic_backup(topic) for topic in found.topics if topic.topic_id not in deleted)
+
+    async def _save_newly_compacted(self, extents: Sequence[_PartitionRange], deleted: set[bytes]) -> None:
+        """Save those logs again whose topics have become compacted since their ends were read, if only for a while."""
+        await self._leaders.refresh_to_latest()
+        ends = await self._leaders.ask((one.log for one in extents), ends_lease=True)
+        for one in extents:
+            topic, now = self._leaders.topics.get(one.topic.topic_id, one.topic), ends.get(one.log)
+            if is_compacted(topic):
+                await self._save_unless_deleted(replace(one, topic=topic), deleted)
+            elif (
+                isinstance(now, LogEnd)
+                and now.compaction.leader_epoch == one.at.compaction.leader_epoch  # a new leader assumes the worst
+                and now.compaction.has_overtaken(one.at.stable)
+            ):
+                self._saved.pop(one.log, None)
+                self._attempt.lose(one, _COMPACTED)
+                await self._save_unless_deleted(replace(one, at=now), deleted)
 
     def _topic_backup(self, topic: TopicDescription) -> TopicBackup:
         return TopicBackup(
@@ -441,7 +489,7 @@ class BackupJob:
             self._note(f"topic {extent.topic.name} is left out: it was deleted while the backup ran")
             return
         if saved.log_start > self._attempt.needed.get(extent.log, saved.log_start):
-            self._attempt.lose(extent, "records were deleted that a group or a queue had yet to process")
+            self._attempt.lose(extent, _UNPROCESSED)
 
     def _plan(self, extent: _PartitionRange) -> IncrementalBackupPlan:
         """Plan which segments are reused. A compacted log can change anywhere, so it is read from its start."""
@@ -458,6 +506,8 @@ class BackupJob:
             try:
                 saved = await self._read_log_to_end(extent, plan)
                 if (why := await self._misfit(extent, saved, is_reused=bool(plan.segments))) == "":
+                    if saved.log_start > extent.at.end:  # a group at the end must not be below the start
+                        return PartitionBackup(extent.at.end, extent.at.end, ())
                     return await self._read_on(extent, saved)
             except LogChangedError as error:
                 has_moved = isinstance(error, LogStartMovedError)
@@ -483,7 +533,7 @@ class BackupJob:
         if is_compacted(extent.topic):  # rule 110
             now = await self._end_now(extent, ends_lease=True)
             if now.compaction.has_overtaken(max(at.stable, saved.log_start)) or saved.end > max(at.end, at.log_start):
-                return "compaction may have passed the backup's end"
+                return _COMPACTED
             if now.compaction.may_hide_tombstones(at.compaction):
                 raise LogChangedError
         if saved.stable.end != max(at.stable, saved.log_start):

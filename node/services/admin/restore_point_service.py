@@ -80,8 +80,7 @@ class RestorePointService(RestorePointServiceServicer):
             result = _end_of(partition)
         except PenstockError as error:
             return pb.LogEndResult(error=to_status(error))
-        if topic.config.compacts:
-            result.compacted_below, result.tombstones_below = partition.compacted_below()
+        result.compacted_below, result.tombstones_below = partition.compacted_below()
         if request.ends_lease:
             partition.compaction.release(request.lease_id)
         elif request.lease_id and topic.config.compacts:

@@ -321,7 +321,7 @@ class LogEndResult(_message.Message):
     last_epoch: _builtins.int
     """of the record before the high watermark, if the leader's disk has it"""
     compacted_below: _builtins.int
-    """as in FoundOffset"""
+    """as in FoundOffset, but for any topic"""
     tombstones_below: _builtins.int
     """as in FoundOffset"""
     @_builtins.property

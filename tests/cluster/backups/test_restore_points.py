@@ -89,7 +89,7 @@ class Site:
             repository = BackupRepository(str(self.location))
             job = RestoreJob(admin, repository, ByteRateLimiter(None), float)
             await job.run(await repository.find(manifest.name), RestoreOptions(**options), validate_only=False)
-            offset = (await admin.group_offsets("g"))[INPUT].offset if manifest.offsets else None
+            offset = (await admin.group_offsets(manifest.offsets[0].group))[INPUT].offset if manifest.offsets else None
         return [value for _, value in await read(self.cluster, "out")], offset
 
 
@@ -193,16 +193,47 @@ async def test_rule_111_positions_stay_behind_outputs_that_a_transaction_holds_u
     assert await site.restored(later) == (["a"], 1)
 
 
-async def test_inputs_that_are_deleted_once_they_are_processed_keep_their_outputs(site):
+async def test_a_log_that_is_trimmed_beyond_its_end_begins_where_its_group_is(site):
+    async def process_and_trim(_):
+        await site.process("b")
+        await site.admin.trim_topic("in", 2)
+
+    await site.process("a")
+    site.before(BackupJob, "_save", process_and_trim)
+    assert await site.restored(await site.back_up()) == (["a"], 1)
+    assert (await site.admin.list_offsets("in", "earliest"))[0].offset == 1
+
+
+async def test_a_topic_that_is_compacted_only_for_a_while_keeps_its_keys(site):
+    async def is_cleaned():
+        return (await site.admin.list_logs(topics=["out"]))[0].logs[0].cleaned_offset > 2
+
+    async def clean_up(_):
+        await site.send("out", "new", "new", size=800_000)
+        await site.admin.alter_topic("out", COMPACTED)
+        await until(is_cleaned)
+        await site.admin.alter_topic("out", {"cleanup_policy": "delete"})
+
+    await site.send("out", "old", "older")
+    site.before(BackupJob, "_save", clean_up)
+    assert (await site.restored(await site.back_up()))[0][-1:] == ["new"]
+
+
+@pytest.mark.parametrize(
+    ("step", "has_offset"),
+    [((BackupJob, "_save"), True), ((BackupJob, "_save"), False), ((RestorePointFinder, "find"), True)],
+)
+async def test_inputs_that_are_deleted_once_they_are_processed_keep_their_outputs(site, step, has_offset):
     await site.send("in", "a")
-    await site.admin.alter_offsets("g", {INPUT: 0})
+    if has_offset:
+        await site.admin.alter_offsets("plain", {INPUT: 0})
 
     async def process_and_trim(_):
         await site.send("out", "a")
-        await site.admin.alter_offsets("g", {INPUT: 1})
+        await site.admin.alter_offsets("plain", {INPUT: 1})
         await site.admin.trim_topic("in", 1)
 
-    site.before(BackupJob, "_save", process_and_trim)
+    site.before(*step, process_and_trim)
     manifest = await site.back_up()
     assert (manifest.inexact, await site.restored(manifest)) == ((), (["a"], 1))
 
