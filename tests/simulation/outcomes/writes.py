@@ -33,6 +33,8 @@ NOT_PLAYED = {
     "CompactStore": "it restarts the node that is asked, and calls no other",
     "GiveUpRecords": "it needs a damaged store, is not passed on, and may be repeated",
     "AttachTier": "it is not passed on, and may be repeated",
+    "PauseCommits": "it stores nothing, and ends by itself",
+    "ResumeCommits": "a pause that runs out has the same effect",
     "UndrainBroker": "the node that is asked registers again, as it does after each fault",
     "ReleaseDowntime": "a reservation that expires has the same effect",
     "SetCopyThrottle": "it is passed on like ReassignPartitions, and the controller refuses nothing of it",
