@@ -114,10 +114,10 @@ def test_every_setting_is_shown_set_and_reset() -> None:
     configs, back = (config, tiered), TopicConfig()
     attributes = [field.name for field in fields(TopicConfig)]
     same = [name for name in attributes if getattr(config, name) == getattr(tiered, name) == getattr(back, name)]
-    assert same == ["mirror"]  # it excludes `restoring`
+    assert same == ["mirror", "lineage"]  # the one excludes `restoring`, and the other is no setting
     shown = {field.name for one in configs for field, _ in one.to_proto().ListFields()}
-    assert shown == {field.name for field in pb.TopicConfig.DESCRIPTOR.fields}
-    names = [field.name for field in pb.TopicConfig.DESCRIPTOR.fields if field.name != "explicit"]
+    assert shown == {field.name for field in pb.TopicConfig.DESCRIPTOR.fields} - {"lineage"}
+    names = [field.name for field in pb.TopicConfig.DESCRIPTOR.fields if field.name not in ("explicit", "lineage")]
     for one in configs:
         assert initial(one.to_proto(), 3) == one
         assert altered(one, pb.TopicConfig(), names, 1) == back
