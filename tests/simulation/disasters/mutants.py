@@ -147,7 +147,7 @@ MUTANTS = [
         111,
         "outputs not awaited",
         "without a pause, positions are saved whose outputs an open transaction hides",
-        Edit(RestorePointFinder, "_without_pause", "one.stable < first[log].high_watermark", "False"),
+        Edit(RestorePointFinder, "_without_pause", "ends[log].stable < first[log].high_watermark", "False"),
         "older nodes",
         SKIPS,
     ),
