@@ -5,8 +5,8 @@ the cluster's.
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Iterator
+from typing import TypeAlias
 
 from penstock.client.admin.access import acl_of
 from penstock.client.backup.acl_text import acl_text
@@ -14,6 +14,7 @@ from penstock.client.backup.state_kinds import ACLS, PRODUCER_IDS, QUOTAS, SCHEM
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.v1 import access_service_pb2
 
+SubjectVersion: TypeAlias = tuple[str, int]
 RESERVED = "__reserved"
 """The subject of the placeholder with which the entries use up the ids of schemas that were deleted for good."""
 MAX_ADDED_PRODUCER_IDS = 1_000_000
@@ -36,14 +37,36 @@ class MetadataEntries:
         self.schemas = {one.schema_id: one.schema for one in registered if one.subject != RESERVED}
         self.versions = {(one.subject, one.version): one.schema_id for one in registered if one.subject != RESERVED}
         self.schema_ids = {schema.fingerprint: schema_id for schema_id, schema in self.schemas.items()}
+        deletions = (one.delete_schemas for one in self.commands[SCHEMAS])
+        self.live_versions = self.versions.keys() - {(one.subject, at) for one in deletions for at in one.versions}
 
 
-def counter_commands(saved: MetadataEntries, present: MetadataEntries) -> list[pb.MetadataCommand]:
-    """Return the command that raises the cluster's count of producer ids to the backup's, if it is lower."""
+def counter_commands(saved: MetadataEntries, present: MetadataEntries, *, marks: bool) -> list[pb.MetadataCommand]:
+    """Return the command that raises the cluster's count of producer ids to the backup's, if it is lower.
+
+    The command also marks the cluster as restored. With `marks`, it is returned for that alone.
+    """
     count = min(saved.producer_ids - present.producer_ids, MAX_ADDED_PRODUCER_IDS)
-    if count <= 0:
+    if count <= 0 and not marks:
         return []
-    return [pb.MetadataCommand(allocate_producer_ids=pb.AllocateProducerIds(count=count, at_least=saved.producer_ids))]
+    block = pb.AllocateProducerIds(count=max(count, 1), at_least=max(saved.producer_ids, 1))
+    return [pb.MetadataCommand(allocate_producer_ids=block)]
+
+
+def denials(entries: MetadataEntries) -> list[pb.AclRecord]:
+    """Return the ACLs that deny something on topics."""
+    acls = (one for command in entries.commands[ACLS] for one in command.alter_acls.add)
+    return [one for one in acls if one.denies and one.resource_type == access_service_pb2.RESOURCE_TYPE_TOPIC]
+
+
+def covers(acl: pb.AclRecord, name: str) -> bool:
+    """Return whether an ACL applies to the resource with this name."""
+    return name.startswith(acl.resource_name) if acl.prefixed else acl.resource_name in {name, "*"}
+
+
+def acl_name(record: pb.AclRecord) -> str:
+    """Return the name of an ACL in reports."""
+    return acl_text(acl_of(access_service_pb2.Acl(**{one.name: value for one, value in record.ListFields()})))
 
 
 def added_names(commands: Iterable[pb.MetadataCommand], present: Iterable[pb.MetadataCommand]) -> list[str]:
@@ -54,8 +77,7 @@ def added_names(commands: Iterable[pb.MetadataCommand], present: Iterable[pb.Met
 
 def _names(command: pb.MetadataCommand) -> Iterator[str]:
     yield from (change.name for change in command.alter_users.changes)
-    for record in command.alter_acls.add:
-        yield acl_text(acl_of(access_service_pb2.Acl(**{one.name: value for one, value in record.ListFields()})))
+    yield from map(acl_name, command.alter_acls.add)
     for change in command.alter_quotas.changes:
         yield " ".join(f"{one.name} {repr(name) if name else '(default)'}" for one, name in change.entity.ListFields())
     if command.allocate_producer_ids.at_least:
@@ -64,80 +86,17 @@ def _names(command: pb.MetadataCommand) -> Iterator[str]:
         subject = command.configure_schemas.subject
         yield f"the rules of subject {subject!r}" if subject else "the rules of all subjects"
     if command.HasField("register_schema") and command.register_schema.subject != RESERVED:
-        yield _version_name(command.register_schema)
+        yield version_name(command.register_schema)
     if (deletion := command.delete_schemas).subject != RESERVED:
         yield from (f"the deletion of version {one} of subject {deletion.subject!r}" for one in deletion.versions)
 
 
-def _version_name(version: pb.RegisterSchema) -> str:
+def version_name(version: pb.RegisterSchema) -> str:
+    """Return the name of a version in reports."""
     return f"version {version.version} of subject {version.subject!r} (schema {version.schema_id})"
 
 
 # ---- schemas
-
-
-@dataclass(slots=True)
-class SchemaAdditions:
-    """The schemas that a restore adds, and those that it cannot add."""
-
-    commands: list[pb.MetadataCommand] = field(default_factory=list)
-    ids: set[int] = field(default_factory=set)
-    """The ids of the versions that the commands add."""
-    kept: list[str] = field(default_factory=list)
-    """The versions that the cluster has with the same schema under another id."""
-    conflicts: list[str] = field(default_factory=list)
-
-
-def plan_schemas(
-    saved: MetadataEntries, present: MetadataEntries, only: Collection[int] | None = None
-) -> SchemaAdditions:
-    """Plan to add the whole registry, or `only` the schemas with these ids and those that they refer to."""
-    plan, wanted = SchemaAdditions(), None if only is None else _with_references(saved, only)
-    added: set[tuple[str, int]] = set()
-    left_out: set[tuple[str, int]] = set()
-    for command in saved.commands[SCHEMAS]:
-        version, deletion = command.register_schema, command.delete_schemas
-        place = version.subject, version.version
-        if place not in saved.versions:
-            deleted = {(deletion.subject, number) for number in deletion.versions}
-            if deleted & added or (wanted is None and not (deleted and deleted <= left_out)):
-                plan.commands.append(command)
-        elif wanted is not None and version.schema_id not in wanted:
-            continue
-        elif is_same_schema(saved, version.schema_id, present, present.versions.get(place, 0)):
-            if present.versions[place] != version.schema_id:
-                left_out.add(place)
-                plan.kept.append(_version_name(version))
-        elif obstacle := _obstacle(version, present, left_out):
-            left_out.add(place)
-            plan.conflicts.append(f"{_version_name(version)}: {obstacle}")
-        else:
-            added.add(place)
-            plan.ids.add(version.schema_id)
-            plan.commands.append(command)
-    return plan
-
-
-def _obstacle(version: pb.RegisterSchema, present: MetadataEntries, left_out: Collection[tuple[str, int]]) -> str:
-    known_id = present.schema_ids.get(version.schema.fingerprint)
-    if known_id not in {None, version.schema_id}:
-        return f"the schema has id {known_id} here"
-    if known_id is None and version.schema_id in present.schemas:
-        return f"another schema has id {version.schema_id}"
-    if (version.subject, version.version) in present.versions:
-        return "another schema has this version"
-    if any((one.subject, one.version) in left_out for one in version.schema.references):
-        return "it refers to a version that differs here"
-    return ""
-
-
-def _with_references(saved: MetadataEntries, ids: Iterable[int]) -> set[int]:
-    found, waiting = set[int](), list(ids)
-    while waiting:
-        if (schema_id := waiting.pop()) in saved.schemas and schema_id not in found:
-            found.add(schema_id)
-            waiting += [one.schema_id for one in saved.schemas[schema_id].references]
-    return found
 
 
 def is_same_schema(saved: MetadataEntries, saved_id: int, present: MetadataEntries, present_id: int) -> bool:

@@ -1,7 +1,7 @@
 """Restores the schemas, quotas, ACLs, users and the count of producer ids of a backup.
 
-A schema id in a restored record never comes to mean another schema. The records are read for their ids only if the two
-registries would differ after the restore.
+A schema id never comes to mean another schema, in a restored record or in one of the cluster's own. The backup's
+records are read for their ids only if the two registries would differ after the restore.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
@@ -10,31 +10,34 @@ from typing import TypeAlias
 from google.protobuf.message import DecodeError
 
 from penstock.client.admin.descriptions import TopicDescription
+from penstock.client.backup.backup_format import TopicBackup
 from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.cluster_history import ClusterHistory, history_of
 from penstock.client.backup.errors import BackupError, some
 from penstock.client.backup.metadata_plan import (
     MetadataEntries,
-    SchemaAdditions,
+    acl_name,
     added_names,
     counter_commands,
-    plan_schemas,
+    covers,
+    denials,
+    is_same_schema,
     taken_ids,
 )
 from penstock.client.backup.restore_options import RestoreOptions, RestoreProgress
-from penstock.client.backup.state_kinds import PRODUCER_IDS, RECORDS, SCHEMAS, StateKind
+from penstock.client.backup.restore_plan import TopicToRestore
+from penstock.client.backup.schema_plan import SchemaAdditions, SchemaPlanner, deleted_versions
+from penstock.client.backup.state_kinds import ACLS, IN_ENTRIES, PRODUCER_IDS, RECORDS, SCHEMAS, StateKind
 from penstock.client.errors import InvalidRequestError
 from penstock.client.network.failures import UnknownCallError
-from penstock.internal.v1.metadata_pb2 import MetadataCommand
+from penstock.internal.v1.metadata_pb2 import AlterAcls, MetadataCommand
 from penstock.protocol.reasons import Reason
 from penstock.v1.schema_service_pb2 import ImportSchemasRequest
 
 FindSchemaIds: TypeAlias = Callable[[MetadataEntries, Collection[int]], Awaitable[Mapping[int, str]]]
 """Reads the records to be restored. Returns the ids that SchemaIdFinder finds, each with a topic that has it."""
 
-_MAKE_ROOM = (
-    "Restore into a cluster without schemas, or remove those in the way with `penstock schema delete`, then again with "
-    "`--permanent`"
-)
+_ADVICE = "Restore into a new cluster"
 
 
 class MetadataRestore:
@@ -48,26 +51,35 @@ class MetadataRestore:
         self._result = result
         self._find_ids = find_ids
         self._saved = self._present = MetadataEntries()
-        self._is_in_use = False
+        self._history = ClusterHistory.NEW
+        self._targets: Sequence[TopicToRestore] = ()
+        self._other_topics: list[TopicDescription] = []
+        self._needs_mark = False
         self._planned: dict[StateKind, Sequence[MetadataCommand]] = {}
         self._reserves_ids = False
         self._kept: set[str] = set()
 
-    async def load(self, entries: Sequence[bytes], topics: Iterable[TopicDescription]) -> None:
-        """Take the backup's entries and the cluster's topics, and read the cluster's entries if they matter."""
+    async def load(
+        self,
+        entries: Sequence[bytes],
+        saved_topics: Collection[TopicBackup],
+        targets: Sequence[TopicToRestore],
+        topics: Iterable[TopicDescription],
+    ) -> None:
+        """Take the backup's contents and the cluster's topics, and read the cluster's entries if they matter."""
         try:
             self._saved = MetadataEntries(entries)
         except DecodeError as error:
             raise BackupError(f"the backup's users, ACLs, limits and schemas cannot be read: {error}") from error
-        if not (entries if self._options.with_metadata else self._saved.last_schema_id):
+        if not (entries if self._options.with_metadata else self._saved.last_schema_id or denials(self._saved)):
             return
         answer = await self._cluster.latest_metadata()
         self._present = MetadataEntries(answer.entries)
-        if answer.HasField("has_deleted_topics"):
-            has_past = answer.has_deleted_topics
-        else:  # An interrupted restore does not count, because it raises the count after it has added the users.
-            has_past = self._present.producer_ids >= self._saved.producer_ids > 0
-        self._is_in_use = has_past or any(not topic.config.restoring for topic in topics)
+        names = {name for _, name in targets}
+        self._targets, self._other_topics = targets, [topic for topic in topics if topic.name not in names]
+        self._history = history_of(self._saved, saved_topics, self._present, self._other_topics, answer)
+        if self._history is ClusterHistory.NEW and answer.HasField("is_restored") and not answer.is_restored:
+            self._needs_mark = any(self._saved.commands[kind] for kind in IN_ENTRIES if kind.is_access)
 
     async def plan(self, kind: StateKind) -> list[str]:
         """Validate without changing anything, and return the names of what `write` will add."""
@@ -76,25 +88,26 @@ class MetadataRestore:
         elif not self._options.with_metadata:
             commands = []
         elif kind is PRODUCER_IDS:
-            commands = counter_commands(self._saved, self._present)
-        else:
+            commands = counter_commands(self._saved, self._present, marks=self._needs_mark)
+        elif self._history is ClusterHistory.NEW or self._options.forces_access:
             commands = self._saved.commands[kind]
-        names = added_names(commands, self._present.commands[kind])
-        if kind.is_access and self._is_in_use and not self._options.forces_access:
-            if names:
+        else:
+            commands = self._denials_of_targets() if kind is ACLS else []
+            if names := added_names(self._saved.commands[kind], [*self._present.commands[kind], *commands]):
                 self._result.left_out[kind.key] = names
-                text = f"the cluster is in use, so these {kind.name} of the backup are left out: {some(names)}"
+                text = f"these {kind.name} may have been deleted here on purpose, and are left out: {some(names)}"
                 self._result.notes.append(f"{text}. --metadata --skip-existing adds them")
-            return []
+        if kind is ACLS:
+            self._note_lost_denials(commands)
         self._planned[kind] = commands
         await self._send(kind, validate_only=True)
-        return names
+        return added_names(commands, self._present.commands[kind])
 
     async def write(self, kind: StateKind) -> None:
         """Add what was planned."""
+        await self._send(kind, validate_only=False)
         if kind is SCHEMAS and self._reserves_ids:
             await self._cluster.import_schemas(ImportSchemasRequest(last_id=self._saved.last_schema_id))
-        await self._send(kind, validate_only=False)
 
     async def _send(self, kind: StateKind, *, validate_only: bool) -> None:
         entries = [command.SerializeToString() for command in self._planned.get(kind, ())]
@@ -104,35 +117,96 @@ class MetadataRestore:
         self._result.notes += [f"{what}: exists, and stays as it is" for what in kept if what not in self._kept]
         self._kept.update(kept)
 
+    # ---- ACLs that deny
+
+    def _denials_of_targets(self) -> list[MetadataCommand]:
+        """Return those that protect a restored topic, and lock nobody out of another one."""
+        return [
+            MetadataCommand(alter_acls=AlterAcls(add=[acl]))
+            for acl in denials(self._saved)
+            if any(covers(acl, name) for _, name in self._targets)
+            and not any(covers(acl, topic.name) for topic in self._other_topics)
+        ]
+
+    def _note_lost_denials(self, planned: Iterable[MetadataCommand]) -> None:
+        saved = denials(self._saved)
+        after = denials(MetadataEntries(one.SerializeToString() for one in planned)) + denials(self._present)
+        for topic, name in self._targets:
+            denied = {(one.principal, one.host, one.operation) for one in after if covers(one, name)}
+            before = (one for one in saved if covers(one, topic.name))
+            if lost := [acl_name(one) for one in before if (one.principal, one.host, one.operation) not in denied]:
+                text = f"warning: topic {name} may be open to more users than in the backup, where an ACL {some(lost)}"
+                self._result.notes.append(f"{text}. See `penstock acl list`")
+
     # ---- schemas
 
     async def _plan_schemas(self) -> list[MetadataCommand]:
-        saved, present, options = self._saved, self._present, self._options
-        plan = plan_schemas(saved, present) if options.with_metadata else SchemaAdditions()
+        saved, present, options, planner = self._saved, self._present, self._options, self._schema_planner()
+        plan = planner.plan(None) if options.with_metadata else SchemaAdditions()
         if plan.conflicts:
-            text = f"this cluster cannot take the schemas: {some(plan.conflicts)}. Nothing was changed. {_MAKE_ROOM}"
+            text = f"this cluster cannot take the schemas: {some(plan.conflicts)}. Nothing was changed. {_ADVICE}"
             raise InvalidRequestError(Reason.INVALID_ARGUMENT, f"{text}. Or choose topics with --topics")
         self._note_kept(plan.kept)
         taken, absent = taken_ids(saved, present), saved.schemas.keys() - present.schemas.keys() - plan.ids
         # The whole registry brings its last id along, unless that is the id of an absent schema.
         has_last_id = options.with_metadata and saved.last_schema_id not in absent
         last_id = max(present.last_schema_id, saved.last_schema_id * has_last_id, *plan.ids)
-        if options.ignores_schema_ids or not (taken or absent or last_id < saved.last_schema_id):
-            return plan.commands
-        used = await self._find_ids(saved, taken | absent)
-        self._refuse(used, taken, "is another schema here", _MAKE_ROOM)
-        needed, free = absent & used.keys(), {one for one in used if one > last_id}
+        if not options.ignores_schema_ids and (taken or absent or last_id < saved.last_schema_id):
+            used = await self._find_ids(saved, taken | absent)
+            self._refuse(used, taken, "is another schema here")
+            plan = await self._plan_for_records(planner, used, absent & used.keys(), last_id)
+        if options.with_metadata and (left_out := [str(one) for one in sorted(absent - plan.ids)]):
+            self._result.notes.append(f"the schemas with these ids are left out: {some(left_out)}")
+        return plan.commands
+
+    def _schema_planner(self) -> SchemaPlanner:
+        saved, present, options = self._saved, self._present, self._options
+        given_out = {one for one in saved.schemas if one <= present.last_schema_id}
+        vacant = given_out - present.schemas.keys()
+        if options.forces_access or self._history is ClusterHistory.NEW:
+            returning = {subject for subject, _ in saved.versions}
+        else:
+            names = [name for _, name in self._targets] if options.with_metadata else []
+            returning = {f"{name}-{part}" for name in names for part in ("key", "value")}
+        deleted = deleted_versions(
+            saved, present, vacant if self._history is ClusterHistory.NEW else given_out, returning
+        )
+        may_differ = self._other_topics and self._history is not ClusterHistory.SOURCE
+        return SchemaPlanner(saved, present, vacant if may_differ else (), deleted)
+
+    async def _plan_for_records(
+        self, planner: SchemaPlanner, used: Mapping[int, str], needed: set[int], last_id: int
+    ) -> SchemaAdditions:
+        """Plan again, for records that need these schemas. Ids above `last_id` are not given out yet."""
+        options, free = self._options, {one for one in used if one > last_id}
+        wanted = needed if options.with_metadata or options.with_needed_schemas else needed & free
         if options.with_metadata:
-            self._refuse(used, needed, "has another id here", _MAKE_ROOM)
-        elif options.with_needed_schemas and (needed or free) and await self._can_add_schemas():
-            plan = plan_schemas(saved, present, needed)
-            self._refuse(used, (needed & free) - plan.ids, "conflicts with a version here", _MAKE_ROOM)
+            plan = planner.plan(None, wanted)
+        elif (wanted or free) and await self._can_add_schemas():
+            # An id that is reserved without its schema could not be told from one that the cluster has used.
+            reserved = {one for one in self._saved.schemas if free and one > last_id}
+            plan = planner.plan(self._subjects_for(wanted), wanted | reserved)
         else:
             self._refuse(used, free, "would be given to another schema", "Restore the schemas too, with --metadata")
+            plan, wanted = SchemaAdditions(), set()
+        # A cluster that has deleted the schema itself can still get a copy of a topic.
+        required = wanted if options.with_metadata or self._history is ClusterHistory.NEW else wanted & free
+        self._refuse(used, required.intersection(planner.barred_ids), "may be another schema in this cluster's records")
+        self._refuse(used, required - plan.ids, "conflicts with a version here")
         self._reserves_ids = bool(free)
         for one in sorted(needed - plan.ids):
             self._result.notes.append(f"topic {used[one]} has records with schema {one}, which is not restored")
-        return plan.commands
+        return plan
+
+    def _subjects_for(self, needed: Collection[int]) -> set[str]:
+        """Return the subjects that come with some topics. A registry with nothing of its own gets them all."""
+        saved, present = self._saved, self._present
+        if not self._options.with_needed_schemas:
+            return set()
+        if all(is_same_schema(saved, one, present, one) for one in present.schemas):
+            return {subject for subject, _ in saved.versions}
+        subjects = {subject for (subject, _), one in saved.versions.items() if one in needed}
+        return subjects - {subject for subject, _ in present.versions}
 
     async def _can_add_schemas(self) -> bool:
         """Return False if a mirror's source gives out the cluster's ids, or the nodes are too old to reserve any."""
@@ -142,7 +216,7 @@ class MetadataRestore:
             return False
 
     @staticmethod
-    def _refuse(used: Mapping[int, str], ids: set[int], problem: str, advice: str) -> None:
+    def _refuse(used: Mapping[int, str], ids: set[int], problem: str, advice: str = _ADVICE) -> None:
         if cases := [f"schema id {one} of topic {used[one]} {problem}" for one in sorted(ids & used.keys())]:
             text = f"{RECORDS.conflict}: {some(cases)}. Nothing was changed. {advice}"
             raise BackupError(f"{text}. If no reader looks these ids up in this cluster, use --ignore-schema-ids")

@@ -293,7 +293,7 @@ class RestoreJob:
         if entries is None or reader.lacks_metadata:
             self.result.notes.append("the backup has lost its schemas, so schema ids in the records are not checked")
         metadata = MetadataRestore(self._cluster, options, self.result, partial(reader.schema_ids, restore.topics))
-        await metadata.load(entries or (), restore.present.values())
+        await metadata.load(entries or (), restore.manifest.topics, restore.topics, restore.present.values())
         return metadata
 
     def _topic_step(self, restore: _Restore) -> _Step:

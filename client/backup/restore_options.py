@@ -18,7 +18,7 @@ class RestoreOptions:
     """Settings that differ from those in the backup."""
     replication_factor: int | None = None
     with_metadata: bool = True
-    """Also restore all schemas, and users, ACLs and limits unless the cluster is in use."""
+    """Also restore all schemas, and users, ACLs and limits unless the cluster has had them."""
     skips_existing: bool = False
     skips_damaged: bool = False
     """Restore the rest of a damaged backup."""
@@ -30,9 +30,9 @@ class RestoreOptions:
     takes_over: bool = False
     """The location may have the tiers of another cluster, which is gone."""
     forces_access: bool = False
-    """With `with_metadata`, a cluster that is in use gets users, ACLs and limits too."""
+    """With `with_metadata`, a cluster gets users, ACLs and limits even if it has had them."""
     with_needed_schemas: bool = False
-    """Without `with_metadata`, restore the schemas that the records name."""
+    """Without `with_metadata`, restore the subjects of the schemas that the records name."""
     ignores_schema_ids: bool = False
     """Restore records whatever their schema ids mean in the cluster."""
 
@@ -57,4 +57,4 @@ class RestoreProgress:
     added: dict[str, list[str]] = field(default_factory=dict)
     """The names of all that the restore adds, by the key of its kind."""
     left_out: dict[str, list[str]] = field(default_factory=dict)
-    """The users, ACLs and quotas that the cluster lacks, and does not get because it is in use."""
+    """The users, ACLs and quotas that the cluster lacks, and does not get because it may have deleted them."""

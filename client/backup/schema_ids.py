@@ -1,8 +1,8 @@
 """Finds the schema ids in the keys and values of a topic's saved records. Pure.
 
 Nothing marks a record as having a schema but its first five bytes, and a binary number may begin in the same way. Keys
-or values count as such numbers if the topic has no subject for them, all have one length, and one of them names no id
-that the backup's registry has given out.
+or values count as such numbers if the topic has no subject for them, all have one length, and of those that begin
+with a 0 byte, at least half name no id that the backup's registry has given out.
 """
 
 from collections.abc import Collection, Iterable
@@ -25,7 +25,8 @@ class _Column:
     highest_id: int = 0
     length: int = 0
     has_one_length: bool = True
-    has_only_ids: bool = True
+    id_count: int = 0
+    number_count: int = 0
 
 
 class SchemaIdFinder:
@@ -53,8 +54,9 @@ class SchemaIdFinder:
         column.length = len(data)
         schema_id = int.from_bytes(data[:HEAD_BYTES])  # without the magic byte 0, this is above all ids
         if len(data) < HEAD_BYTES or not 0 < schema_id <= self._last_id:
-            column.has_only_ids = False
+            column.number_count += data[0] == 0
             return
+        column.id_count += 1
         column.highest_id = max(column.highest_id, schema_id)
         if schema_id in self._wanted:
             column.ids.add(schema_id)
@@ -63,5 +65,7 @@ class SchemaIdFinder:
     def ids(self) -> set[int]:
         """The ids found so far."""
         columns = self._keys, self._values
-        framed = [one for one in columns if one.has_subject or one.has_only_ids or not one.has_one_length]
+        framed = [
+            one for one in columns if one.has_subject or one.id_count > one.number_count or not one.has_one_length
+        ]
         return {schema_id for one in framed for schema_id in (*one.ids, one.highest_id) if schema_id}

@@ -47,7 +47,7 @@ SCHEMAS = StateKind(
 QUOTAS = StateKind("quotas", ("quotas",), _BACKUP, is_access=True)
 ACLS = StateKind("ACLs", ("access.acls",), _BOTH, is_access=True)
 USERS = StateKind("users", ("access.users", "access.token_users"), _BACKUP, (QUOTAS, ACLS), is_access=True)
-PRODUCER_IDS = StateKind("producer ids", ("next_producer_id",), _BACKUP)
+PRODUCER_IDS = StateKind("producer ids", ("next_producer_id", "is_restored"), _BACKUP)
 TOPICS = StateKind("topics", ("topics", "topic_ids"), _BOTH, (ACLS,), "a topic has the name")
 RECORDS = StateKind(
     "records", ("tiers",), _BOTH, (SCHEMAS, TOPICS), "a schema id in the records would mean something else"

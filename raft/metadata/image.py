@@ -288,6 +288,8 @@ class MetadataImage:
     tiers: Mapping[bytes, Mapping[int, TierPointer]] = field(default_factory=dict)
     """Pointers to tiered storage, by topic id and partition. If they were in `TopicInfo`, each change would make nodes
     check all partitions of the topic."""
+    is_restored: bool = False
+    """Whether a restore has set the count of producer ids, which it does after it has added the users."""
 
     @property
     def known_uuid(self) -> str:

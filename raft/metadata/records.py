@@ -105,6 +105,7 @@ def encode_image(
         cluster_id=image.cluster_id,
         feature_level=image.feature_level,
         next_producer_id=image.next_producer_id,
+        is_restored=image.is_restored,
         nodes=[_node_record(image.nodes[node_id]) for node_id in sorted(image.nodes)],
     )
     requests = pb.MetadataSnapshot(
@@ -160,6 +161,7 @@ def decode_image(data: bytes) -> MetadataImage:
         topics=topics,
         topic_ids={topic.name: topic.topic_id for topic in topics.values()},
         next_producer_id=snapshot.next_producer_id,
+        is_restored=snapshot.is_restored,
         requests={
             record.request_id: CompletedTopicCreation(record.topic_id, record.name) for record in snapshot.requests
         },

@@ -197,7 +197,8 @@ def refusals(commands: Iterable[pb.MetadataCommand], image: MetadataImage) -> It
 def _fit_counter(
     command: pb.MetadataCommand, body: pb.AllocateProducerIds, image: MetadataImage
 ) -> FilteredRestoreCommand:
-    return FilteredRestoreCommand(None if 0 < body.at_least <= image.next_producer_id else command)
+    is_done = image.is_restored and 0 < body.at_least <= image.next_producer_id
+    return FilteredRestoreCommand(None if is_done else command)
 
 
 def _as_it_is(command: pb.MetadataCommand, body: object, image: MetadataImage) -> FilteredRestoreCommand:

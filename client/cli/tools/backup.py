@@ -395,8 +395,8 @@ def restore(  # noqa: PLR0913  the options of the command
         bool | None,
         typer.Option(
             "--metadata/--no-metadata",
-            help="Users, ACLs, limits and schemas. Default: with all topics, but a cluster in use gets only the "
-            "schemas; with some topics, the schemas of their records.",
+            help="Users, ACLs, limits and schemas. Default: with all topics, but not what this cluster has "
+            "deleted; with some topics, only schemas.",
         ),
     ] = None,
     queues: Annotated[

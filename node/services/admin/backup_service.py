@@ -27,7 +27,8 @@ from penstock.node.services.rpc.status import Context
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import encode
+from penstock.raft.metadata.command import COUNTER_LEVEL, all_support, encode
+from penstock.raft.metadata.draft import REMEMBERED_REQUESTS
 from penstock.raft.metadata.recreation import commands_of
 from penstock.storage import LogBatch
 from penstock.v1 import backup_service_pb2 as pb
@@ -60,8 +61,10 @@ class BackupService:
             image = await self._reader.latest(context)
         answer = pb.ReadMetadataResponse(
             entries=map(encode, commands_of(image)),
-            has_deleted_topics=any(one.topic_id not in image.topics for one in image.requests.values()),
+            deleted_topic_ids=[one.topic_id for one in image.requests.values() if one.topic_id not in image.topics],
         )
+        if image.is_restored or (all_support(image, COUNTER_LEVEL) and len(image.requests) < REMEMBERED_REQUESTS):
+            answer.is_restored = image.is_restored
         if answer.ByteSize() >= MAX_MESSAGE_BYTES:
             text = f"users, ACLs, limits and schemas have {answer.ByteSize()} bytes, the limit is {MAX_MESSAGE_BYTES}"
             raise PenstockError(Reason.UNSUPPORTED, text)

@@ -47,26 +47,34 @@ class ReadMetadataResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     ENTRIES_FIELD_NUMBER: _builtins.int
-    HAS_DELETED_TOPICS_FIELD_NUMBER: _builtins.int
-    has_deleted_topics: _builtins.bool
-    """Whether a topic whose creation the cluster remembers is gone. Nodes up to version 0.18 leave it out."""
+    IS_RESTORED_FIELD_NUMBER: _builtins.int
+    DELETED_TOPIC_IDS_FIELD_NUMBER: _builtins.int
+    is_restored: _builtins.bool
+    """Whether the metadata of a backup was restored into this cluster. It is absent if that is not recorded and the
+    cluster's history is incomplete: a node is older than version 0.19, or deleted topics may have been forgotten.
+    """
     @_builtins.property
     def entries(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """Opaque entries, which later versions can read too. RestoreMetadata needs them in this order."""
+
+    @_builtins.property
+    def deleted_topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """The deleted topics whose creation the cluster remembers."""
 
     def __init__(
         self,
         *,
         entries: _abc.Iterable[_builtins.bytes] | None = ...,
-        has_deleted_topics: _builtins.bool | None = ...,
+        is_restored: _builtins.bool | None = ...,
+        deleted_topic_ids: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_has_deleted_topics", b"_has_deleted_topics", "has_deleted_topics", b"has_deleted_topics"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_is_restored", b"_is_restored", "is_restored", b"is_restored"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_has_deleted_topics", b"_has_deleted_topics", "entries", b"entries", "has_deleted_topics", b"has_deleted_topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_is_restored", b"_is_restored", "deleted_topic_ids", b"deleted_topic_ids", "entries", b"entries", "is_restored", b"is_restored"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType__has_deleted_topics: _TypeAlias = _typing.Literal["has_deleted_topics"]  # noqa: Y015
-    _WhichOneofArgType__has_deleted_topics: _TypeAlias = _typing.Literal["_has_deleted_topics", b"_has_deleted_topics"]  # noqa: Y015
-    def WhichOneof(self, oneof_group: _WhichOneofArgType__has_deleted_topics) -> _WhichOneofReturnType__has_deleted_topics | None: ...
+    _WhichOneofReturnType__is_restored: _TypeAlias = _typing.Literal["is_restored"]  # noqa: Y015
+    _WhichOneofArgType__is_restored: _TypeAlias = _typing.Literal["_is_restored", b"_is_restored"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__is_restored) -> _WhichOneofReturnType__is_restored | None: ...
 
 Global___ReadMetadataResponse: _TypeAlias = ReadMetadataResponse  # noqa: Y015
 

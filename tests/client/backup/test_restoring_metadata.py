@@ -9,15 +9,18 @@ from penstock.client.backup.errors import BackupError
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository
 from penstock.client.backup.restore_job import BackupReader, RestoreJob, RestoreOptions
+from penstock.client.backup.schema_plan import archive_of
 from penstock.client.errors import InvalidRequestError
 from penstock.client.schemas.codec import head_of
 from penstock.internal.v1 import controller_pb2, data_pb2
 from penstock.internal.v1.metadata_pb2 import MetadataCommand
 from penstock.node.cluster.metadata_restore import MetadataRestorer
 from penstock.protocol.batch import NewRecord, build
+from penstock.protocol.lineage import NO_LINEAGE
 from penstock.protocol.payload import to_kafka
 from penstock.raft.metadata.command import encode
 from penstock.raft.metadata.recreation import commands_of
+from penstock.raft.metadata.schemas import replaced_subject
 from penstock.v1.backup_service_pb2 import ReadMetadataResponse, RestoreMetadataRequest
 from penstock.v1.schema_service_pb2 import ImportSchemasResponse
 from tests.client.backup.test_restoring import NEW, MemoryCluster
@@ -30,6 +33,9 @@ from tests.raft.metadata.schema_world import delete, register
 from tests.raft.metadata.test_recreation import content
 
 WHOLE = RestoreOptions()
+REST = RestoreOptions(skips_existing=True)
+ORDERS_ID = b"o" * 16
+OWN_TOPIC = {"fees": b"f" * 16}
 NO_METADATA = RestoreOptions(with_metadata=False)
 SOME = replace(NO_METADATA, topics=["orders"], with_needed_schemas=True)
 RENAMED = replace(SOME, topics=(), renames={"orders": "copy"})
@@ -39,15 +45,33 @@ ALL_WAYS = pytest.mark.parametrize("options", [WHOLE, NO_METADATA, SOME, RENAMED
 class Target(MemoryCluster, CountingNode):
     """A cluster with metadata. `requests`: how many with entries it takes until it is interrupted."""
 
-    def __init__(self, world=None, has_deleted_topics=False):
+    def __init__(self, world=None, topics=(), is_old=False):
         MemoryCluster.__init__(self)
         CountingNode.__init__(self, world)
-        self.has_deleted_topics = has_deleted_topics
+        self.topic_ids, self.lineages, self.deleted = dict(topics), {}, []
+        self.restoring = dict.fromkeys(self.topic_ids, "")
+        self.is_old = is_old
         self.requests = 1000
 
+    async def create_topic(self, name, partitions, factor, config, *, validate_only):
+        await super().create_topic(name, partitions, factor, config, validate_only=validate_only)
+        self.topic_ids[name], self.lineages[name] = name.encode(), config["lineage"]
+
+    def delete_topic(self, name):
+        del self.restoring[name]
+        self.logs.pop((name, 0), None)
+        self.deleted.append(self.topic_ids.pop(name))
+
+    async def list_topics(self):
+        topics = await super().list_topics()
+        for one in topics:
+            one.topic_id, one.lineage = self.topic_ids[one.name], self.lineages.get(one.name, NO_LINEAGE)
+        return topics
+
     async def latest_metadata(self):
-        entries = map(encode, commands_of(self.world.image))
-        return ReadMetadataResponse(entries=entries, has_deleted_topics=self.has_deleted_topics)
+        image = self.world.image
+        history = {} if self.is_old else {"is_restored": image.is_restored, "deleted_topic_ids": self.deleted}
+        return ReadMetadataResponse(entries=map(encode, commands_of(image)), **history)
 
     async def restore_metadata(self, entries, *, validate_only):
         self.requests -= not validate_only
@@ -76,6 +100,23 @@ def registry(names):
     return world
 
 
+def purge(world, subject, *numbers):
+    for permanent in (False, True):
+        assert not delete(world, subject, *numbers, permanent=permanent).refusal
+
+
+def deploy(world):
+    """Register the schemas of an application, and return the cluster."""
+    for subject, text in (("orders-value", "old"), ("orders-value", "new"), ("fees", "fee")):
+        register(world, subject, text)
+    return world
+
+
+def live(world):
+    """Return the numbers and ids of each subject's live versions."""
+    return {name: [at[:2] for at in one.live] for name, one in world.image.schemas.subjects.items() if one.live}
+
+
 @pytest.fixture
 def backup(tmp_path):
     """Saves a cluster with the topic `orders`, and returns the function that restores it."""
@@ -88,6 +129,7 @@ def backup(tmp_path):
         entries = RestoreMetadataRequest(entries=map(encode, commands or commands_of(source.image))).SerializeToString()
         await place.store.write(METADATA + name_of(entries), entries)
         manifest = replace(await write_backup(place, NEW, {"orders": [[cutter.finish()]]}), metadata=name_of(entries))
+        manifest = replace(manifest, topics=(replace(manifest.topics[0], topic_id=ORDERS_ID.hex()),))
 
         async def restore(target, options=WHOLE, *, validate_only=False):
             job = RestoreJob(target, place, ByteRateLimiter(None), lambda: 0.0)
@@ -100,11 +142,12 @@ def backup(tmp_path):
 
 
 async def check_refused(restore, target, options, text, error=BackupError):
-    before = target.world.image
+    before = target.world.image, dict(target.restoring)
     for validate_only in (True, False):
-        with pytest.raises(error, match=text):
+        with pytest.raises(error, match=text) as raised:
             await restore(target, options, validate_only=validate_only)
-    assert (target.world.image, target.restoring) == (before, {})
+        assert "delete" not in str(raised.value)
+    assert (target.world.image, target.restoring) == before
 
 
 # ---- schemas
@@ -152,23 +195,88 @@ async def test_a_registry_that_does_not_fit_is_refused_before_any_of_it_is_added
 
 async def test_an_id_that_the_cluster_would_give_out_later_is_refused_unless_its_schema_can_come(backup):
     restore = await backup(registry("ab"), head_of(2))
-    await check_refused(restore, Target(), NO_METADATA, "would be given to another schema")
     await check_refused(restore, Target(registry("b")), SOME, "conflicts with a version here")
     mirrored = World.with_nodes()
     mirrored.do(configure_schemas={"mirror": {"lock": True}})
     await check_refused(restore, Target(mirrored), SOME, "would be given to another schema")
 
 
-async def test_some_topics_bring_the_schemas_of_their_records_and_the_others_can_follow(backup):
-    source, target = registry("ab"), Target()
+@pytest.mark.parametrize("garbage", [[b"??????"], [head_of(1) + b"y", bytes(6)]], ids=["text", "zeros"])
+async def test_a_garbage_value_does_not_hide_the_ids_of_the_others(backup, garbage):
+    restore = await backup(registry("a"), head_of(1) + b"x", *garbage)
+    await check_refused(restore, Target(registry("x")), SOME, "is another schema here")
+
+
+@pytest.mark.parametrize("options", [WHOLE, SOME, replace(WHOLE, forces_access=True)], ids=["whole", "some", "forced"])
+async def test_an_id_that_the_clusters_own_records_may_have_gets_no_other_schema(backup, options):
+    restore, target = await backup(registry("a"), head_of(1)), Target(registry("x"), OWN_TOPIC)
+    purge(target.world, "x")
+    await check_refused(restore, target, options, "id 1 of topic orders may be another schema")
+    await restore(target, replace(options, ignores_schema_ids=True))
+    assert not target.world.image.schemas.schemas
+    await restore(Target(target.world), options)
+    assert live(target.world) == {"a": [(1, 1)]}
+
+
+@pytest.mark.parametrize("options", [SOME, NO_METADATA], ids=["some", "bare"])
+@pytest.mark.parametrize("is_deployed", [False, True])
+async def test_the_application_and_the_other_topics_can_follow_the_urgent_ones(backup, options, is_deployed):
+    source, target = deploy(World.with_nodes()), Target()
+    restore = await backup(source, head_of(2))
+    await restore(target, options)
+    assert live(target.world) == (live(source) if options is SOME else {})
+    assert target.world.image.schemas.schema_ids == source.image.schemas.schema_ids
+    if is_deployed:
+        assert live(deploy(target.world)) == live(source)
+    await restore(target, REST)
+    assert live(target.world) == live(source)
+
+
+async def test_a_registry_with_schemas_of_its_own_gets_only_the_subjects_that_the_records_need(backup):
+    source, target = registry("zab"), Target(registry("x"), OWN_TOPIC)
     register(source, "c", "c", ("a", 1))
-    register(source, "d", "d")
-    restore = await backup(source, head_of(3))
-    added = (await restore(target, SOME)).added["schemas"]
-    assert added == ["version 1 of subject 'a' (schema 1)", "version 1 of subject 'c' (schema 3)"]
-    assert target.world.image.schemas.last_schema_id == 4
-    await restore(target, replace(WHOLE, skips_existing=True))
-    assert content(target.world.image) == content(source.image)
+    await (await backup(source, head_of(4)))(target, SOME)
+    assert live(target.world) == {"x": [(1, 1)], "a": [(1, 2)], "c": [(1, 4)]}
+    assert register(target.world, "b", "b").schema_id == 3
+
+
+async def test_a_restore_that_is_interrupted_between_two_schemas_has_skipped_no_id(backup):
+    source, target = registry("cba"), Target(topics=OWN_TOPIC)
+    restore = await backup(source, head_of(1))
+    added = (await restore(target, validate_only=True)).added["schemas"]
+    assert added == [f"version 1 of subject {name!r} (schema {at})" for at, name in enumerate("cba", 1)]
+
+
+@pytest.mark.parametrize(
+    "options", [RENAMED, WHOLE, replace(WHOLE, forces_access=True)], ids=["copy", "whole", "forced"]
+)
+@pytest.mark.parametrize("value", [b"text", head_of(2)], ids=["unused", "used"])
+async def test_a_version_that_was_deleted_for_good_does_not_become_the_latest_again(backup, options, value):
+    target = Target(deploy(World.with_nodes()), {"orders": ORDERS_ID, **OWN_TOPIC})
+    restore = await backup(target.world, value)
+    purge(target.world, "orders-value", 2)
+    target.delete_topic("orders")
+    before = live(target.world)
+    for one in (options, REST):
+        await restore(target, one)
+        assert live(target.world) == before
+        assert (2 in target.world.image.schemas.schemas) == (value != b"text")
+
+
+async def test_a_deleted_version_that_a_needed_schema_refers_to_stays_deleted(backup):
+    target = Target(deploy(World.with_nodes()), {"orders": ORDERS_ID})
+    register(target.world, "c", "c", ("orders-value", 2))
+    restore = await backup(target.world, head_of(4))
+    purge(target.world, "c")
+    purge(target.world, "orders-value", 2)
+    before = live(target.world)
+    await restore(target, RENAMED)
+    assert (live(target.world), sorted(target.world.image.schemas.schemas)) == (before, [1, 2, 3, 4])
+
+
+@pytest.mark.parametrize("length", [1, 2000])
+def test_restores_and_mirrors_archive_in_one_subject(length):
+    assert archive_of("s" * length) == replaced_subject("s" * length)
 
 
 @pytest.mark.parametrize("options", [WHOLE, SOME], ids=["whole", "some"])
@@ -202,15 +310,47 @@ def source():
     return world
 
 
-@pytest.mark.parametrize("sign", ["a topic", "a deleted topic", "the counter of an older node"])
-async def test_a_cluster_in_use_gets_rights_only_on_request(backup, source, sign):
-    restore, target = await backup(source, b"x"), Target(has_deleted_topics=sign == "a deleted topic")
-    if sign == "a topic":
-        target.restoring["other"] = ""
-    elif sign != "a deleted topic":
-        target.has_deleted_topics = None
-        target.world.do(allocate_producer_ids={"count": 10})
-    left_out = (await restore(target)).left_out
+@pytest.mark.parametrize("past", ["urgent topics", "a topic", "a deleted topic"])
+async def test_a_new_cluster_gets_the_users_once_whatever_topics_it_has_had(backup, source, past):
+    restore, target = await backup(source, b"x"), Target(topics=() if past == "urgent topics" else OWN_TOPIC)
+    if past == "urgent topics":
+        await restore(target, SOME)
+    elif past == "a deleted topic":
+        target.delete_topic("fees")
+    target.world.do(allocate_producer_ids={"count": 1000})
+    await restore(target, REST)
+    assert content(target.world.image) == content(source.image)
+    target.world.do(alter_users={"changes": [{"name": "eve", "delete": True}]})
+    for _ in range(2):
+        assert (await restore(target, REST)).left_out == {"users": ["eve"]}
+        assert not target.world.image.access.users
+        target.delete_topic("orders")
+
+
+async def test_a_cluster_that_an_earlier_version_has_restored_is_known_by_its_credentials(backup, source):
+    users(source, user("bob"))
+    restore, target = await backup(source, b"x"), Target(source, OWN_TOPIC)
+    source.do(alter_users={"changes": [{"name": "bob", "delete": True}]})
+    assert (await restore(target)).left_out == {"users": ["bob"]}
+
+
+async def test_a_topic_gets_the_acls_that_deny_it_or_a_warning(backup, source):
+    acls(source, [acl("User:eve", 3, "ord", prefixed=True, denies=True), acl("User:bob", 3, denies=True)])
+    restore, target = await backup(source, b"x"), Target(topics={"orders": ORDERS_ID, **OWN_TOPIC})
+    target.delete_topic("orders")
+    for options, names in ((WHOLE, ["bob"]), (RENAMED, ["bob", "eve"])):
+        (warning,) = (one for one in (await restore(target, options)).notes if "may be open" in one)
+        assert [name for name in ("bob", "eve") if name in warning] == names
+        assert [(one.principal, one.denies) for one in target.world.image.access.acls] == [("User:eve", True)]
+
+
+@pytest.mark.parametrize("sign", ["its topic", "its deleted topic", "the counter of an older node"])
+async def test_the_cluster_of_the_backup_gets_rights_only_on_request(backup, source, sign):
+    restore, target = await backup(source, b"x"), Target(topics={"orders": ORDERS_ID}, is_old="older" in sign)
+    if sign != "its topic":
+        target.delete_topic("orders")
+    target.world.do(allocate_producer_ids={"count": 10})
+    left_out = (await restore(target, REST)).left_out
     image = target.world.image
     assert (image.access.users, image.access.acls, image.quotas) == ({}, frozenset(), {})
     assert (left_out["users"], left_out["quotas"], len(left_out["acls"])) == (["eve"], ["user 'eve'"], 1)
@@ -219,10 +359,10 @@ async def test_a_cluster_in_use_gets_rights_only_on_request(backup, source, sign
     assert content(target.world.image) == content(source.image)
 
 
-@pytest.mark.parametrize("has_deleted_topics", [False, None], ids=["new nodes", "older nodes"])
+@pytest.mark.parametrize("is_old", [False, True], ids=["new nodes", "older nodes"])
 @pytest.mark.parametrize("requests", range(6))
-async def test_a_new_cluster_gets_everything_wherever_it_is_interrupted(backup, source, requests, has_deleted_topics):
-    restore, target = await backup(source, b"x"), Target(has_deleted_topics=has_deleted_topics)
+async def test_a_new_cluster_gets_everything_wherever_it_is_interrupted(backup, source, requests, is_old):
+    restore, target = await backup(source, b"x"), Target(is_old=is_old)
     target.requests, target.room = requests, 0
     with pytest.raises(ConnectionError):
         await restore(target)

@@ -37,8 +37,18 @@ def test_a_deleted_topic_comes_back_without_a_deleted_user_and_never_with_a_stra
         shell = Shell(capsys, address)
         admin.register_schema("own", '"bytes"')
         assert "id 1 of topic names is another schema" in shell.refusal(*restore, "--rename", "names=copy")
-        assert "would be given to another" in shell.refusal(*restore, "--topics", "sums", "--no-metadata")
         assert admin.list_topics() == []
         shell(*restore, "--topics", "sums")
         assert admin.get_schema("sums-value").id == 2
         assert shell(*restore, "--topics", "names", "--ignore-schema-ids")["topics"] == ["names"]
+
+    with new_node(tmp_path / "urgent") as address, blocking.Admin(address) as admin:
+        shell = Shell(capsys, address)
+        shell(*restore, "--topics", "sums", "--no-metadata")
+        with blocking.Producer(address, value_schema=Schema('"long"')) as producer:
+            producer.send_and_wait("sums", 26)
+        assert admin.get_schema("sums-value").id == 2
+        assert shell(*restore, "--skip-existing")["added"]["users"] == ["eve"]
+        admin.remove_acls(admin.list_acls())
+        admin.delete_user("eve")
+        assert shell(*restore, "--skip-existing")["left_out"]["users"] == ["eve"]

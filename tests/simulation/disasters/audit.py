@@ -181,12 +181,6 @@ def check_schemas(contents, image):
             raise Violation(f"SameSchemas: {record.value} is read with {schema and schema.places}")
 
 
-def check_no_users(names, image):
-    principals = {acl.principal for acl in image.access.acls}
-    if added := [name for name in names if name in image.access.users or f"User:{name}" in principals]:
-        raise Violation(f"RightsOnRequest: a cluster in use has got the users {added} or their ACLs")
-
-
 def check_users(names, image):
     principals = {acl.principal for acl in image.access.acls}
     if missing := [name for name in names if name not in image.access.users or f"User:{name}" not in principals]:

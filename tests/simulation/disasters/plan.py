@@ -60,7 +60,7 @@ class Traits:
     second_nodes: int = 1
     is_second_in_use: bool = False
     asks_for_users: bool = False
-    """The restore is to add users and ACLs even to a cluster that is in use."""
+    """The restore is to add users and ACLs even to a cluster that has had them."""
     unknown_calls: tuple[str, ...] = ()
     """The calls that a backup finds missing, as at nodes before version 0.19. Then it is no restore point."""
     call_delay_s: float = 0.0

@@ -239,10 +239,7 @@ class DisasterWorld(World):
         (saved, began), restored = self._saved[manifest.name], self._read_second()
         audit.check_kept(manifest.name, saved, restored)
         audit.check_positions(manifest.name, saved, restored, self.audit.stages)
-        if self.traits.is_second_in_use and not self.traits.asks_for_users:
-            audit.check_no_users(began.users, self.second.checks.image)
-        else:
-            audit.check_users(began.users, self.second.checks.image)
+        audit.check_users(began.users, self.second.checks.image)
         return restored, manifest.is_restore_point
 
     def _switch(self):

@@ -1496,7 +1496,7 @@ class AllocateProducerIds(_message.Message):
     AT_LEAST_FIELD_NUMBER: _builtins.int
     count: _builtins.int
     at_least: _builtins.int
-    """instead of count: raises next_producer_id to this; feature level 19"""
+    """instead of count: raises next_producer_id to this, and sets is_restored; feature level 19"""
     def __init__(
         self,
         *,
@@ -2804,6 +2804,7 @@ class MetadataSnapshot(_message.Message):
     RESTART_FIELD_NUMBER: _builtins.int
     COPY_BYTES_PER_SECOND_FIELD_NUMBER: _builtins.int
     TIERS_FIELD_NUMBER: _builtins.int
+    IS_RESTORED_FIELD_NUMBER: _builtins.int
     format: _builtins.int
     """1"""
     version: _builtins.int
@@ -2814,6 +2815,8 @@ class MetadataSnapshot(_message.Message):
     """empty: it has none yet"""
     copy_bytes_per_second: _builtins.int
     """absent: not set"""
+    is_restored: _builtins.bool
+    """feature level 19"""
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeRecord]:
         """by node_id"""
@@ -2879,10 +2882,11 @@ class MetadataSnapshot(_message.Message):
         restart: Global___RestartRecord | None = ...,
         copy_bytes_per_second: _builtins.int | None = ...,
         tiers: _abc.Iterable[_backup_service_pb2.TierPointer] | None = ...,
+        is_restored: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second", "access", b"access", "copy_bytes_per_second", b"copy_bytes_per_second", "quotas", b"quotas", "restart", b"restart", "schemas", b"schemas", "voter_change", b"voter_change"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second", "access", b"access", "cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "copy_bytes_per_second", b"copy_bytes_per_second", "feature_level", b"feature_level", "format", b"format", "groups", b"groups", "next_producer_id", b"next_producer_id", "nodes", b"nodes", "queues", b"queues", "quotas", b"quotas", "requests", b"requests", "restart", b"restart", "schemas", b"schemas", "tiers", b"tiers", "topics", b"topics", "version", b"version", "voter_change", b"voter_change"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second", "access", b"access", "cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "copy_bytes_per_second", b"copy_bytes_per_second", "feature_level", b"feature_level", "format", b"format", "groups", b"groups", "is_restored", b"is_restored", "next_producer_id", b"next_producer_id", "nodes", b"nodes", "queues", b"queues", "quotas", b"quotas", "requests", b"requests", "restart", b"restart", "schemas", b"schemas", "tiers", b"tiers", "topics", b"topics", "version", b"version", "voter_change", b"voter_change"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__copy_bytes_per_second: _TypeAlias = _typing.Literal["copy_bytes_per_second"]  # noqa: Y015
     _WhichOneofArgType__copy_bytes_per_second: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second"]  # noqa: Y015
