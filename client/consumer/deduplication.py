@@ -60,7 +60,7 @@ class Deduplicator:
       timestamp.
     - `topic_id`: returns the id of a topic, for example `consumer.topic_id`. Without it the topic's name is used. Then
       only the timestamp distinguishes a record from one of an earlier topic with the same name. With
-      `consumer.topic_id`, a record is also recognized in a restored or mirrored copy of its topic, under any name.
+      `consumer.topic_id`, a record is also recognized in a restored or promoted copy of its topic, under any name.
     - `scope`: a name for the handler, if several handlers share the file.
     - `keep_ms`, `keep_records`: how long marks are kept, and how many. Choose them to cover all records that may be
       delivered again.
@@ -218,7 +218,8 @@ class Deduplicator:
             # The first byte keeps the kinds of ids apart: "m" message id, "n" topic name, "i" topic id.
             return (b"m" + len(self._scope).to_bytes(4) + self._scope + message_id,)
         topic = record.topic.encode() if self._topic_id is None else self._topic_id(record.topic)
-        ancestors = topic.lineage.ancestors if isinstance(topic, ContinuedTopicId) else ()
+        # A topic that was last known as mirrored may have been promoted since, and have new records at any offset.
+        ancestors = topic.lineage.ancestors if isinstance(topic, ContinuedTopicId) and topic.lineage.is_final else ()
         former = (one.topic_id for one in ancestors if one.shared(record.partition, record.offset + 1) > record.offset)
         return tuple(self._id_in(one, record) for one in (topic, *former))
 

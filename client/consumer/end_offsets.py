@@ -13,7 +13,7 @@ from penstock.client.consumer.base import ConsumerBase
 from penstock.client.consumer.compaction_progress import CompactionProgress
 from penstock.client.consumer.runtime import ConsumerRuntime
 from penstock.client.network.list_offsets import list_offsets
-from penstock.client.records import TopicPartition
+from penstock.client.records import Timestamp, TopicPartition
 from penstock.v1.consumer_service_pb2 import FoundOffset
 
 MAX_MOVES = 10
@@ -31,6 +31,7 @@ class EndOffsetTracker:
         """The partitions in which the reader may have got a value and missed its tombstone."""
         self._runtime = runtime
         self._limits: dict[TopicPartition, int] = {}
+        self._times: dict[TopicPartition, Timestamp] = {}
         self._began: dict[TopicPartition, tuple[CompactionProgress, int]] = {}
         """The progress before reading began, and the monotonic time of that."""
         self._moves: Counter[TopicPartition] = Counter()
@@ -43,8 +44,16 @@ class EndOffsetTracker:
         """Return a tracker for an open consumer."""
         return cls(consumer._runtime)  # noqa: SLF001 - the runtime is hidden only from applications
 
-    async def add(self, ends: Mapping[TopicPartition, int], limits: Mapping[TopicPartition, int] | None = None) -> None:
-        """Take the ends of partitions before they are read. `limits` has the ends that the user has named."""
+    async def add(
+        self,
+        ends: Mapping[TopicPartition, int],
+        limits: Mapping[TopicPartition, int] | None = None,
+        time: Timestamp | None = None,
+    ) -> None:
+        """Take the ends of partitions before they are read. `limits` has the ends that the user has named.
+
+        If the limits stand for a `time`, they rise with the records that are written before that time.
+        """
         for topic in dict.fromkeys(one.topic for one in ends):
             await self._runtime.topic(topic)
         compacted, now_ms = self._compacted(ends), self._runtime.session.clock.monotonic_ms()
@@ -52,6 +61,8 @@ class EndOffsetTracker:
             self._runtime.fetcher.avoid_followers(compacted)
         self._began |= {one: (progress, now_ms) for one, progress in (await self._ask(compacted)).items()}
         self._limits |= limits or {}
+        if time is not None:
+            self._times |= dict.fromkeys(limits or (), time)
         self.offsets |= {one: min(end, self._limits.get(one, end)) for one, end in ends.items()}
 
     async def reached(self, positions: Mapping[TopicPartition, int]) -> list[TopicPartition]:
@@ -60,7 +71,9 @@ class EndOffsetTracker:
         Ends may move, so call this after a poll, and before records beyond `offsets` are dropped.
         """
         arrived = [one for one in self._at_ends(positions) if one in self.offsets and one not in self._final]
-        for partition, progress in (await self._ask(self._compacted(arrived))).items():
+        answers = await self._ask(self._compacted(arrived))
+        await self._raise_limits(one for one, now in answers.items() if now.has_overtaken(self.offsets[one]))
+        for partition, progress in answers.items():
             self._on_arrival(partition, progress)
         reached = self._at_ends(positions)
         self._final.update(one for one in reached if one in self.offsets)
@@ -76,6 +89,11 @@ class EndOffsetTracker:
 
     def _at_ends(self, positions: Mapping[TopicPartition, int]) -> list[TopicPartition]:
         return [one for one, position in positions.items() if position >= self.offsets.get(one, 0)]
+
+    async def _raise_limits(self, partitions: Iterable[TopicPartition]) -> None:
+        if times := {one: self._times[one] for one in partitions if one in self._times}:
+            for partition, offset in (await self._runtime.offsets(times)).items():
+                self._limits[partition] = max(self._limits[partition], offset)
 
     def _on_arrival(self, partition: TopicPartition, now: CompactionProgress) -> None:
         if now.has_overtaken(self.offsets[partition]) and self._moves[partition] < MAX_MOVES:

@@ -109,7 +109,7 @@ def _pieces(bootstrap: Bootstrap, topic: str, config: TableConfig) -> Generator[
                     continue
             lineage = scan.topic.lineage or NO_LINEAGE
             for records, offsets in chunks:
-                yield TablePiece(builder.table_of(records), scan.topic.saved(offsets), scan.topic_id, lineage)
+                yield TablePiece(builder.table_of(records), scan.saved(offsets), scan.topic_id, lineage)
             scan.ends.warn(of_limits=config.latest)
             builder.warn_of_undecoded()
             return

@@ -1,7 +1,7 @@
 """The offsets that `read_pieces` hands out, and what they mean in a topic that has another id. Pure.
 
 The `metadata` of such an offset is a lineage of its one partition. It ends with the topic that was read, and says how
-far reading has got in each topic.
+far reading has got in each topic, also in those that were read before: a later restore may bring their records back.
 """
 
 import logging
@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from penstock.client.checks import invalid
 from penstock.client.errors import OffsetOutOfRangeError
 from penstock.client.records import CommitPoint
-from penstock.protocol.lineage import NO_LINEAGE, TopicAncestor, TopicLineage
+from penstock.protocol.lineage import MAX_ANCESTORS, NO_LINEAGE, TopicAncestor, TopicLineage
 from penstock.protocol.reasons import Reason
 
 _LOG = logging.getLogger("penstock.client")
@@ -43,15 +43,25 @@ class ScannedTopic:
     lineage: TopicLineage | None
     """None if the nodes are too old to tell a restored topic from one that was created anew."""
 
-    def saved(self, offsets: Mapping[int, CommitPoint]) -> dict[int, CommitPoint]:
-        """Return offsets of this topic for the application to keep."""
-        return {number: self._saved(number, point) for number, point in offsets.items()}
+    def saved(
+        self, offsets: Mapping[int, CommitPoint], since: Mapping[int, CommitPoint] | None = None
+    ) -> dict[int, CommitPoint]:
+        """Return offsets of this topic for the application to keep. `since` has those that it gave."""
+        since = since or {}
+        points = {number: self._saved(number, point, since.get(number)) for number, point in offsets.items()}
+        related = {self.topic_id, *(one.topic_id for one in self._ancestors)}
+        absent = (number for number in since if number >= self.partitions)
+        return points | {number: since[number] for number in absent if related & _reached(since[number]).keys()}
 
-    def _saved(self, partition: int, point: CommitPoint) -> CommitPoint:
+    def _saved(self, partition: int, point: CommitPoint, since: CommitPoint | None) -> CommitPoint:
         if point.metadata and not point.metadata.startswith(_PREFIX):  # the application gave this text in `since`
             return point
-        ancestors = (one._replace(ends=(one.shared(partition, point.offset),)) for one in self._ancestors)
-        reached = TopicLineage(tuple(ancestors)).continued(self.topic_id, [point.offset])
+        ends = {} if since is None else _reached(since)
+        for one in self._ancestors:  # they move to the end, because the first topics give way to the limit
+            ends[one.topic_id] = max(ends.pop(one.topic_id, 0), one.shared(partition, point.offset))
+        ends.pop(self.topic_id, None)
+        ends[self.topic_id] = point.offset
+        reached = TopicLineage(tuple(TopicAncestor(one, (end,)) for one, end in ends.items())[-MAX_ANCESTORS:])
         return SavedOffset(point.offset, point.leader_epoch, f"{_PREFIX}{reached}")
 
     def resolved(self, offsets: Mapping[int, CommitPoint]) -> dict[int, CommitPoint]:
@@ -73,9 +83,12 @@ class ScannedTopic:
         topics, name = (*self._ancestors, TopicAncestor(self.topic_id, None)), f"{self.name}-{partition}"
         common = [one.shared(partition, reached[one.topic_id]) for one in topics if one.topic_id in reached]
         if offset and not common:
-            text = f"{name}: offset {offset} is of another topic, such as a deleted one with this name"
-            advice = "Read from the start, or pass plain numbers if you know that the records are the same"
-            raise OffsetOutOfRangeError(Reason.OFFSET_ABOVE_END, f"{text}. {advice}")
+            text = (
+                f"{name}: offset {offset} is of another topic. If this one was created anew, read it without these "
+                "offsets. If a command or node before 0.19 restored or mirrored it, pass plain numbers once: "
+                "{p: o[0] for p, o in offsets.items()}. Lower any that lie beyond what was restored or mirrored"
+            )
+            raise OffsetOutOfRangeError(Reason.OFFSET_ABOVE_END, text)
         shared = max(common, default=0)
         if shared < offset:
             _LOG.warning("%s has other records than those read at offsets %d to %d", name, shared, offset - 1)
@@ -94,4 +107,7 @@ def _reached(point: CommitPoint) -> dict[bytes, int]:
         topics = TopicLineage.parse(point.metadata.removeprefix(_PREFIX)).ancestors
     except ValueError as error:
         raise invalid(f"the metadata of a saved offset is damaged: {error}") from None
-    return {one.topic_id: one.shared(0, point.offset) for one in topics}
+    ends = {one.topic_id: one.ends[0] if one.ends else point.offset for one in topics}
+    if topics and point.offset < ends[topics[-1].topic_id]:  # the application has set the offset back
+        return {one: min(end, point.offset) for one, end in ends.items()}
+    return ends

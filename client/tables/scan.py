@@ -101,9 +101,11 @@ class _ScanConsumer(Consumer):
 
         self._run(add())
 
-    def track(self, ends: Mapping[TopicPartition, int], limits: Mapping[TopicPartition, int]) -> EndOffsetTracker:
+    def track(
+        self, ends: Mapping[TopicPartition, int], limits: Mapping[TopicPartition, int], until: ParsedBound
+    ) -> EndOffsetTracker:
         tracker = EndOffsetTracker(self._runtime)
-        self._run(tracker.add(ends, limits))
+        self._run(tracker.add(ends, limits, until if isinstance(until, Timestamp) else None))
         return tracker
 
     def poll_until(self, ends: EndOffsetTracker) -> tuple[list[FetchedBatch], int]:
@@ -131,6 +133,7 @@ class TopicScan:
         """The ends of the partitions that have something to read, once the scan is open."""
         self._bootstrap, self._topic, self._config = bootstrap, topic, config
         self._since, self._until = config.bounds(SystemClock().wall_ms())
+        self._given = self._since if isinstance(self._since, dict) else {}
         self._consumer = _ScanConsumer(
             bootstrap,
             isolation="read_committed",
@@ -154,6 +157,10 @@ class TopicScan:
         """The id of the topic, once the scan is open."""
         return self.topic.topic_id
 
+    def saved(self, offsets: Offsets) -> Offsets:
+        """Return the offsets of a chunk for the application to keep."""
+        return self.topic.saved(offsets, self._given)
+
     def _find_range(self, *bounds: ParsedBound) -> None:
         consumer = self._consumer
         self.topic = consumer.described(self._topic)
@@ -167,7 +174,8 @@ class TopicScan:
         )
         ends = {one: min(end, stops[one.partition].offset) for one, end in consumer.end_offsets(partitions).items()}
         ends = {one: end for one, end in ends.items() if self.starts[one.partition].offset < end}
-        self.ends = consumer.track(ends, {one: stops[one.partition].offset for one in ends if self._has_named_end(one)})
+        limits = {one: stops[one.partition].offset for one in ends if self._has_named_end(one)}
+        self.ends = consumer.track(ends, limits, self._until)
 
     def _has_named_end(self, partition: TopicPartition) -> bool:
         return partition.partition in self._until if isinstance(self._until, dict) else self._until != "latest"

@@ -7,23 +7,24 @@ consumer group is used.
 - Of two writers that go on from the same offsets, Delta refuses the second one's commit.
 - Offsets are stored under the topic's id. A topic that is created anew is read from its start, and `_topic_id` tells
   its rows from the former ones.
-- A topic that was restored or mirrored goes on at the offsets of its ancestors, but never beyond where it took over
-  from them. Their offsets advance with its own, so that another copy of them goes on there too.
+- The table also stores which ranges of offsets it has, for the topic and for its ancestors. A topic that was restored
+  or mirrored adds what lies outside them, such as records that were deleted before the sink began.
 - A partition that has no offset in the table, such as one that was added, is read from its start.
 - Each offset has its leader epoch. If an unclean election has removed records that the table has, reading fails.
 """
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 
 import pyarrow as pa
-from deltalake import CommitProperties, DeltaTable, Transaction, write_deltalake
+import pyarrow.compute as pc
+from deltalake import CommitProperties, DeltaTable, QueryBuilder, Transaction, write_deltalake
 
 from penstock.client import CommitPoint, TablePiece, TopicAncestor, concat_pieces, read_pieces
 from penstock.client.blocking import Admin
 
 NO_EPOCH = -1
-_START = CommitPoint(0)
 
 
 class DeltaSink:
@@ -37,45 +38,85 @@ class DeltaSink:
         """Append the records up to the topic's present end. Yield the number of rows of each commit."""
         with Admin(bootstrap) as admin:
             known = admin.describe_topic(topic)
-        since = self.offsets(known.topic_id, len(known.partitions), known.lineage.ancestors)
-        for piece in read_pieces(bootstrap, topic, since=since, max_rows=max_rows):
+            log_starts = {one.partition: one.offset for one in admin.list_offsets(topic, "earliest")}
+        saved, since, copied = self.offsets(known.topic_id, len(log_starts)), {}, {}
+        for number, log_start in log_starts.items():
+            copied[number] = self._copied(known.topic_id, known.lineage.ancestors, number, log_start)
+            start = _first_missing(copied[number], log_start)
+            since[number] = saved[number] if number in saved and saved[number].offset == start else CommitPoint(start)
+        for piece in read_pieces(bootstrap, topic, since=since, partitions=list(since), max_rows=max_rows):
             if piece.topic_id != known.topic_id:
                 raise RuntimeError(f"topic {topic!r} was created anew just now: start again")
             if piece.lineage != known.lineage:  # it was promoted just now, so `since` may be too far
                 yield from self.catch_up(bootstrap, topic, max_rows)
                 return
             # The offsets can advance without any rows, past aborted transactions that retention may delete later.
-            if any(point.offset > since.get(number, _START).offset for number, point in piece.offsets.items()):
-                self.append(piece)
-                yield len(piece.table)
+            if any(point.offset > since[number].offset for number, point in piece.offsets.items()):
+                rows = _without(piece.table, copied, since)
+                self.append(replace(piece, table=rows), log_starts)
+                yield len(rows)
 
-    def offsets(
-        self, topic_id: bytes, partitions: int, ancestors: Sequence[TopicAncestor] = ()
-    ) -> dict[int, CommitPoint]:
+    def offsets(self, topic_id: bytes, partitions: int) -> dict[int, CommitPoint]:
         """Return the next offset to read, for each partition that the table knows."""
         points = {}
         for partition in range(partitions):
-            offset, epoch = map(self._table.transaction_version, _names(topic_id, partition))
+            offset, epoch = (self._stored(topic_id, partition, name) for name in ("offset", "epoch"))
             if offset is not None:
                 points[partition] = CommitPoint(offset, None if epoch == NO_EPOCH else epoch)
-            for ancestor in ancestors:
-                shared = ancestor.shared(partition, self._offset(ancestor.topic_id, partition))
-                if shared > points.get(partition, _START).offset:
-                    points[partition] = CommitPoint(shared)  # a copy has leader epochs of its own
         return points
 
-    def _offset(self, topic_id: bytes, partition: int) -> int:
-        return self._table.transaction_version(_names(topic_id, partition)[0]) or 0
+    def _stored(self, topic_id: bytes, partition: int, name: str) -> int | None:
+        return self._table.transaction_version(_app_id(topic_id, partition, name))
 
-    def append(self, piece: TablePiece) -> None:
-        """Commit the rows with their offsets. Raises deltalake's CommitFailedError if another writer was first."""
+    def _copied(
+        self, topic_id: bytes, ancestors: Iterable[TopicAncestor], partition: int, log_start: int
+    ) -> list[range]:
+        """Return the offsets of a partition that the table has, from this topic or from related ones."""
+        ranges = self._ranges(topic_id, partition)
+        if ranges and self._stored(topic_id, partition, "bounds") is None:  # rows may have been deleted on purpose
+            ranges = [range(min(log_start, ranges[0].start), ranges[0].stop)]
+        for one in ancestors:
+            ranges += filter(None, (_shared(one, partition, part) for part in self._ranges(one.topic_id, partition)))
+        return _merged(ranges)
+
+    def _ranges(self, topic_id: bytes, partition: int) -> list[range]:
+        """Return the ranges that are stored under one topic id. The last one ends at the stored offset."""
+        end, count = (self._stored(topic_id, partition, name) for name in ("offset", "bounds"))
+        if end is None:
+            return []
+        if count is None:  # an earlier version of the sink stored only the offset
+            return [range(self._first_row(topic_id, partition, end), end)]
+        bounds = [self._stored(topic_id, partition, f"bound.{index}") or 0 for index in range(count)]
+        return list(map(range, bounds[::2], [*bounds[1::2], end]))
+
+    def _first_row(self, topic_id: bytes, partition: int, default: int) -> int:
+        if all(field.name != "_offset" for field in self._table.schema().fields):
+            return default
+        query = f"select min(_offset) from t where _topic_id = '{topic_id.hex()}' and _partition = {partition:d}"  # noqa: S608 - both are numbers
+        first = pa.table(QueryBuilder().register("t", self._table).execute(query).read_all())[0][0].as_py()
+        return default if first is None else int(first)
+
+    def _adding(self, topic_id: bytes, partition: int, read: range, epoch: int | None) -> list[Transaction]:
+        """Return the application transactions that add a range to the stored ones."""
+        before = self._ranges(topic_id, partition)
+        *bounds, end = (bound for one in _merged([*before, read]) for bound in (one.start, one.stop))
+        values = {"offset": end, "bounds": len(bounds)} | {f"bound.{index}": one for index, one in enumerate(bounds)}
+        if not before or end > before[-1].stop:
+            values["epoch"] = NO_EPOCH if epoch is None else epoch
+        return [Transaction(_app_id(topic_id, partition, name), value) for name, value in values.items()]
+
+    def append(self, piece: TablePiece, log_starts: Mapping[int, int] | None = None) -> None:
+        """Commit rows that complete the table from `log_starts`, or else from 0, up to the piece's offsets.
+
+        Raises deltalake's CommitFailedError if another writer was first.
+        """
         transactions: list[Transaction] = []
         for partition, (offset, epoch, _) in piece.offsets.items():
-            versions = (offset, NO_EPOCH if epoch is None else epoch)
-            transactions += map(Transaction, _names(piece.topic_id, partition), versions)
+            read = range(min(log_starts[partition], offset) if log_starts else 0, offset)
+            transactions += self._adding(piece.topic_id, partition, read, epoch)
             for ancestor in piece.lineage.ancestors:
-                if (shared := ancestor.shared(partition, offset)) > self._offset(ancestor.topic_id, partition):
-                    transactions += map(Transaction, _names(ancestor.topic_id, partition), (shared, NO_EPOCH))
+                if shared := _shared(ancestor, partition, read):
+                    transactions += self._adding(ancestor.topic_id, partition, shared, None)  # it has other epochs
         rows = piece.table if len(piece.table) else piece.table.select([])  # only rows fix the types of columns
         rows = rows.rename_columns([re.sub("(?i)^_topic_id_*$", r"\g<0>_", name) for name in rows.column_names])
         rows = rows.append_column("_topic_id", pa.repeat(piece.topic_id.hex(), len(piece.table)))
@@ -94,9 +135,39 @@ class DeltaSink:
         return rows
 
 
-def _names(topic_id: bytes, partition: int) -> tuple[str, str]:
-    """Return the ids of the application transactions for an offset and for its leader epoch."""
-    return f"penstock.{topic_id.hex()}.{partition}.offset", f"penstock.{topic_id.hex()}.{partition}.epoch"
+def _app_id(topic_id: bytes, partition: int, name: str) -> str:
+    """Return the id of the application transaction that stores one number."""
+    return f"penstock.{topic_id.hex()}.{partition}.{name}"
+
+
+def _shared(ancestor: TopicAncestor, partition: int, offsets: range) -> range:
+    return range(offsets.start, ancestor.shared(partition, offsets.stop))
+
+
+def _merged(ranges: Iterable[range]) -> list[range]:
+    merged: list[range] = []
+    for one in sorted(ranges, key=lambda one: one.start):
+        if merged and one.start <= merged[-1].stop:
+            merged[-1] = range(merged[-1].start, max(merged[-1].stop, one.stop))
+        else:
+            merged.append(one)
+    return merged
+
+
+def _first_missing(copied: list[range], log_start: int) -> int:
+    """Return where to go on. If the next records were deleted, that is below the log's start, and reading fails."""
+    start = min(log_start, copied[-1].stop) if copied else log_start
+    return next((one.stop for one in copied if start in one), start)
+
+
+def _without(rows: pa.Table, copied: Mapping[int, list[range]], since: Mapping[int, CommitPoint]) -> pa.Table:
+    """Drop the rows that the table has already."""
+    partition, offset = pc.field("_partition"), pc.field("_offset")
+    for number, ranges in copied.items():
+        for one in ranges:
+            if one.stop > since[number].offset:
+                rows = rows.filter((partition != number) | (offset < one.start) | (offset >= one.stop))
+    return rows
 
 
 def _delta_type(kind: pa.DataType) -> pa.DataType:

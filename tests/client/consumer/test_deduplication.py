@@ -71,6 +71,19 @@ def test_a_file_is_shared_with_a_version_that_knows_no_lineage(path: Path) -> No
         assert (mark(copy, 1),) in older.execute("SELECT id FROM penstock_done").fetchall()
 
 
+def test_a_record_is_new_while_its_consumer_does_not_know_of_the_promotion(path: Path) -> None:
+    original, copy = b"a" * 16, b"b" * 16
+    ids = {"orders": original, "copy": id_with_lineage(copy, NO_LINEAGE.continued(original, None))}
+    with Deduplicator(path, topic_id=ids.__getitem__) as made:
+        made.done(record(0))
+        made.done(record(1))
+        assert not made.seen(record(1, topic="copy"))
+        made.done(record(2, topic="copy"))
+        assert not made.seen(record(2))
+        ids["copy"] = id_with_lineage(copy, NO_LINEAGE.continued(original, [1]))
+        assert [made.seen(record(offset, topic="copy")) for offset in range(3)] == [True, False, True]
+
+
 def test_a_mark_survives_a_crash(path: Path) -> None:
     program = (
         "import os, sys\n"

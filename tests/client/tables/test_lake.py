@@ -8,7 +8,7 @@ from pathlib import Path
 import pyarrow as pa
 import pytest
 
-from penstock.client import CommitPoint, LogDivergedError, TablePiece, read_pieces
+from penstock.client import CommitPoint, LogDivergedError, OffsetOutOfRangeError, TablePiece, read_pieces
 from penstock.client.blocking import Admin, Producer
 from tests.client.tables.samples import send
 
@@ -30,6 +30,34 @@ def stored(lake, column="n"):
 
 def catch_up(at, topic, lake):
     return sum(DeltaSink(str(lake)).catch_up(at, topic, 100))
+
+
+def write_without_ranges(at, topic, lake):
+    """Write a table with only an offset, as the sink of 0.18 does."""
+    (piece,) = read_pieces(at, topic)
+    rows = piece.table.select(["n", "_partition", "_offset"])
+    rows = rows.cast(pa.schema(dict.fromkeys(rows.column_names, pa.int64())))
+    rows = rows.append_column("_topic_id", pa.repeat(piece.topic_id.hex(), len(rows)))
+    offset = deltalake.Transaction(f"penstock.{piece.topic_id.hex()}.0.offset", piece.offsets[0].offset)
+    deltalake.write_deltalake(lake, rows, commit_properties=deltalake.CommitProperties(app_transactions=[offset]))
+
+
+def test_rows_that_were_deleted_from_a_table_without_ranges_do_not_come_back(at, penstock_topic, tmp_path):
+    send(at, penstock_topic, [0, 1])
+    write_without_ranges(at, penstock_topic, tmp_path)
+    deltalake.DeltaTable(tmp_path).delete("n = 0")
+    send(at, penstock_topic, [2])
+    assert [catch_up(at, penstock_topic, tmp_path) for _ in range(2)] == [1, 0]
+
+
+def test_records_that_were_deleted_unread_stop_the_sink(at, penstock_topic, tmp_path):
+    send(at, penstock_topic, [0])
+    catch_up(at, penstock_topic, tmp_path)
+    send(at, penstock_topic, [1, 2])
+    with Admin(at) as admin:
+        admin.trim_topic(penstock_topic, 2)
+    with pytest.raises(OffsetOutOfRangeError):
+        catch_up(at, penstock_topic, tmp_path)
 
 
 def test_a_writer_that_is_killed_goes_on(at, penstock_broker, tmp_path):

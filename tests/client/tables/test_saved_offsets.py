@@ -39,3 +39,16 @@ def test_an_offset_that_a_program_has_moved_holds_in_its_topic():
 def test_older_nodes_may_have_restored_the_topic(caplog):
     assert ScannedTopic("t", b"b" * 16, 3, None).resolved(SAVED) == PLAIN
     assert "may skip records" in caplog.text
+
+
+def restored(number, ends):
+    return ScannedTopic("t", bytes([number]) * 16, len(ends), NO_LINEAGE.continued(ORIGINAL.topic_id, ends))
+
+
+def test_offsets_outlast_restores_with_fewer_records_and_partitions():
+    offsets, right = SAVED, restored(99, [9, 9, 9])
+    for poll in range(40):
+        older = restored(poll // 2, [3, 0])
+        offsets = older.saved(older.resolved(offsets), offsets)
+    assert right.resolved(offsets) == dict.fromkeys(range(3), CommitPoint(7))
+    assert right.resolved({0: offsets[0]._replace(offset=1)}) == {0: CommitPoint(1)}

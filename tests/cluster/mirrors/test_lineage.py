@@ -22,7 +22,7 @@ from penstock.client.mirror.topics import TopicSelection
 from penstock.v1.producer_service_pb2 import PublishRequest
 from penstock.v1.producer_service_pb2_grpc import ProducerServiceStub
 from tests.client.tables.samples import send
-from tests.client.tables.test_lake import catch_up, stored
+from tests.client.tables.test_lake import catch_up, stored, write_without_ranges
 from tests.cluster.conftest import CALM
 from tests.waiting import poll_until
 
@@ -87,12 +87,12 @@ class Programs:
         folder.mkdir()
         self.marks, self.lake, self.offsets, self.rows = folder / "marks.db", folder / "lake", "{}", []
 
-    def handle(self, topic, *expected):
+    def handle(self, topic, *expected, unmarked=()):
         """Each program reads the topic, and must find just these numbers new."""
         (piece,) = read_pieces(topic.at, topic.name, since=json.loads(self.offsets))
         self.offsets = json.dumps(piece.offsets)
         assert [row["n"] for row in piece.table.to_pylist()] == list(expected)
-        assert self._unmarked(topic, piece.offsets[0].offset) == list(expected)
+        assert self._unmarked(topic, piece.offsets[0].offset) == [*unmarked, *expected]
         self.rows += expected
         catch_up(topic.at, topic.name, self.lake)
         assert stored(self.lake) == sorted(self.rows)
@@ -125,7 +125,7 @@ def test_a_forced_switch_and_the_way_back(sites, first, tmp_path):
     steady, early, idle = (Programs(tmp_path / name) for name in ("steady", "early", "idle"))
     early.handle(first, 0, 1)
     second = first.mirrored(sites[1])
-    early.handle(second)
+    early.handle(second, unmarked=(0, 1))  # marks of the source count only after the promotion
     first.write(2, 3)
     steady.handle(first, 0, 1, 2, 3)
     idle.handle(first, 0, 1, 2, 3)
@@ -157,6 +157,33 @@ def test_a_backup_that_is_restored_twice_and_saved_again(sites, first, tmp_path)
     old.handle(last, 22)
 
 
+def test_an_older_backup_is_restored_before_the_right_one(first, tmp_path):
+    programs = Programs(tmp_path / "programs")
+    first.save(tmp_path / "older")
+    first.write(2, 3)
+    programs.handle(first, 0, 1, 2, 3)
+    first.write(4)
+    first.save(tmp_path / "right")
+    programs.handle(first.restored(tmp_path / "older", first.at, "-older"))
+    programs.handle(first.restored(tmp_path / "right", first.at, "-right"), 4)
+
+
+def test_trimmed_records_are_backfilled_from_restores(first, tmp_path):
+    first.save(tmp_path / "short")
+    first.write(2, 3, 4)
+    first.save(tmp_path / "long")
+    first.write(5)
+    with Admin(first.at) as admin:
+        admin.trim_topic(first.name, 4)
+    copies = [first.restored(tmp_path / name, first.at, name) for name in ("short", "long")]
+    catch_up(first.at, first.name, tmp_path / "lake")
+    write_without_ranges(first.at, first.name, tmp_path / "former")
+    first.write(6)
+    for lake in (tmp_path / "lake", tmp_path / "former"):
+        assert [catch_up(one.at, one.name, lake) for one in (*copies, first, *copies)] == [2, 2, 1, 0, 0]
+        assert stored(lake) == list(range(7))
+
+
 def test_a_backup_of_a_mirror_that_is_promoted_meanwhile(sites, first, tmp_path, monkeypatch):
     programs, second = Programs(tmp_path / "programs"), first.mirrored(sites[1])
     first.write(2)
@@ -186,8 +213,11 @@ def test_a_topic_that_is_created_anew_with_the_same_settings_is_another(first, t
         topic.delete()
         admin.create_topic(topic.name, config=config)
     topic.write(10, 11, 12)
-    with pytest.raises(OffsetOutOfRangeError, match="offset 2 is of another topic"):
+    with pytest.raises(OffsetOutOfRangeError, match="offset 2 is of another topic") as refusal:
         read_table(topic.at, topic.name, since=json.loads(programs.offsets))
+    assert "{p: o[0] for p, o in offsets.items()}" in str(refusal.value)
+    plain = {p: o[0] for p, o in json.loads(programs.offsets).items()}
+    assert read_table(topic.at, topic.name, since=plain)["n"].to_pylist() == [12]
     programs.offsets = "{}"
     programs.handle(topic, 10, 11, 12)
 

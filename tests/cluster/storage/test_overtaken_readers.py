@@ -1,11 +1,12 @@
 """Readers that stop at an end, while a real node compacts beyond it (rule 110 of docs/replication-rules.md)."""
 
 import asyncio
+from datetime import UTC, datetime, timedelta
 
 import grpc
 import pytest
 
-from penstock.client import Admin, Consumer, Producer, TopicPartition, read_pieces, read_table
+from penstock.client import Admin, Consumer, NewRecord, Producer, TopicPartition, read_pieces, read_table
 from penstock.client.cli.records import consume
 from penstock.client.consumer import end_offsets
 from penstock.client.copying.copier import TopicCopier
@@ -185,3 +186,21 @@ async def test_rule_110_a_table_has_each_key_or_warns(bootstrap, topic, monkeypa
     (piece,) = await asyncio.to_thread(list, read_pieces(bootstrap, topic.name, latest=True, until=until, **AS_BYTES))
     assert (piece.table["_key"].to_pylist(), piece.offsets[0].offset) == expected
     assert ("keys may be missing" in caplog.text) == (until == END)
+
+
+@pytest.mark.parametrize("is_reached", [False, pytest.param(True, marks=pytest.mark.nightly)])
+@pytest.mark.long
+async def test_rule_110_a_table_reads_on_up_to_a_time(bootstrap, topic, monkeypatch, caplog, is_reached):
+    until = datetime.now(UTC) + timedelta(minutes=30)
+
+    async def overtake():
+        if is_reached:
+            late_ms = int(until.timestamp() + 1) * 1000
+            await topic.producer.append(topic.name, 0, [NewRecord(b"", key=b"late", timestamp_ms=late_ms)])
+        await topic.overtake(len(KEYS) + is_reached)
+
+    before_first_scan(monkeypatch, overtake)
+    (piece,) = await asyncio.to_thread(list, read_pieces(bootstrap, topic.name, latest=True, until=until, **AS_BYTES))
+    expected = (KEYS[:7], END) if is_reached else (KEYS, END + 3)
+    assert (piece.table["_key"].to_pylist(), piece.offsets[0].offset) == expected
+    assert ("keys may be missing" in caplog.text) == is_reached
