@@ -194,7 +194,8 @@ async def read_topics(job: StandaloneConsumeJob, write: Callable[[Sequence[Recor
         ends = None
         if stops is not None:
             ends = EndOffsetTracker.of(consumer)
-            await ends.add({partition: stops[partition] for partition in starts}, limits)
+            time = job.until if isinstance(job.until, Timestamp) else None
+            await ends.add({partition: stops[partition] for partition in starts}, limits, time)
         await consumer.assign(starts)
         await _follow_topics(job, consumer, ends, write)
 

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 import grpc
 import pytest
 
-from penstock.client import Admin, Consumer, NewRecord, Producer, TopicPartition, read_pieces, read_table
+from penstock.client import Admin, Consumer, NewRecord, Producer, Timestamp, TopicPartition, read_pieces, read_table
 from penstock.client.cli.records import consume
 from penstock.client.consumer import end_offsets
 from penstock.client.copying.copier import TopicCopier
@@ -58,7 +58,8 @@ async def printed_keys(bootstrap, topic, until=None, *, exit_at_end=True):
 
 
 @pytest.mark.parametrize(
-    ("until", "exit_at_end", "expected"), [(None, True, KEYS), ("latest", False, KEYS), (END + 1, True, KEYS[:8])]
+    ("until", "exit_at_end", "expected"),
+    [(None, True, KEYS), ("latest", False, KEYS), (END + 1, True, KEYS[:8]), (Timestamp(1 << 42), True, KEYS)],
 )
 @pytest.mark.nightly
 async def test_rule_110_consume_reads_on_but_not_past_a_named_end(
