@@ -437,6 +437,8 @@ class BackupJob:
         for one in extents:
             if one.topic.topic_id not in deleted:
                 self._note_overtaken(one)
+        if not all(topic.lineage.is_final for topic in found.topics):
+            await self._leaders.refresh_to_latest()  # a mirror may have been promoted before its last end was read
         return tuple(self._topic_backup(topic) for topic in found.topics if topic.topic_id not in deleted)
 
     async def _save_newly_compacted(self, extents: Sequence[_PartitionRange], deleted: set[bytes]) -> None:
@@ -463,7 +465,7 @@ class BackupJob:
             topic.replication_factor,
             _saved_config(topic),
             tuple(self._saved[LogId(topic.topic_id, at)] for at in range(len(topic.partitions))),
-            lineage=str(topic.lineage),
+            lineage=str(self._leaders.topics.get(topic.topic_id, topic).lineage),
         )
 
     def _note_overtaken(self, extent: _PartitionRange) -> None:
