@@ -317,7 +317,7 @@ class LogCompactor:
         """Compact one log, and note the result."""
         cleaned_before, replaced_before = log.state.cleaned_offset, self._replaced
         result = _CompactionResult()
-        passed = partition.passed_offset if partition.compaction.limit(monotonic_ms()) is None else 0
+        passed = _removable_below(partition)
         try:
             result = await self._compact(partition, log, config, now_ms, passed)
         except DamagedBlockError as error:
@@ -328,7 +328,7 @@ class LogCompactor:
             LOG.warning("partition %s: compaction stopped early: %s", partition.name, error)
         finally:
             has_progressed = (cleaned_before, replaced_before) != (log.state.cleaned_offset, self._replaced)
-            passed = min(passed, partition.passed_offset)  # it falls if a new replica has appeared
+            passed = min(passed, _removable_below(partition))  # it falls if a replica or a lease has appeared
             now_s = asyncio.get_running_loop().time()
             self._past[partition.key] = _LastCompaction(
                 now_s, not has_progressed, result.due_ms, passed, result.is_partial
@@ -473,6 +473,11 @@ class LogCompactor:
         self._replaced += sum(len(write.replaced) for write in group)
         await asyncio.sleep(min(MAX_REST_S, loop.time() - began_s))
         return True
+
+
+def _removable_below(partition: Partition) -> int:
+    """Return the offset below which no replica and no backup needs tombstones (rules 19, 110)."""
+    return partition.passed_offset if partition.compaction.limit(monotonic_ms()) is None else 0
 
 
 def _is_at_lease(partition: Partition, log: Log) -> bool:

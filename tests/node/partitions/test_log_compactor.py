@@ -54,6 +54,8 @@ class Replica:
         return self
 
     def begin_removal(self, tombstones_below: int) -> bool:
+        if tombstones_below and self.compaction.limit(0) is not None:
+            return False
         return tombstones_below <= max(self.passed_offset, self.log.state.tombstones_below)
 
     def end_removal(self) -> None:
@@ -366,3 +368,20 @@ async def test_a_lease_limits_compaction_and_does_not_delay_it_afterwards(store,
     bench.replica.compaction.release(1)
     await bench.compactor.compact_due()
     assert log.state.cleaned_offset == BATCHES
+
+
+async def test_tombstones_that_a_lease_has_saved_go_after_it(store, monkeypatch):
+    monkeypatch.setattr(log_compactor, "monotonic_ms", lambda: 0)
+    log = new_log(store)
+    append(store, log, record(0, b"k", None), record(1, b"z", b"1"))
+    done(store, CheckpointHighWatermark(log, 2))
+    bench = Bench(store, log, replace(CONFIG, delete_retention_ms=0), grows=False)
+    bench.replica.passed_offset, leases = 2, bench.replica.compaction
+    removed = []
+    for when_planned in (lambda: None, lambda: leases.lease(1, 2, 0), lambda: None):
+        bench.when_planned = when_planned
+        await bench.compactor.compact_due()
+        removed.append(log.state.tombstones_below)
+        leases.release(1)
+        bench.long_after()
+    assert removed == [0, 0, 1]
