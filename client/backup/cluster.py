@@ -112,7 +112,7 @@ class BackupLogReader:
         if address is None:
             raise UnavailableError(Reason.LEADER_NOT_AVAILABLE, "the partition has no leader now")
         last_epoch = NO_EPOCH if position.leader_epoch is None else position.leader_epoch
-        cursor = StoredCursor(self._topic_id, self._partition, position.offset, last_epoch)
+        cursor = StoredCursor(self._topic_id, self._partition, position.offset, last_epoch, bounds=(0, 0, end))
         async with aclosing(
             StoredBatchStream(self._session, address, WINDOW_BYTES, takes_undecided=takes_undecided)
         ) as stream:
@@ -121,7 +121,7 @@ class BackupLogReader:
                 if not cursor.batches:
                     await stream.wait(self._timeout_ms)
                     if not cursor.batches and cursor.error is None and cursor.bounds[2] < end:
-                        raise LogChangedError  # the log is shorter than it was
+                        raise LogChangedError  # the leader has answered that its log is shorter than it was
                 for batch in stream.take(cursor, WINDOW_BYTES // 4)[0]:
                     yield batch
             raise cursor.error
