@@ -79,7 +79,7 @@ ATTEMPTS = 10
 reader does not count: that can only repeat until the start reaches the end."""
 RESTORE_POINTS = 3
 """The most restore points that one backup tries to save. With the last one it goes on whatever happens to it."""
-_UNPROCESSED = "records were deleted that a group or a queue had yet to process"
+_UNPROCESSED = "records were deleted that a group or a queue had yet to process, so a restore skips that work"
 _COMPACTED = "compaction may have passed the backup's end"
 _DIVERGED = "the log has lost records, as by an unclean election"
 
@@ -430,8 +430,7 @@ class BackupJob:
         self.progress.total_records = self.progress.read_records + unread
         deleted = set[bytes]()
         self._leaders.session.metadata.want(topic.name for topic in found.topics)
-        # The logs that can lose the restore point come first.
-        extents.sort(key=lambda one: (not is_compacted(one.topic), one.log not in self._attempt.needed))
+        extents.sort(key=self._urgency, reverse=True)
         await for_each(extents, lambda one: self._save_unless_deleted(one, deleted), PARTITIONS_AT_ONCE)
         await self._save_newly_compacted([one for one in extents if not is_compacted(one.topic)], deleted)
         for one in extents:
@@ -440,6 +439,12 @@ class BackupJob:
         if not all(topic.lineage.is_final for topic in found.topics):
             await self._leaders.refresh_to_latest()  # a mirror may have been promoted before its last end was read
         return tuple(self._topic_backup(topic) for topic in found.topics if topic.topic_id not in deleted)
+
+    def _urgency(self, extent: _PartitionRange) -> tuple[bool, bool, bool]:
+        """Rank a log. Records that may be deleted once they are processed come first, as no lease protects them."""
+        config = extent.topic.config
+        may_go = extent.log in self._attempt.needed and "delete" in config.cleanup_policy
+        return config.finished_retention_ms is not None, may_go, is_compacted(extent.topic)
 
     async def _save_newly_compacted(self, extents: Sequence[_PartitionRange], deleted: set[bytes]) -> None:
         """Save those logs again whose topics have become compacted since their ends were read, if only for a while."""
