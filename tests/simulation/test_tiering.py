@@ -9,7 +9,7 @@ from tests.simulation import tiering
 from tests.simulation.tiering.mutants import MUTANTS
 
 FACTS = ("moves of records off a disk", "reads from the tier", "reads of queues from the tier", "objects deleted")
-SEEDS = (11, 13, 21)
+SEEDS = (11, 13, 9)
 """The searches for most deliberate bugs begin at these. The last one ends with a location that stays out of reach."""
 run = cache(tiering.run)
 
@@ -24,7 +24,7 @@ def test_records_leave_the_disks_and_are_read_from_the_tier():
 
 
 def test_health_tells_of_a_fault_that_stays():
-    assert run(21).facts["TIER_UNREADABLE demanded"]
+    assert run(9).facts["TIER_UNREADABLE demanded"]
 
 
 @pytest.mark.nightly

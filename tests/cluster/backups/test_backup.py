@@ -147,7 +147,7 @@ def test_a_restored_cluster_is_equal_record_by_record(
     with blocking.Admin(source) as old, blocking.Admin(empty) as new:
         for topic in TOPICS:
             before, after = old.describe_topic(topic), new.describe_topic(topic)
-            assert after.config == before.config
+            assert after.config == replace(before.config, min_insync_replicas=2)  # the default of three replicas
             for place_in_log in ("earliest", "latest"):
                 offsets = [
                     [one.offset for one in admin.list_offsets(topic, place_in_log, isolation="read_committed")]

@@ -33,7 +33,7 @@ MUTANTS = [
         "healthy without the location",
         "a leader that cannot read its tier says nothing",
         Edit(tier_health.TierHealthMonitor, "_of_reading", "if failed:", "if False:"),
-        first_seed=21,
+        first_seed=9,
     ),
     _mutant(
         "health",

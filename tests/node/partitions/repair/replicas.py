@@ -10,6 +10,7 @@ from typing import Any
 import lmdb
 
 from penstock.node.partitions.awaited_writes import AwaitedWrites
+from penstock.node.partitions.compaction_bounds import CompactionBounds
 from penstock.node.partitions.repair.copier import NoCopyError, RangeCopier
 from penstock.node.partitions.repair.gaps import GapFiller
 from penstock.node.partitions.repair.service import RepairService
@@ -121,7 +122,8 @@ class Replica:
     def copier(self, others: Iterable["Replica"]) -> RangeCopier:
         channels = {node: lambda each=each: None if each.is_down else each for node, each in enumerate(others, 2)}
         follower = SimpleNamespace(
-            shell=SimpleNamespace(node_id=1, run=lambda step: step(SimpleNamespace(leader=None)))
+            compaction=CompactionBounds(),
+            shell=SimpleNamespace(node_id=1, run=lambda step: step(SimpleNamespace(leader=None))),
         )
         return RangeCopier(follower, self.log, channels, self.writes, 1)
 
