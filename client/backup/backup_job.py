@@ -79,7 +79,7 @@ ATTEMPTS = 10
 reader does not count: that can only repeat until the start reaches the end."""
 RESTORE_POINTS = 3
 """The most restore points that one backup tries to save. With the last one it goes on whatever happens to it."""
-_UNPROCESSED = "records were deleted that a group or a queue had yet to process, so a restore skips that work"
+_UNPROCESSED = "records were deleted that a group or a queue may have had to process, so a restore may skip work"
 _COMPACTED = "compaction may have passed the backup's end"
 _DIVERGED = "the log has lost records, as by an unclean election"
 
@@ -169,6 +169,8 @@ class BackupJob:
         self._attempt = _Attempt(is_last=False)
         self._saved: dict[LogId, PartitionBackup] = {}
         """The latest that the former backup or an attempt has saved of each log."""
+        self._overtaken: set[bytes] = set()
+        """The topics in which an attempt has met deleted records."""
         self._unsaved: dict[LogId, int] = {}
         """The first offset of each log that the first attempt had to read."""
 
@@ -442,9 +444,9 @@ class BackupJob:
 
     def _urgency(self, extent: _PartitionRange) -> tuple[bool, bool, bool]:
         """Rank a log. Records that may be deleted once they are processed come first, as no lease protects them."""
-        config = extent.topic.config
-        may_go = extent.log in self._attempt.needed and "delete" in config.cleanup_policy
-        return config.finished_retention_ms is not None, may_go, is_compacted(extent.topic)
+        is_needed, is_leased = extent.log in self._attempt.needed, is_compacted(extent.topic)
+        goes_soon = extent.topic.config.finished_retention_ms is not None or extent.topic.topic_id in self._overtaken
+        return goes_soon, is_needed and not is_leased, is_leased
 
     async def _save_newly_compacted(self, extents: Sequence[_PartitionRange], deleted: set[bytes]) -> None:
         """Save those logs again whose topics have become compacted since their ends were read, if only for a while."""
@@ -479,7 +481,7 @@ class BackupJob:
         if first < end:
             self.progress.is_overtaken = True
             deleted = LostOffsets(*extent.named, first, end - 1)
-            self.progress.notes.append(f"topic {deleted}: deleted while the backup ran, so it does not have them")
+            self._note(f"topic {deleted}: deleted while the backup ran, so it does not have them")
 
     async def _save_unless_deleted(self, extent: _PartitionRange, deleted: set[bytes]) -> None:
         """Save a log, or add its topic to `deleted`."""
@@ -493,8 +495,10 @@ class BackupJob:
                 raise
             deleted.add(extent.topic.topic_id)
             self.progress.is_overtaken = True
-            self._note(f"topic {extent.topic.name} is left out: it was deleted while the backup ran")
+            self._note(f"topic {extent.topic.name} was deleted while the backup ran: its former records are left out")
             return
+        if saved.log_start > extent.at.log_start:
+            self._overtaken.add(extent.topic.topic_id)
         if saved.log_start > self._attempt.needed.get(extent.log, saved.log_start):
             self._attempt.lose(extent, _UNPROCESSED)
 

@@ -248,15 +248,16 @@ async def test_a_topic_that_is_deleted_meanwhile_is_left_out(site, is_recreated)
     await site.process("a")
     site.before(BackupJob, "_save", delete)
     manifest = await site.back_up()
-    assert site.job.progress.notes == ["topic in is left out: it was deleted while the backup ran"]
+    assert site.job.progress.notes == ["topic in was deleted while the backup ran: its former records are left out"]
     assert site.job.progress.is_overtaken
     assert await site.restored(manifest) == (["a"], None)
 
 
 async def test_logs_that_no_lease_protects_are_read_first(site, monkeypatch):
-    await site.admin.create_topic("compacted", 1, 1, COMPACTED)
-    await site.send("out", "unread")
-    await site.admin.alter_offsets("plain", {TopicPartition("out", 0): 0})
+    await site.admin.create_topic("compacted", 1, 1, {"cleanup_policy": "compact,delete"})
+    for topic in ("compacted", "out"):
+        await site.send(topic, "unread")
+        await site.admin.alter_offsets("plain", {TopicPartition(topic, 0): 0})
     order, save = [], BackupJob._save_partition
     monkeypatch.setattr(BackupJob, "_save_partition", lambda job, one: order.append(one.topic.name) or save(job, one))
     await site.back_up()
