@@ -34,18 +34,36 @@ def history_of(
     own = {*answer.deleted_topic_ids, *(topic.topic_id for topic in topics)}
     if {one.hex() for one in own} & {topic.topic_id for topic in saved_topics}:
         return ClusterHistory.SOURCE
-    lineages = (lineage_config(topic).get("lineage", NO_LINEAGE) for topic in saved_topics)
-    ancestors = {one.topic_id for lineage in lineages for one in lineage.ancestors}
+    ancestors, names = _ancestors(saved_topics), {topic.name for topic in saved_topics}
+    copies = {topic.topic_id for topic in topics for one in topic.lineage.ancestors if one.topic_id in ancestors}
+    # Versions up to 0.18 gave their copies no lineage.
+    namesakes = {topic.topic_id for topic in topics if topic.name in names and not topic.lineage.ancestors}
+    if not (copies | namesakes).isdisjoint(answer.mirrored_topic_ids):  # it is the second site
+        return ClusterHistory.SHARED
     # An interrupted restore has not reached the count, because it raises the count after it has added the users.
     has_count = present.producer_ids >= saved.producer_ids
     if not (answer.HasField("is_restored") and saved_topics):
         is_shared = has_count and bool(own or saved.producer_ids)
-    elif own and has_count and _credentials(saved) & _credentials(present):
+    elif own and has_count and (namesakes or _credentials(saved) & _credentials(present)):
         is_shared = True  # a restore into nodes up to version 0.18 has left no other trace
     else:
-        has_copies = any(one.topic_id in ancestors for topic in topics for one in topic.lineage.ancestors)
-        is_shared = answer.is_restored and (has_copies or bool(answer.deleted_topic_ids))
+        is_shared = answer.is_restored and bool(copies or answer.deleted_topic_ids)
     return ClusterHistory.SHARED if is_shared or own & ancestors else ClusterHistory.NEW
+
+
+def has_foreign_topics(saved_topics: Collection[TopicBackup], topics: Collection[TopicDescription]) -> bool:
+    """Return whether a topic was copied from one that the backup does not know. It may have other schema ids."""
+    known = _ancestors(saved_topics) | {topic.topic_id for topic in topics}
+    return any(
+        topic.lineage.ancestors and known.isdisjoint(one.topic_id for one in topic.lineage.ancestors)
+        for topic in topics
+    )
+
+
+def _ancestors(saved_topics: Collection[TopicBackup]) -> set[bytes]:
+    """Return the ids of the saved topics, and of those that they continue."""
+    lineages = (lineage_config(topic).get("lineage", NO_LINEAGE) for topic in saved_topics)
+    return {one.topic_id for lineage in lineages for one in lineage.ancestors}
 
 
 def _credentials(entries: MetadataEntries) -> set[bytes]:

@@ -12,7 +12,7 @@ from google.protobuf.message import DecodeError
 from penstock.client.admin.descriptions import TopicDescription
 from penstock.client.backup.backup_format import TopicBackup
 from penstock.client.backup.cluster import BackupAdmin
-from penstock.client.backup.cluster_history import ClusterHistory, history_of
+from penstock.client.backup.cluster_history import ClusterHistory, has_foreign_topics, history_of
 from penstock.client.backup.errors import BackupError, some
 from penstock.client.backup.metadata_plan import (
     MetadataEntries,
@@ -54,7 +54,7 @@ class MetadataRestore:
         self._history = ClusterHistory.NEW
         self._targets: Sequence[TopicToRestore] = ()
         self._other_topics: list[TopicDescription] = []
-        self._needs_mark = False
+        self._needs_mark = self._has_foreign_topics = False
         self._planned: dict[StateKind, Sequence[MetadataCommand]] = {}
         self._reserves_ids = False
         self._kept: set[str] = set()
@@ -78,6 +78,7 @@ class MetadataRestore:
         names = {name for _, name in targets}
         self._targets, self._other_topics = targets, [topic for topic in topics if topic.name not in names]
         self._history = history_of(self._saved, saved_topics, self._present, self._other_topics, answer)
+        self._has_foreign_topics = has_foreign_topics(saved_topics, self._other_topics)
         if self._history is ClusterHistory.NEW and answer.HasField("is_restored") and not answer.is_restored:
             self._needs_mark = any(self._saved.commands[kind] for kind in IN_ENTRIES if kind.is_access)
 
@@ -171,8 +172,9 @@ class MetadataRestore:
         deleted = deleted_versions(
             saved, present, vacant if self._history is ClusterHistory.NEW else given_out, returning
         )
-        may_differ = self._other_topics and self._history is not ClusterHistory.SOURCE
-        return SchemaPlanner(saved, present, vacant if may_differ else (), deleted)
+        may_differ = self._other_topics and (self._history is not ClusterHistory.SOURCE or self._has_foreign_topics)
+        is_forced = options.forces_access and options.ignores_schema_ids
+        return SchemaPlanner(saved, present, vacant if may_differ and not is_forced else (), deleted)
 
     async def _plan_for_records(
         self, planner: SchemaPlanner, used: Mapping[int, str], needed: set[int], last_id: int

@@ -49,6 +49,7 @@ class ReadMetadataResponse(_message.Message):
     ENTRIES_FIELD_NUMBER: _builtins.int
     IS_RESTORED_FIELD_NUMBER: _builtins.int
     DELETED_TOPIC_IDS_FIELD_NUMBER: _builtins.int
+    MIRRORED_TOPIC_IDS_FIELD_NUMBER: _builtins.int
     is_restored: _builtins.bool
     """Whether the metadata of a backup was restored into this cluster. It is absent if that is not recorded and the
     cluster's history is incomplete: a node is older than version 0.19, or deleted topics may have been forgotten.
@@ -61,16 +62,21 @@ class ReadMetadataResponse(_message.Message):
     def deleted_topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The deleted topics whose creation the cluster remembers."""
 
+    @_builtins.property
+    def mirrored_topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """of the topics that a mirror copies, or has copied before their promotion"""
+
     def __init__(
         self,
         *,
         entries: _abc.Iterable[_builtins.bytes] | None = ...,
         is_restored: _builtins.bool | None = ...,
         deleted_topic_ids: _abc.Iterable[_builtins.bytes] | None = ...,
+        mirrored_topic_ids: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_is_restored", b"_is_restored", "is_restored", b"is_restored"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_is_restored", b"_is_restored", "deleted_topic_ids", b"deleted_topic_ids", "entries", b"entries", "is_restored", b"is_restored"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_is_restored", b"_is_restored", "deleted_topic_ids", b"deleted_topic_ids", "entries", b"entries", "is_restored", b"is_restored", "mirrored_topic_ids", b"mirrored_topic_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__is_restored: _TypeAlias = _typing.Literal["is_restored"]  # noqa: Y015
     _WhichOneofArgType__is_restored: _TypeAlias = _typing.Literal["_is_restored", b"_is_restored"]  # noqa: Y015

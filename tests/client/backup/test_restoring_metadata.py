@@ -48,7 +48,7 @@ class Target(MemoryCluster, CountingNode):
     def __init__(self, world=None, topics=(), is_old=False):
         MemoryCluster.__init__(self)
         CountingNode.__init__(self, world)
-        self.topic_ids, self.lineages, self.deleted = dict(topics), {}, []
+        self.topic_ids, self.lineages, self.deleted, self.mirrored = dict(topics), {}, [], []
         self.restoring = dict.fromkeys(self.topic_ids, "")
         self.is_old = is_old
         self.requests = 1000
@@ -71,7 +71,9 @@ class Target(MemoryCluster, CountingNode):
     async def latest_metadata(self):
         image = self.world.image
         history = {} if self.is_old else {"is_restored": image.is_restored, "deleted_topic_ids": self.deleted}
-        return ReadMetadataResponse(entries=map(encode, commands_of(image)), **history)
+        return ReadMetadataResponse(
+            entries=map(encode, commands_of(image)), mirrored_topic_ids=self.mirrored, **history
+        )
 
     async def restore_metadata(self, entries, *, validate_only):
         self.requests -= not validate_only
@@ -212,7 +214,7 @@ async def test_an_id_that_the_clusters_own_records_may_have_gets_no_other_schema
     restore, target = await backup(registry("a"), head_of(1)), Target(registry("x"), OWN_TOPIC)
     purge(target.world, "x")
     await check_refused(restore, target, options, "id 1 of topic orders may be another schema")
-    await restore(target, replace(options, ignores_schema_ids=True))
+    await restore(target, replace(options, ignores_schema_ids=True, forces_access=False))
     assert not target.world.image.schemas.schemas
     await restore(Target(target.world), options)
     assert live(target.world) == {"a": [(1, 1)]}
@@ -230,6 +232,17 @@ async def test_the_application_and_the_other_topics_can_follow_the_urgent_ones(b
         assert live(deploy(target.world)) == live(source)
     await restore(target, REST)
     assert live(target.world) == live(source)
+
+
+async def test_an_id_that_a_foreign_topic_may_have_gets_its_schema_back_only_by_force(backup):
+    target = Target(registry(["orders-value"]), {"orders": ORDERS_ID, **OWN_TOPIC})
+    restore = await backup(target.world, head_of(1))
+    target.delete_topic("orders")
+    purge(target.world, "orders-value")
+    target.lineages["fees"] = NO_LINEAGE.continued(b"x" * 16, [1])
+    await check_refused(restore, target, WHOLE, "may be another schema")
+    await restore(target, replace(WHOLE, forces_access=True, ignores_schema_ids=True))
+    assert live(target.world) == {"orders-value": [(1, 1)]}
 
 
 async def test_a_registry_with_schemas_of_its_own_gets_only_the_subjects_that_the_records_need(backup):
@@ -332,6 +345,17 @@ async def test_a_cluster_that_an_earlier_version_has_restored_is_known_by_its_cr
     restore, target = await backup(source, b"x"), Target(source, OWN_TOPIC)
     source.do(alter_users={"changes": [{"name": "bob", "delete": True}]})
     assert (await restore(target)).left_out == {"users": ["bob"]}
+
+
+@pytest.mark.parametrize("past", ["a promotion", "a restore by an earlier version"])
+async def test_a_cluster_that_has_taken_the_topics_over_gets_rights_only_on_request(backup, source, past):
+    restore, target = await backup(source, b"x"), Target(topics={"orders": b"c" * 16})
+    if past == "a promotion":
+        target.lineages["orders"], target.mirrored = NO_LINEAGE.continued(ORDERS_ID, [1]), [b"c" * 16]
+    else:
+        target.world.do(allocate_producer_ids={"count": 10})
+    assert (await restore(target, REST)).left_out["users"] == ["eve"]
+    assert not target.world.image.access.acls
 
 
 async def test_a_topic_gets_the_acls_that_deny_it_or_a_warning(backup, source):
