@@ -149,12 +149,15 @@ class BackupService:
 
 async def _append(partition: Partition, batches: Sequence[LogBatch], timeout_s: float) -> None:
     """Append the batches. They are answered in order, so the last one says how it went."""
+    if not batches and partition.high_watermark < partition.log_end_offset:  # a restore relies on the end that it gets
+        text = f"partition {partition.name}: the batches of an earlier call are not committed yet; try again"
+        raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text)
     answers: list[asyncio.Future[AppendResult | PenstockError]] = []
     deadline_ms = monotonic_ms() + int(timeout_s * 1000)
     for batch in batches:
         answers.append(asyncio.get_running_loop().create_future())
         partition.restore_batch(batch, deadline_ms, answers[-1].set_result)
-    outcome = await answers[-1] if answers else None
+    outcome = await asyncio.shield(answers[-1]) if answers else None  # the partition answers a cancelled call too
     if isinstance(outcome, PenstockError):
         raise outcome
 

@@ -1,9 +1,12 @@
 """Batches of a backup in the log of a partition: at their own offsets, committed as all others."""
 
+import asyncio
+
 import pytest
 
 from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.requests.validation import MAX_SPAN, admit_restored
+from penstock.node.services.admin.backup_service import _append
 from penstock.protocol.batch import NOT_STAMPED, NewRecord, ProducerStamp, build, header_of, seal
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.kafka_batch import seal_kafka
@@ -77,3 +80,16 @@ def test_a_batch_of_a_kafka_client_stays_one() -> None:
     payload = seal_kafka(header._replace(record_count=0).stamped(NOT_STAMPED), 3, b"")
     batch = admit_restored(twin.StoredBatch(base_offset=0, last_offset=3, kafka_batch=payload))
     assert batch.payload == payload
+
+
+async def test_the_batch_of_a_cancelled_call_is_committed_before_its_end_is_told():
+    replica = Replica()
+    call = asyncio.create_task(_append(replica.partition, [admit_restored(stored(0))], 60))
+    await asyncio.sleep(0)
+    call.cancel()
+    await asyncio.wait([call])
+    with pytest.raises(PenstockError, match="not committed yet"):
+        await _append(replica.partition, [], 60)
+    replica.replicate()
+    await _append(replica.partition, [], 60)
+    assert replica.partition.high_watermark == 1
