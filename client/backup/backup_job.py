@@ -2,8 +2,9 @@
 
 The order of the reads makes the backup consistent (docs/replication-rules/backups.md). Committed offsets of groups and
 the states of queues are read first, then the ends of all partitions (see `restore_point`), then the schemas, and
-finally the records. A queue's job that was given up is in the queue's saved state, or in the dead-letter topic, or in
-both. If a log no longer has what it had at its end, the backup begins again, and reuses what it has written.
+finally the records (see `log_saver`). A queue's job that was given up is in the queue's saved state, or in the
+dead-letter topic, or in both. If a log no longer has what it had at its end, the backup begins again, and reuses what
+it has written.
 
 If the repository is the nodes' `tier.location`, the backup also extends each tiered partition's "tier": its segments in
 tiered storage, which nodes read old records from (see `tier_job`). Such a "location" has an "owner": the one cluster
@@ -22,16 +23,12 @@ from penstock.client.backup import positions
 from penstock.client.backup import state_kinds as kinds
 from penstock.client.backup.backup_format import (
     METADATA,
-    SEGMENTS,
     TIER,
     BackupManifest,
-    BackupSegment,
-    BackupSegmentBuilder,
     GroupOffsetBackup,
     LostOffsets,
     PartitionBackup,
     QueueBackup,
-    SegmentWithContent,
     TopicBackup,
     encode_manifest,
     merged,
@@ -40,31 +37,29 @@ from penstock.client.backup.backup_format import (
     path_of,
 )
 from penstock.client.backup.backup_plan import (
-    IncrementalBackupPlan,
     ResumePosition,
     chosen,
     former_partitions,
-    takeover,
 )
-from penstock.client.backup.cluster import BackupAdmin, LogChangedError, LogStartMovedError
+from penstock.client.backup.cluster import BackupAdmin, LogChangedError
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import BackupError, DamagedObjectError
 from penstock.client.backup.leaders import BackupLeaders, is_compacted, logs_of
 from penstock.client.backup.log_end import LogEnd, LogId
+from penstock.client.backup.log_saver import ATTEMPTS, COMPACTED, LogSaver, PartitionRange
 from penstock.client.backup.object_store import is_same_location
 from penstock.client.backup.queue_plan import saved_state
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository
-from penstock.client.backup.restore_point import OLDER_NODES, BackupEnds, NoRestorePointError, RestorePointFinder
+from penstock.client.backup.restore_point import BackupEnds, NoRestorePointError, RestorePointFinder
 from penstock.client.backup.tier_job import TierWriter
 from penstock.client.backup.tier_recovery import save_later_records
-from penstock.client.errors import UnknownGroupError, UnknownQueueError, UnknownTopicError
+from penstock.client.errors import UnknownGroupError, UnknownQueueError
 from penstock.client.network.failures import UnknownCallError
 from penstock.client.records import TopicPartition
 from penstock.client.tasks import cancelled_afterwards, end_tasks
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.reasons import Reason
 from penstock.protocol.topic_settings import TIER_SETTINGS
 from penstock.v1 import backup_service_pb2
 from penstock.v1.queue_service_pb2 import QueueStatePage
@@ -74,14 +69,9 @@ PARTITIONS_AT_ONCE = 4
 GROUPS_AT_ONCE = 16
 QUEUES_AT_ONCE = 4
 """How many queues are saved concurrently. Each holds its unfinished jobs in memory."""
-ATTEMPTS = 10
-"""The most attempts to read a log that changes meanwhile. An attempt that fails because the log start has overtaken the
-reader does not count: that can only repeat until the start reaches the end."""
 RESTORE_POINTS = 3
 """The most restore points that one backup tries to save. With the last one it goes on whatever happens to it."""
 _UNPROCESSED = "records were deleted that a group or a queue may have had to process, so a restore may skip work"
-_COMPACTED = "compaction may have passed the backup's end"
-_DIVERGED = "the log has lost records, as by an unclean election"
 
 
 @dataclass(slots=True)
@@ -101,26 +91,6 @@ class BackupProgress:
     """Whether an older backup may have what this one lacks: records that were deleted meanwhile, or later positions."""
     lost: list[LostOffsets] = field(default_factory=list)
     """Records that are neither on the nodes' disks nor in their tier."""
-
-
-@dataclass(frozen=True, slots=True)
-class _PartitionRange:
-    """The offsets of a partition that go into the backup."""
-
-    topic: TopicDescription
-    partition: int
-    at: LogEnd
-
-    @property
-    def log(self) -> LogId:
-        return LogId(self.topic.topic_id, self.partition)
-
-    @property
-    def named(self) -> TopicPartition:
-        return TopicPartition(self.topic.name, self.partition)
-
-    def __str__(self) -> str:
-        return f"partition {self.partition} of {self.topic.name!r}"
 
 
 @dataclass(slots=True)
@@ -166,9 +136,8 @@ class BackupJob:
         self._tiered: set[bytes] = set()
         """The ids of the topics that use this repository as their tier."""
         self._leaders: BackupLeaders
+        self._logs: LogSaver
         self._attempt = _Attempt(is_last=False)
-        self._saved: dict[LogId, PartitionBackup] = {}
-        """The latest that the former backup or an attempt has saved of each log."""
         self._overtaken: set[bytes] = set()
         """The topics in which an attempt has met deleted records."""
         self._unsaved: dict[LogId, int] = {}
@@ -204,7 +173,8 @@ class BackupJob:
 
     async def _make(self, cluster_id: str, patterns: Sequence[str]) -> BackupManifest:
         """Save everything, and the manifest last."""
-        self._leaders, self._saved, self._unsaved = self.cluster.leaders(), _continuable(self._former_manifest), {}
+        self._leaders, self._unsaved = self.cluster.leaders(), {}
+        self._logs = LogSaver(self, self._leaders, self._former_manifest, self._tiered)
         renewing = asyncio.create_task(self._leaders.renew_lease())
         try:
             manifest = await self._save_restore_point(cluster_id, patterns)
@@ -265,7 +235,7 @@ class BackupJob:
         attempt.topics = await self._save(found)
         names = {topic.name for topic in attempt.topics}
         offsets = await self._after_deletions(offsets, [one for one in found.topics if one.name in names])
-        kept = [_clamped(one, self._saved[key[1]].end) for key, one in offsets.items() if one.topic in names]
+        kept = [_clamped(one, self._logs.saved[key[1]].end) for key, one in offsets.items() if one.topic in names]
         attempt.offsets, attempt.queues = tuple(kept), tuple(_within(queue, names) for queue in queues)
         copies = [f"topic {one.name!r} is a mirror's copy" for one in found.topics if one.config.mirror]
         attempt.inexact |= {why: why for why in copies[:1]}
@@ -370,7 +340,7 @@ class BackupJob:
         They may have had no position there when the backup read it. Return the offsets, with theirs within the logs.
         """
         attempt, ends = self._attempt, self._attempt.found.ends
-        starts = {log: self._saved[log].log_start for log in logs_of(topics)}
+        starts = {log: self._logs.saved[log].log_start for log in logs_of(topics)}
         overtaken = {log for log, start in starts.items() if start > ends[log].log_start}
         behind = {key for key, one in offsets.items() if one.offset < starts.get(key[1], 0)}
         if not overtaken and not behind:
@@ -421,14 +391,14 @@ class BackupJob:
     async def _save(self, found: BackupEnds) -> tuple[TopicBackup, ...]:
         """Save all partitions, a few at a time. The first error ends it, unless its topic is deleted."""
         extents = [
-            _PartitionRange(topic, at, found.ends[LogId(topic.topic_id, at)])
+            PartitionRange(topic, at, found.ends[LogId(topic.topic_id, at)])
             for topic in found.topics
             for at in range(len(topic.partitions))
         ]
         for one in extents:
-            previous = self._saved.get(one.log) if one.topic.topic_id in self._tiered else None
+            previous = self._logs.saved.get(one.log) if one.topic.topic_id in self._tiered else None
             self._unsaved.setdefault(one.log, max(one.at.log_start, 0 if previous is None else previous.end))
-        unread = sum(one.at.end - self._plan(one).position.offset for one in extents)
+        unread = sum(one.at.end - self._logs.plan(one).position.offset for one in extents)
         self.progress.total_records = self.progress.read_records + unread
         deleted = set[bytes]()
         self._leaders.session.metadata.want(topic.name for topic in found.topics)
@@ -442,13 +412,13 @@ class BackupJob:
             await self._leaders.refresh_to_latest()  # a mirror may have been promoted before its last end was read
         return tuple(self._topic_backup(topic) for topic in found.topics if topic.topic_id not in deleted)
 
-    def _urgency(self, extent: _PartitionRange) -> tuple[bool, bool, bool]:
+    def _urgency(self, extent: PartitionRange) -> tuple[bool, bool, bool]:
         """Rank a log. Records that may be deleted once they are processed come first, as no lease protects them."""
         is_needed, is_leased = extent.log in self._attempt.needed, is_compacted(extent.topic)
         goes_soon = extent.topic.config.finished_retention_ms is not None or extent.topic.topic_id in self._overtaken
         return goes_soon, is_needed and not is_leased, is_leased
 
-    async def _save_newly_compacted(self, extents: Sequence[_PartitionRange], deleted: set[bytes]) -> None:
+    async def _save_newly_compacted(self, extents: Sequence[PartitionRange], deleted: set[bytes]) -> None:
         """Save those logs again whose topics have become compacted since their ends were read, if only for a while."""
         await self._leaders.refresh_to_latest()
         ends = await self._leaders.ask((one.log for one in extents), ends_lease=True)
@@ -461,8 +431,8 @@ class BackupJob:
                 and now.compaction.leader_epoch == one.at.compaction.leader_epoch  # a new leader assumes the worst
                 and now.compaction.has_overtaken(one.at.stable)
             ):
-                self._saved.pop(one.log, None)
-                self._attempt.lose(one, _COMPACTED)
+                self._logs.forget(one.log)
+                self._attempt.lose(one, COMPACTED)
                 await self._save_unless_deleted(replace(one, at=now), deleted)
 
     def _topic_backup(self, topic: TopicDescription) -> TopicBackup:
@@ -471,24 +441,24 @@ class BackupJob:
             topic.topic_id.hex(),
             topic.replication_factor,
             _saved_config(topic),
-            tuple(self._saved[LogId(topic.topic_id, at)] for at in range(len(topic.partitions))),
+            tuple(self._logs.saved[LogId(topic.topic_id, at)] for at in range(len(topic.partitions))),
             lineage=str(self._leaders.topics.get(topic.topic_id, topic).lineage),
         )
 
-    def _note_overtaken(self, extent: _PartitionRange) -> None:
+    def _note_overtaken(self, extent: PartitionRange) -> None:
         """Tell the operator if the start of a log has passed an offset that was still to be read."""
-        first, end = self._unsaved[extent.log], min(self._saved[extent.log].log_start, extent.at.end)
+        first, end = self._unsaved[extent.log], min(self._logs.saved[extent.log].log_start, extent.at.end)
         if first < end:
             self.progress.is_overtaken = True
             deleted = LostOffsets(*extent.named, first, end - 1)
             self._note(f"topic {deleted}: deleted while the backup ran, so it does not have them")
 
-    async def _save_unless_deleted(self, extent: _PartitionRange, deleted: set[bytes]) -> None:
+    async def _save_unless_deleted(self, extent: PartitionRange, deleted: set[bytes]) -> None:
         """Save a log, or add its topic to `deleted`."""
         if extent.topic.topic_id in deleted:
             return
         try:
-            saved = self._saved[extent.log] = await self._save_partition(extent)
+            saved = await self._logs.save(extent, self._attempt.lose)
         except PenstockError:
             await self._leaders.refresh_to_latest()
             if extent.topic.topic_id in self._leaders.topics:
@@ -502,113 +472,16 @@ class BackupJob:
         if saved.log_start > self._attempt.needed.get(extent.log, saved.log_start):
             self._attempt.lose(extent, _UNPROCESSED)
 
-    def _plan(self, extent: _PartitionRange) -> IncrementalBackupPlan:
-        """Plan which segments are reused. A compacted log can change anywhere, so it is read from its start."""
-        former = None if is_compacted(extent.topic) else self._saved.get(extent.log)
-        segments = () if former is None else former.segments
-        reusable = {one.name for one in segments if self.present.get(SEGMENTS + one.name) == one.size}  # no tier's
-        return takeover(former, extent.at.log_start, extent.at.stable, reusable)
-
-    async def _save_partition(self, extent: _PartitionRange) -> PartitionBackup:
-        """Save a log. If it changes meanwhile, read it again: to the same end if it still has that, or to a new one."""
-        attempts = 0
-        while attempts < ATTEMPTS:
-            plan, has_moved, why = self._plan(extent), False, ""
-            try:
-                saved = await self._read_log_to_end(extent, plan)
-                if (why := await self._misfit(extent, saved, is_reused=bool(plan.segments))) == "":
-                    if saved.log_start > extent.at.end:  # a group at the end must not be below the start
-                        return PartitionBackup(extent.at.end, extent.at.end, ())
-                    return await self._read_on(extent, saved)
-            except LogChangedError as error:
-                has_moved = isinstance(error, LogStartMovedError)
-            self._saved.pop(extent.log, None)
-            former, now = extent.at, await self._end_now(extent)
-            attempts += not (has_moved and now.log_start > former.log_start)
-            if why := why or _loss_of_end(former, now):
-                self._attempt.lose(extent, why)
-            else:
-                now = former._replace(log_start=now.log_start, compaction=now.compaction)
-            extent = replace(extent, at=now)
-        raise BackupError(f"{extent} changes faster than it can be read: run the backup again")
-
-    async def _end_now(self, extent: _PartitionRange, *, ends_lease: bool = False) -> LogEnd:
-        ends = await self._leaders.ends([extent.log], ends_lease=ends_lease)
-        if extent.log not in ends:
-            raise UnknownTopicError(Reason.UNKNOWN_TOPIC, f"topic {extent.topic.name!r} does not exist")
-        return ends[extent.log]
-
-    async def _misfit(self, extent: _PartitionRange, saved: PartitionBackup, *, is_reused: bool) -> str:
-        """Return why what was saved is not the log as it was at its end, or "". Raises LogChangedError."""
-        at = extent.at
-        if is_compacted(extent.topic):  # rule 110
-            now = await self._end_now(extent, ends_lease=True)
-            if now.compaction.has_overtaken(max(at.stable, saved.log_start)) or saved.end > max(at.end, at.log_start):
-                return _COMPACTED
-            if now.compaction.may_hide_tombstones(at.compaction):
-                raise LogChangedError
-        if saved.stable.end != max(at.stable, saved.log_start):
-            return "another backup has extended its tier" if saved.index and saved.end > at.stable else _DIVERGED
-        if saved.segments and at.last_epoch not in {None, saved.segments[-1].leader_epoch}:
-            if is_reused:
-                raise LogChangedError
-            return _DIVERGED
-        return ""
-
-    async def _read_on(self, extent: _PartitionRange, saved: PartitionBackup) -> PartitionBackup:
-        """Catch up with a compacted log whose leader cannot say how far it has compacted, while the lag shrinks."""
-        behind = None
-        while extent.at.is_of_older_node and is_compacted(extent.topic) and saved.segments:
-            now = await self._end_now(extent, ends_lease=True)
-            if now.stable <= saved.end or (behind is not None and now.stable - saved.end >= behind):
-                break
-            behind, position = now.stable - saved.end, ResumePosition(saved.end, saved.segments[-1].leader_epoch)
-            segments = await self._read(replace(extent, at=now), position)
-            saved = PartitionBackup(saved.log_start, segments[-1].end, (*saved.segments, *segments))
-        return saved
-
-    async def _read_log_to_end(self, extent: _PartitionRange, plan: IncrementalBackupPlan) -> PartitionBackup:
-        """Save a log up to its last stable offset, and then what belongs to this backup alone (rules 108, 109)."""
-        at = extent.at
-        if extent.topic.topic_id in self._tiered:
-            saved = await self._save_tier(extent.named, extent.topic.topic_id, at.stable)
-        else:
-            segments = (*plan.segments, *await self._read(extent, plan.position))
-            saved = PartitionBackup(
-                at.log_start, segments[-1].end if segments else max(at.stable, at.log_start), segments
-            )
-        if not at.stable <= saved.end < at.end:
-            return saved
-        position = ResumePosition(saved.end, saved.segments[-1].leader_epoch if saved.segments else None)
-        reader = self.cluster.reader(extent.named, extent.topic.topic_id)
-        tail = await self._write_segments(self._paced(reader.read(position, at.end, takes_undecided=True)), at.as_then)
-        return replace(saved, end=tail[-1].end, segments=(*saved.segments, *tail), stable_end=saved.end)
-
-    async def _read(self, extent: _PartitionRange, position: ResumePosition) -> list[BackupSegment]:
-        """Read a log up to its last stable offset, and write the segments."""
-        return await self._write_segments(
-            self.read_log(extent.named, extent.topic.topic_id, position, extent.at.stable)
-        )
-
-    async def _write_segments(
-        self, batches: AsyncGenerator[StoredBatch], change: Callable[[StoredBatch], StoredBatch] = lambda batch: batch
-    ) -> list[BackupSegment]:
-        segments, builder = list[BackupSegment](), BackupSegmentBuilder()
-        async with aclosing(batches):
-            async for batch in batches:
-                await self._write_segment(builder.add(change(batch)), segments)
-        await self._write_segment(builder.finish(), segments)
-        return segments
-
     async def read_log(
         self, partition: TopicPartition, topic_id: bytes, position: ResumePosition, end: int
     ) -> AsyncGenerator[StoredBatch]:
         """Yield committed batches at the pace of the backup, and count them."""
-        async with aclosing(self._paced(self.cluster.reader(partition, topic_id).read(position, end))) as batches:
+        async with aclosing(self.paced(self.cluster.reader(partition, topic_id).read(position, end))) as batches:
             async for batch in batches:
                 yield batch
 
-    async def _paced(self, batches: AsyncGenerator[StoredBatch]) -> AsyncGenerator[StoredBatch]:
+    async def paced(self, batches: AsyncGenerator[StoredBatch]) -> AsyncGenerator[StoredBatch]:
+        """Yield batches at the pace of the backup, and count them."""
         async with aclosing(batches):
             async for batch in batches:
                 size, records = len(batch.kafka_batch or batch.batch), batch.last_offset + 1 - batch.base_offset
@@ -618,11 +491,6 @@ class BackupJob:
                 wait_ms = self._limiter.wait_ms(size, self._now_ms())
                 if wait_ms:
                     await asyncio.sleep(wait_ms / 1000)
-
-    async def _write_segment(self, finished: SegmentWithContent | None, segments: list[BackupSegment]) -> None:
-        if finished is not None:
-            await self.write(SEGMENTS + finished.segment.name, finished.content)
-            segments.append(finished.segment)
 
     async def write(self, path: str, content: bytes) -> None:
         """Write an object, unless the repository has it."""
@@ -658,7 +526,7 @@ class BackupJob:
         if self._tiered or await self.repository.owner() is not None:
             self.progress.notes += await self.repository.claim(tiers.cluster_uuid, takes_over=takes_over)
 
-    async def _save_tier(self, partition: TopicPartition, topic_id: bytes, end: int | None) -> PartitionBackup:
+    async def save_tier(self, partition: TopicPartition, topic_id: bytes, end: int | None) -> PartitionBackup:
         """Extend a tier up to `end`, or up to the last stable offset if `end` is None."""
         previous, attempts, start = self._previous(partition, topic_id), 0, 0
         while attempts < ATTEMPTS:
@@ -688,7 +556,7 @@ class BackupJob:
 
         async def save(target: tuple[TopicDescription, int]) -> None:
             with suppress(BackupError, PenstockError):  # the cluster's health report shows the failure
-                await self._save_tier(TopicPartition(target[0].name, target[1]), target[0].topic_id, None)
+                await self.save_tier(TopicPartition(target[0].name, target[1]), target[0].topic_id, None)
 
         tiered = [topic for topic in topics if topic.topic_id in self._tiered]
         if tiered:
@@ -743,23 +611,6 @@ def _saved_config(topic: TopicDescription) -> dict[str, Any]:
     config = asdict(topic.config)
     unset = {"mirror", *(setting.name for setting in TIER_SETTINGS if not config[setting.name])}
     return {name: value for name, value in config.items() if name not in unset}
-
-
-def _continuable(former: BackupManifest | None) -> dict[LogId, PartitionBackup]:
-    """Return the logs of the former backup that a new one can continue."""
-    return {
-        LogId(bytes.fromhex(topic.topic_id), at): one
-        for topic in (former.topics if former is not None else ())
-        if "compact" not in topic.config["cleanup_policy"]
-        for at, one in enumerate(topic.partitions)
-    }
-
-
-def _loss_of_end(former: LogEnd, now: LogEnd) -> str:
-    """Return why a log can no longer be read up to its former end, or ""."""
-    if now.is_of_older_node and not former.is_of_older_node:
-        return OLDER_NODES
-    return _DIVERGED if now.high_watermark < former.end else ""
 
 
 def _within(queue: QueueBackup, names: set[str]) -> QueueBackup:

@@ -8,9 +8,10 @@ import grpc
 import pytest
 
 from penstock.client import TopicPartition, blocking
-from penstock.client.backup.backup_job import ATTEMPTS, BackupJob
+from penstock.client.backup.backup_job import BackupJob
 from penstock.client.backup.cluster import BackupAdmin
 from penstock.client.backup.errors import BackupError
+from penstock.client.backup.log_saver import ATTEMPTS, LogSaver
 from penstock.client.backup.queue_plan import PAGE_JOBS
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository
@@ -137,17 +138,17 @@ def test_a_job_that_is_given_up_during_the_backup_is_not_lost(bootstrap, shell, 
 
 
 def test_a_backup_gets_through_a_start_that_keeps_moving_and_says_so(shell, admin, jobs, tmp_path, monkeypatch):
-    gone, read = ATTEMPTS + 2, BackupJob._read
+    gone, read = ATTEMPTS + 2, LogSaver._read
     taken = sorted(jobs.create(admin, gone + 3).take(gone), key=lambda job: job.offset)
     admin.alter_topic(jobs.topic, {"finished_retention_ms": 3_600_000})
 
-    async def overtaken(job, extent, position):
+    async def overtaken(saver, extent, position):
         if extent.topic.name == jobs.topic and position.offset < gone:
             jobs.settle([taken[position.offset]])
-            await job.cluster.trim_topic(jobs.topic, position.offset + 1)
-        return await read(job, extent, position)
+            await saver._run.cluster.trim_topic(jobs.topic, position.offset + 1)
+        return await read(saver, extent, position)
 
-    monkeypatch.setattr(BackupJob, "_read", overtaken)
+    monkeypatch.setattr(LogSaver, "_read", overtaken)
     shell("backup", "create", tmp_path, "--topics", jobs.dead)
     (note,) = shell("backup", "create", tmp_path, "--keep", "1")["notes"]
     assert len(asyncio.run(BackupRepository(str(tmp_path)).names())) == 2

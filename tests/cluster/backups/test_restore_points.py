@@ -9,6 +9,7 @@ from penstock.client.backup import restore_point
 from penstock.client.backup.backup_job import RESTORE_POINTS, BackupJob
 from penstock.client.backup.cluster import BackupAdmin
 from penstock.client.backup.leaders import BackupLeaders
+from penstock.client.backup.log_saver import LogSaver
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository
 from penstock.client.backup.restore_job import RestoreJob, RestoreOptions
@@ -258,7 +259,7 @@ async def test_logs_that_no_lease_protects_are_read_first(site, monkeypatch):
     for topic in ("compacted", "out"):
         await site.send(topic, "unread")
         await site.admin.alter_offsets("plain", {TopicPartition(topic, 0): 0})
-    order, save = [], BackupJob._save_partition
-    monkeypatch.setattr(BackupJob, "_save_partition", lambda job, one: order.append(one.topic.name) or save(job, one))
+    order, save = [], LogSaver.save
+    monkeypatch.setattr(LogSaver, "save", lambda logs, one, lose: order.append(one.topic.name) or save(logs, one, lose))
     await site.back_up()
     assert order == ["out", "compacted", "in"]

@@ -4,6 +4,7 @@ from penstock.client.backup import backup_plan, positions
 from penstock.client.backup.backup_job import BackupJob
 from penstock.client.backup.leaders import BackupLeaders
 from penstock.client.backup.log_end import LogEnd
+from penstock.client.backup.log_saver import LogSaver
 from penstock.client.backup.restore_job import RestoreJob
 from penstock.client.backup.restore_point import RestorePointFinder
 from penstock.node.coordinators.transaction import commit_pause
@@ -123,7 +124,7 @@ MUTANTS = [
         110,
         "compaction not confirmed",
         "a backup that has lost its lease loses keys",
-        Edit(BackupJob, "_misfit", "if is_compacted(extent.topic):", "if False:"),
+        Edit(LogSaver, "_misfit", "if is_compacted(extent.topic):", "if False:"),
         "frozen in the reading",
         ("LiveKeys", "Acknowledged"),
     ),

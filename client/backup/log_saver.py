@@ -1,0 +1,217 @@
+"""Saves the logs of a backup: reads each up to its end, writes its segments, and checks that the log has not changed.
+
+Owns what was saved of each log, so that a later attempt reuses it. A log is saved as it was at the given end, or the
+caller is told why not (docs/replication-rules/backups.md). Never chooses the ends, and never writes a manifest.
+"""
+
+from collections.abc import AsyncGenerator, Callable, Set
+from contextlib import aclosing
+from dataclasses import dataclass, replace
+from typing import Protocol
+
+from penstock.client.admin.descriptions import TopicDescription
+from penstock.client.backup.backup_format import (
+    SEGMENTS,
+    BackupManifest,
+    BackupSegment,
+    BackupSegmentBuilder,
+    PartitionBackup,
+    SegmentWithContent,
+)
+from penstock.client.backup.backup_plan import IncrementalBackupPlan, ResumePosition, takeover
+from penstock.client.backup.cluster import LogChangedError, LogStartMovedError
+from penstock.client.backup.errors import BackupError
+from penstock.client.backup.leaders import BackupLeaders, is_compacted
+from penstock.client.backup.log_end import LogEnd, LogId
+from penstock.client.backup.restore_point import OLDER_NODES
+from penstock.client.backup.tier_job import TierRun
+from penstock.client.errors import UnknownTopicError
+from penstock.client.records import TopicPartition
+from penstock.internal.v1.data_pb2 import StoredBatch
+from penstock.protocol.reasons import Reason
+
+ATTEMPTS = 10
+"""The most attempts to read a log that changes meanwhile. An attempt that fails because the log start has overtaken the
+reader does not count: that can only repeat until the start reaches the end."""
+COMPACTED = "compaction may have passed the backup's end"
+_DIVERGED = "the log has lost records, as by an unclean election"
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionRange:
+    """The offsets of a partition that go into the backup."""
+
+    topic: TopicDescription
+    partition: int
+    at: LogEnd
+
+    @property
+    def log(self) -> LogId:
+        """The partition by its topic's id."""
+        return LogId(self.topic.topic_id, self.partition)
+
+    @property
+    def named(self) -> TopicPartition:
+        """The partition by its topic's name."""
+        return TopicPartition(self.topic.name, self.partition)
+
+    def __str__(self) -> str:
+        return f"partition {self.partition} of {self.topic.name!r}"
+
+
+class LogRun(TierRun, Protocol):
+    """What the saver of logs needs from the backup that it is a part of."""
+
+    def paced(self, batches: AsyncGenerator[StoredBatch]) -> AsyncGenerator[StoredBatch]:
+        """Yield batches at the pace of the backup."""
+        ...
+
+    async def save_tier(self, partition: TopicPartition, topic_id: bytes, end: int | None) -> PartitionBackup:
+        """Extend a tier up to `end`."""
+        ...
+
+
+class LogSaver:
+    """The saver of one backup's logs. Several logs may be saved at once."""
+
+    def __init__(self, run: LogRun, leaders: BackupLeaders, former: BackupManifest | None, tiered: Set[bytes]) -> None:
+        """`former` is the backup to continue, and `tiered` has the ids of the topics that are saved as tiers."""
+        self._run = run
+        self._leaders = leaders
+        self._tiered = tiered
+        self.saved = _continuable(former)
+        """The latest that the former backup or an attempt has saved of each log."""
+
+    def plan(self, extent: PartitionRange) -> IncrementalBackupPlan:
+        """Plan which segments are reused. A compacted log can change anywhere, so it is read from its start."""
+        former = None if is_compacted(extent.topic) else self.saved.get(extent.log)
+        segments = () if former is None else former.segments
+        reusable = {one.name for one in segments if self._run.present.get(SEGMENTS + one.name) == one.size}  # no tier's
+        return takeover(former, extent.at.log_start, extent.at.stable, reusable)
+
+    def forget(self, log: LogId) -> None:
+        """Have the next `save` of a log reuse nothing of what was saved."""
+        self.saved.pop(log, None)
+
+    async def save(self, extent: PartitionRange, lose: Callable[[PartitionRange, str], None]) -> PartitionBackup:
+        """Save a log, and note it in `saved`. Raises BackupError and PenstockError.
+
+        If the log changes meanwhile, read it again: to the same end if it still has that, or to a new one. Before a new
+        end is taken, `lose` is told why, and may raise.
+        """
+        saved = self.saved[extent.log] = await self._save(extent, lose)
+        return saved
+
+    async def _save(self, extent: PartitionRange, lose: Callable[[PartitionRange, str], None]) -> PartitionBackup:
+        attempts = 0
+        while attempts < ATTEMPTS:
+            plan, has_moved, why = self.plan(extent), False, ""
+            try:
+                saved = await self._read_log_to_end(extent, plan)
+                if (why := await self._misfit(extent, saved, is_reused=bool(plan.segments))) == "":
+                    if saved.log_start > extent.at.end:  # a group at the end must not be below the start
+                        return PartitionBackup(extent.at.end, extent.at.end, ())
+                    return await self._read_on(extent, saved)
+            except LogChangedError as error:
+                has_moved = isinstance(error, LogStartMovedError)
+            self.forget(extent.log)
+            former, now = extent.at, await self._end_now(extent)
+            attempts += not (has_moved and now.log_start > former.log_start)
+            if why := why or _loss_of_end(former, now):
+                lose(extent, why)
+            else:
+                now = former._replace(log_start=now.log_start, compaction=now.compaction)
+            extent = replace(extent, at=now)
+        raise BackupError(f"{extent} changes faster than it can be read: run the backup again")
+
+    async def _end_now(self, extent: PartitionRange, *, ends_lease: bool = False) -> LogEnd:
+        ends = await self._leaders.ends([extent.log], ends_lease=ends_lease)
+        if extent.log not in ends:
+            raise UnknownTopicError(Reason.UNKNOWN_TOPIC, f"topic {extent.topic.name!r} does not exist")
+        return ends[extent.log]
+
+    async def _misfit(self, extent: PartitionRange, saved: PartitionBackup, *, is_reused: bool) -> str:
+        """Return why what was saved is not the log as it was at its end, or "". Raises LogChangedError."""
+        at = extent.at
+        if is_compacted(extent.topic):  # rule 110
+            now = await self._end_now(extent, ends_lease=True)
+            if now.compaction.has_overtaken(max(at.stable, saved.log_start)) or saved.end > max(at.end, at.log_start):
+                return COMPACTED
+            if now.compaction.may_hide_tombstones(at.compaction):
+                raise LogChangedError
+        if saved.stable.end != max(at.stable, saved.log_start):
+            return "another backup has extended its tier" if saved.index and saved.end > at.stable else _DIVERGED
+        if saved.segments and at.last_epoch not in {None, saved.segments[-1].leader_epoch}:
+            if is_reused:
+                raise LogChangedError
+            return _DIVERGED
+        return ""
+
+    async def _read_on(self, extent: PartitionRange, saved: PartitionBackup) -> PartitionBackup:
+        """Catch up with a compacted log whose leader cannot say how far it has compacted, while the lag shrinks."""
+        behind = None
+        while extent.at.is_of_older_node and is_compacted(extent.topic) and saved.segments:
+            now = await self._end_now(extent, ends_lease=True)
+            if now.stable <= saved.end or (behind is not None and now.stable - saved.end >= behind):
+                break
+            behind, position = now.stable - saved.end, ResumePosition(saved.end, saved.segments[-1].leader_epoch)
+            segments = await self._read(replace(extent, at=now), position)
+            saved = PartitionBackup(saved.log_start, segments[-1].end, (*saved.segments, *segments))
+        return saved
+
+    async def _read_log_to_end(self, extent: PartitionRange, plan: IncrementalBackupPlan) -> PartitionBackup:
+        """Save a log up to its last stable offset, and then what belongs to this backup alone (rules 108, 109)."""
+        at = extent.at
+        if extent.topic.topic_id in self._tiered:
+            saved = await self._run.save_tier(extent.named, extent.topic.topic_id, at.stable)
+        else:
+            segments = (*plan.segments, *await self._read(extent, plan.position))
+            saved = PartitionBackup(
+                at.log_start, segments[-1].end if segments else max(at.stable, at.log_start), segments
+            )
+        if not at.stable <= saved.end < at.end:
+            return saved
+        position = ResumePosition(saved.end, saved.segments[-1].leader_epoch if saved.segments else None)
+        reader = self._run.cluster.reader(extent.named, extent.topic.topic_id)
+        tail = await self._write_segments(
+            self._run.paced(reader.read(position, at.end, takes_undecided=True)), at.as_then
+        )
+        return replace(saved, end=tail[-1].end, segments=(*saved.segments, *tail), stable_end=saved.end)
+
+    async def _read(self, extent: PartitionRange, position: ResumePosition) -> list[BackupSegment]:
+        """Read a log up to its last stable offset, and write the segments."""
+        return await self._write_segments(
+            self._run.read_log(extent.named, extent.topic.topic_id, position, extent.at.stable)
+        )
+
+    async def _write_segments(
+        self, batches: AsyncGenerator[StoredBatch], change: Callable[[StoredBatch], StoredBatch] = lambda batch: batch
+    ) -> list[BackupSegment]:
+        segments, builder = list[BackupSegment](), BackupSegmentBuilder()
+        async with aclosing(batches):
+            async for batch in batches:
+                await self._write_segment(builder.add(change(batch)), segments)
+        await self._write_segment(builder.finish(), segments)
+        return segments
+
+    async def _write_segment(self, finished: SegmentWithContent | None, segments: list[BackupSegment]) -> None:
+        if finished is not None:
+            await self._run.write(SEGMENTS + finished.segment.name, finished.content)
+            segments.append(finished.segment)
+
+
+def _continuable(former: BackupManifest | None) -> dict[LogId, PartitionBackup]:
+    """Return the logs of the former backup that a new one can continue."""
+    return {
+        LogId(bytes.fromhex(topic.topic_id), at): one
+        for topic in (former.topics if former is not None else ())
+        if "compact" not in topic.config["cleanup_policy"]
+        for at, one in enumerate(topic.partitions)
+    }
+
+
+def _loss_of_end(former: LogEnd, now: LogEnd) -> str:
+    """Return why a log can no longer be read up to its former end, or ""."""
+    if now.is_of_older_node and not former.is_of_older_node:
+        return OLDER_NODES
+    return _DIVERGED if now.high_watermark < former.end else ""
