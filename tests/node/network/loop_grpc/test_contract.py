@@ -199,12 +199,17 @@ async def test_a_client_that_answers_is_pinged_again(server: str) -> None:
 async def test_an_orderly_stop_ends_calls_well_and_takes_no_more(server: str, client: str) -> None:
     async with serving(server) as served, served.channel(client) as channel:
         call = channel.unary_unary("/t.T/Wait")(bytes(3 * MIB))
-        await served.service.until(lambda: served.service.began == 1)
+        # grpcio closes its socket once its last response is in the kernel's buffer. The client's next WINDOW_UPDATE
+        # then causes a reset, which discards the rest. So another call stays open there until the response has come.
+        others = [channel.stream_stream("/t.T/Late")()] if server == "grpcio" else []
+        await served.service.until(lambda: served.service.began == 1 + len(others))
         stopping = asyncio.create_task(served.server.stop(ends.WAIT_S))
         await channel.wait_for_state_change(grpc.ChannelConnectivity.READY)
         assert await code_of(channel.unary_unary("/t.T/Echo")(b"")) is Code.UNAVAILABLE
         served.service.go.set()
         assert await call == bytes(3 * MIB)
+        for other in others:
+            await other.done_writing()
         await stopping
 
 
