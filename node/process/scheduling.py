@@ -1,7 +1,12 @@
-"""Schedules a node's background work on the event loop: periodically, or spread over several turns of the loop."""
+"""Schedules a node's background work on the event loop: periodically, over several turns, or beyond its caller."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
+from typing import TypeVar
+
+from penstock.protocol.errors import PenstockError
+
+Result = TypeVar("Result")
 
 # ---- periodic steps
 #
@@ -65,3 +70,26 @@ async def take_turn(slots: asyncio.Semaphore) -> None:
     """Wait, in order, for a slot in a turn of the event loop. The slot is free again in the next turn."""
     await slots.acquire()
     asyncio.get_running_loop().call_soon(slots.release)
+
+
+# ---- work that outlives its caller
+
+
+async def shielded(work: Awaitable[Result]) -> Result:
+    """Wait for work that goes on if this wait is cancelled.
+
+    A PenstockError is an answer to the caller, so it is dropped if that has left. `asyncio.shield` would log it.
+    """
+    future = asyncio.ensure_future(work)
+    if not future.done():
+        try:
+            await asyncio.wait([future])
+        except asyncio.CancelledError:
+            future.add_done_callback(_report_bug)
+            raise
+    return future.result()
+
+
+def _report_bug(future: "asyncio.Future[Result]") -> None:
+    if not future.cancelled() and not isinstance(error := future.exception(), PenstockError | None):
+        future.get_loop().call_exception_handler({"message": "work failed after its caller left", "exception": error})

@@ -11,6 +11,7 @@ import sys
 from typing import Protocol
 
 from penstock.internal.v1 import schemas_pb2 as pb
+from penstock.node.process.scheduling import shielded
 from penstock.node.schemas.checker_process import LENGTH, MEMORY_BYTES, TASK_CPU_S
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -84,7 +85,7 @@ class SchemaCheckerProcess:
         exchange = asyncio.get_running_loop().create_task(self._exchange(task))
         self._running.add(exchange)
         exchange.add_done_callback(self._running.discard)
-        return await asyncio.shield(exchange)  # a caller that gives up must not leave half an answer in the pipe
+        return await shielded(exchange)  # a caller that gives up must not leave half an answer in the pipe
 
     async def close(self) -> None:
         """End the process."""

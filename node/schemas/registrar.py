@@ -19,6 +19,7 @@ from typing import NamedTuple, Protocol, TypeVar
 from penstock.internal.v1 import controller_pb2, schemas_pb2
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.cluster.forwarding import after_write
+from penstock.node.process.scheduling import shielded
 from penstock.node.schemas.checker import SchemaChecker
 from penstock.node.schemas.checking import fingerprint
 from penstock.node.schemas.errors import RegistryErrorKind, SchemaRegistryError
@@ -179,7 +180,7 @@ class SchemaRegistrar:
         """Apply everything that was committed before this call. Calls at the same time share a barrier."""
         if self._next is None:
             self._next = asyncio.get_running_loop().create_task(self._run_barrier(self._catching_up))
-        await asyncio.shield(self._next)
+        await shielded(self._next)
 
     async def _run_barrier(self, running: "asyncio.Task[None] | None") -> None:
         if running is not None:

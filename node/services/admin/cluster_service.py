@@ -29,6 +29,7 @@ from penstock.node.guard.quotas.usage import GRPC, KAFKA, MAX_ADDRESSES, ClientU
 from penstock.node.network.api_messages import TopicMessageCache, broker_message, metadata_message
 from penstock.node.partitions import Partition
 from penstock.node.partitions.scrub.scrubber import Scrubber
+from penstock.node.process.scheduling import shielded
 from penstock.node.process.usage import ProcessUsage, StoreUsage
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.rpc.metadata_reader import MetadataReader
@@ -367,7 +368,7 @@ class ClusterService(services.ClusterServiceServicer):
         ranges = [one for one in self.scrubber.damages() if (one.topic_id, one.partition) == partition.key]
         note({"force": request.force, "damaged": [[one.start_offset, one.end_offset - 1] for one in ranges]})
         if not request.validate_only and ranges:
-            lost = await asyncio.shield(self.scrubber.repairer.give_up(partition, force=request.force))
+            lost = await shielded(self.scrubber.repairer.give_up(partition, force=request.force))
             note({"given_up": [[start, end - 1] for start, end in lost]})
             lost_range = partial(pb.DamagedRange, topic=ranges[0].topic, partition=request.partition, lost=True)
             ranges = [lost_range(topic_id=request.topic_id, start_offset=start, end_offset=end) for start, end in lost]

@@ -1,6 +1,7 @@
 """The registry of a node: ids, compatibility, references, and changes that come between check and command."""
 
 import asyncio
+import gc
 
 import pytest
 
@@ -240,3 +241,24 @@ async def test_find(node: SchemaNode) -> None:
     missing = SubmittedSchema(v1.SCHEMA_TYPE_AVRO, record("x"), (UnresolvedSchemaReference("n", "s", 1),))
     with pytest.raises(SchemaRegistryError):
         await node.registrar.find(SchemaRegistration("a", missing))
+
+
+async def test_a_barrier_that_fails_after_its_caller_has_left_logs_no_traceback(node: SchemaNode) -> None:
+    began, fails, reports = asyncio.Event(), asyncio.Event(), []
+
+    async def barrier(_: float) -> int:
+        began.set()
+        await fails.wait()
+        raise OutcomeUnknown("no leader")
+
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: reports.append(context["message"]))
+    node.registrar._barrier = barrier
+    caller = asyncio.create_task(node.registrar.catch_up())
+    await began.wait()
+    caller.cancel()
+    await asyncio.wait([caller])
+    fails.set()
+    await asyncio.wait([node.registrar._catching_up])
+    caller = node.registrar._catching_up = None
+    gc.collect()
+    assert reports == []

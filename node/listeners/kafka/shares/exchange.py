@@ -46,6 +46,7 @@ from penstock.node.listeners.kafka.shares.settings import SHARE_DEFAULTS
 from penstock.node.listeners.kafka.throttling import charge_fetched, meter_of, pause_for_requests, user_of
 from penstock.node.listeners.kafka.topic_lookup import code_for, topic_of
 from penstock.node.process.clock import loop_s, monotonic_ms
+from penstock.node.process.scheduling import shielded
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_SETTLEMENTS
 from penstock.protocol.reasons import Reason
@@ -171,7 +172,7 @@ class ShareExchange:
         """Send the settlements, and take jobs that are ready in the same commit."""
         work = self._unawaited(self._work(take._replace(settlements=settlements + releases)))
         try:
-            response = await asyncio.shield(work)
+            response = await shielded(work)
         except PenstockError as error:
             # `one[:2]` is a settlement's topic id and partition.
             self.acknowledge_refusals |= dict.fromkeys((one[:2] for one in settlements), _acknowledge_refusal(error))
