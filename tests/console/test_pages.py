@@ -14,7 +14,7 @@ from penstock.v1 import cluster_service_pb2 as cluster
 from penstock.v1 import group_service_pb2 as groups
 from penstock.v1 import producer_service_pb2 as producer
 from penstock.v1 import topic_service_pb2 as topics
-from penstock.v1.queue_service_pb2 import CreateQueueRequest
+from penstock.v1.queue_service_pb2 import CreateQueueRequest, QueueSettings
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
 from tests.access.console_caller import ConsoleCaller
 from tests.console.conftest import PASSWORD, WAIT_MS, Site, log_in
@@ -221,6 +221,17 @@ def test_the_groups_and_queues_of_a_topic(keeper: Page, site: Site) -> None:
     keeper.goto("/#/topics/read/readers")
     expect(keeper.get_by_role("table").get_by_role("link")).to_have_text(["of-both", "of-read", "jobs-read"])
     expect(row(keeper, "Groups", "of-both").locator("[data-live=lag]")).to_have_text("1")
+
+    failing = CreateQueueRequest(queue="failing", settings=QueueSettings(dead_letter_topic="read"))
+    root.persistently(QueueServiceStub(root.channel).CreateQueue, failing)
+    wait_until(lambda: '"failing"' in keeper.request.post("/api/ListQueues", data={}).text())
+    losses = keeper.get_by_role("dialog").get_by_role("status").locator("p")
+    keeper.get_by_role("button", name="Delete", exact=True).click()
+    expect(losses).to_contain_text(["not read: of-both, of-read.", "jobs: jobs-read.", "dead-letter topic: failing."])
+    keeper.get_by_role("button", name="Cancel").click()
+    keeper.get_by_role("link", name="Settings").click()
+    keeper.get_by_role("button", name="Change retention_ms").click()
+    expect(losses).to_contain_text(["not read: of-both, of-read.", "jobs: jobs-read.", "dead letters: failing."])
 
 
 def test_users_and_acls_are_text_and_have_no_secret(keeper: Page, site: Site) -> None:

@@ -38,12 +38,12 @@ export function ask(title, fields, label, submit, { danger = false, wide = false
   return { dialog, form, button };
 }
 
-/** Ask before something is deleted for good: its name must be typed. */
-export function confirmDelete(kind, name, consequence, act) {
+/** Ask before something is deleted for good: its name must be typed. `note`: an element below the consequence. */
+export function confirmDelete(kind, name, consequence, act, note = null) {
   const input = h("input", { name: "name", autocomplete: "off", spellcheck: "false", required: true });
   return ask(
     `Delete ${kind} ${name}?`,
-    [h("p", {}, consequence), field(`Type ${name} to delete it`, input)],
+    [h("p", {}, consequence), note, field(`Type ${name} to delete it`, input)],
     "Delete",
     async () => {
       if (input.value !== name) throw new Error(`This is not “${name}”.`);

@@ -8,6 +8,42 @@ import { groupsTable } from "./groups.js";
 import { QUEUE_COLUMNS } from "./queues.js";
 
 const EVERY_MS = 5_000;
+const NAMED = 20;
+
+/**
+ * Return a note that names who may lose something if records of the topic are deleted. It fills itself, and holds up
+ * no dialog. `whole`: the topic itself is deleted.
+ */
+export function readersNote(topic, { whole = false } = {}) {
+  const note = h("div", { class: "warn losses", role: "status" }, h("p", {}, "Looking for the groups and queues of this topic…"));
+  Promise.all([groupLosses(topic, whole), queueLosses(topic, whole)]).then((found) =>
+    fill(note, found.flat().filter(Boolean).map((text) => h("p", {}, text))),
+  );
+  return note;
+}
+
+async function groupLosses(topic, whole) {
+  const found = await call("ListTopicGroups", { topic }).catch(() => ({ group_ids: [], is_whole: false }));
+  return [
+    named(whole ? "Groups that would lose their offsets, and what they have not read" : "If fewer records are kept, these groups may lose what they have not read", found.group_ids),
+    !found.is_whole && "Not all groups are known.",
+  ];
+}
+
+async function queueLosses(topic, whole) {
+  const queues = await all("ListQueues", "queues").catch(() => null);
+  const names = (uses) => (queues ?? []).filter(uses).map((queue) => queue.queue);
+  return [
+    named(`${whole ? "Queues that would" : "If fewer records are kept, these queues may"} lose their unfinished jobs`, names((queue) => queue.topics.includes(topic))),
+    named(whole ? "Queues that would lose their dead-letter topic" : "If fewer records are kept, these queues may lose dead letters", names((queue) => queue.settings?.dead_letter_topic === topic)),
+    (!queues || queues.some((queue) => queue.error)) && "Not all queues are known.",
+  ];
+}
+
+function named(text, names) {
+  const more = names.length > NAMED ? ` and ${names.length - NAMED} more` : "";
+  return names.length > 0 && `${text}: ${names.slice(0, NAMED).join(", ")}${more}.`;
+}
 
 export function showReaders(main, { topic, signal }) {
   const groups = groupsTable(topic.name, signal);

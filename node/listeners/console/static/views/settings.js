@@ -5,8 +5,11 @@ import { ask, choice, field } from "../lib/dialog.js";
 import { fill, h, notify } from "../lib/dom.js";
 import { bytes, exactDuration } from "../lib/format.js";
 import { TOPIC_SETTINGS } from "../lib/topic_settings.js";
+import { readersNote } from "./readers.js";
 
 const UNITS = { ms: 1, s: 1_000, min: 60_000, h: 3_600_000, d: 86_400_000 };
+/** The settings whose change can delete records. */
+const DELETING = new Set(["cleanup_policy", "retention_time", "retention_bytes", "finished_retention_time"]);
 
 const TRUTH = {
   show: (value) => (value ? "yes" : "no"),
@@ -90,7 +93,7 @@ function change(topic, name, config, draw) {
   };
   const { dialog, form } = ask(
     `Change ${title}`,
-    [h("p", {}, meaning), field(title, input, kind.hint)],
+    [h("p", {}, meaning), field(title, input, kind.hint), DELETING.has(name) ? readersNote(topic) : null],
     "Change",
     () => {
       const value = kind.parse(input.value);

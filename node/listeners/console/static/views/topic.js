@@ -8,7 +8,7 @@ import { badge, guarded, heading } from "../lib/view.js";
 import { mirrorHint } from "./mirror.js";
 import { showPartitions } from "./partitions.js";
 import { publish } from "./publish.js";
-import { showReaders } from "./readers.js";
+import { readersNote, showReaders } from "./readers.js";
 import { showRecords } from "./records.js";
 import { showSettings } from "./settings.js";
 
@@ -58,9 +58,10 @@ export async function showTopic(main, state) {
 }
 
 function remove(name) {
-  confirmDelete("topic", name, "All of its records are deleted, too. This cannot be undone.", async () => {
+  const act = async () => {
     await call("DeleteTopic", { name });
     notify(`Topic ${name} is deleted.`);
     go(["topics"]);
-  });
+  };
+  confirmDelete("topic", name, "All of its records are deleted, too. This cannot be undone.", act, readersNote(name, { whole: true }));
 }
