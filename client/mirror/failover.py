@@ -5,10 +5,11 @@ the target cluster.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
 from penstock.client.admin.topic_config import config_of
+from penstock.client.backup import state_kinds as kinds
 from penstock.client.backup.concurrency import for_each
 from penstock.client.errors import error_of
 from penstock.client.mirror.errors import MirrorError
@@ -89,18 +90,39 @@ class ForcedPromotionJob:
         self._topics = {topic.name: topic for topic in topics}
         if not topics:
             return self.result
-        if validate_only:
-            self._ends = await self._target.log_ends(topics)
-        else:
-            await for_each(topics, self._take, TOPICS_AT_ONCE)
-            await self._ask_ends()
-        await self._describe()
-        await self._note_groups()
+        for _, step in kinds.walk(kinds.CopyTool.MIRROR, self._steps(validate_only=validate_only)):
+            if step is not None:
+                await step()
         if not validate_only:
-            if errors := await raise_to_starts(self._target, self._topics, self._starts):
-                self.result.notes.append(f"groups may have offsets below the starts of logs: {errors[0].message}")
             await for_each(list(self._topics.values()), self._open, TOPICS_AT_ONCE)
         return self.result
+
+    def _steps(self, *, validate_only: bool) -> dict[kinds.StateKind, Callable[[], Awaitable[None]] | None]:
+        """Return what settles each kind of state without the source. With None, it stays as the mirror has left it."""
+
+        async def topics() -> None:
+            await for_each(list(self._topics.values()), self._take, TOPICS_AT_ONCE)
+
+        async def records() -> None:
+            if validate_only:
+                self._ends = await self._target.log_ends(self._topics.values())
+            else:
+                await self._ask_ends()
+            await self._describe()
+
+        async def groups() -> None:
+            await self._note_groups()
+            if not validate_only and (errors := await raise_to_starts(self._target, self._topics, self._starts)):
+                self.result.notes.append(f"groups may have offsets below the starts of logs: {errors[0].message}")
+
+        return {
+            kinds.SCHEMAS: None,  # no record has come before its schema (rule 67)
+            kinds.ACLS: None,
+            kinds.TOPICS: None if validate_only else topics,
+            kinds.RECORDS: records,
+            kinds.GROUP_OFFSETS: groups,
+            kinds.QUEUES: None,  # the notes on groups are about them too
+        }
 
     async def _take(self, topic: TargetTopic) -> None:
         """Put a new token into the topic's setting `mirror`, so that no running mirror can write to it any more."""

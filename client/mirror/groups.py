@@ -148,6 +148,12 @@ def fitting(groups: Sequence[SourceGroup], here: Collection[str], room: int) -> 
     return [one for one in groups if one.group_id not in extra], text if extra else ""
 
 
+def named_like_queues(groups: Iterable[SourceGroup], queues: Collection[str]) -> list[str]:
+    """Return a sentence for each group whose name one of these queues has here."""
+    taken = sorted(one.group_id for one in groups if one.group_id in queues)
+    return [f"group {name!r} cannot be copied: {name!r} is a queue. --exclude-group leaves it out" for name in taken]
+
+
 def rises(group: SourceGroup, here: Offsets) -> bool:
     """Return whether copying would raise one of the group's offsets."""
     return any(

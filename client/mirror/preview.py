@@ -12,9 +12,10 @@ from penstock.client.admin.descriptions import BrokerDescription, BrokerUsage
 from penstock.client.admin.topic_config import config_of as settings_of
 from penstock.client.backup import state_kinds as kinds
 from penstock.client.backup.concurrency import for_each
+from penstock.client.backup.queue_restore import queue_names
 from penstock.client.mirror.acls import copy_acls
 from penstock.client.mirror.errors import MirrorError
-from penstock.client.mirror.groups import COPIED_GROUPS, fitting
+from penstock.client.mirror.groups import COPIED_GROUPS, fitting, named_like_queues
 from penstock.client.mirror.partition import open_transaction
 from penstock.client.mirror.queues import QueueFollower, first_jobs
 from penstock.client.mirror.retention import KEEP_UNREAD, expiring_offsets, retention_findings, still_reading
@@ -266,6 +267,7 @@ class _PreviewJob:
         groups = [one for one in chosen if any(at.topic in names for at in one.offsets)]
         target_group_ids = {one.group_id for one in await self._target.list_groups()}
         result.obstacles += filter(None, [fitting(groups, target_group_ids, COPIED_GROUPS - len(target_group_ids))[1]])
+        result.obstacles += named_like_queues(groups, await queue_names(self._target) or ()) if groups else ()
         self._groups, result.groups = groups, sorted(one.group_id for one in groups)
         return result.groups
 

@@ -1,8 +1,8 @@
 """Promotion, the cutover of a mirror: makes mirrored topics writable, once they have all records of the source.
 
 A mirrored topic accepts writes only with the token in its `mirror` setting. A promotion takes the topics from the
-running mirror by replacing that token. It copies the remaining records and the groups' offsets, checks the source a
-last time, and removes the setting. If it refuses to promote, it gives the topics back. It may be repeated.
+running mirror by replacing that token. It copies the rest of each kind of state (see `state_kinds`), checks the source
+a last time, and removes the setting. If it refuses to promote, it gives the topics back. It may be repeated.
 "Here" means the target cluster. A group has *moved* if it was handed over to the target earlier. Its *outputs* are the
 records that it wrote before a commit. Rule numbers refer to docs/replication-rules.md.
 """
@@ -10,9 +10,13 @@ records that it wrote before a commit. Rule numbers refer to docs/replication-ru
 import contextlib
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import NamedTuple, Protocol
 
 from penstock.client.admin.topic_config import config_of
+from penstock.client.backup import state_kinds as kinds
 from penstock.client.backup.concurrency import for_each
+from penstock.client.backup.queue_restore import queue_names
 from penstock.client.mirror.check import PartitionCheck, PartitionPair, check_partitions
 from penstock.client.mirror.copier import CopyOptions, HeldPartition, RecordCopier
 from penstock.client.mirror.ends import (
@@ -30,6 +34,7 @@ from penstock.client.mirror.groups import (
     copy_groups,
     fitting,
     may_pass,
+    named_like_queues,
     not_followed,
     raise_to_starts,
     read_groups,
@@ -37,6 +42,7 @@ from penstock.client.mirror.groups import (
     set_back,
 )
 from penstock.client.mirror.penstock_source import PenstockSource
+from penstock.client.mirror.preview import SchemaPlanner
 from penstock.client.mirror.queues import OLD_TARGET, QueueFollower, first_jobs
 from penstock.client.mirror.retention import KEEP_UNREAD, expiring_here, retention_findings, still_reading
 from penstock.client.mirror.schema_barrier import SchemaBarrier
@@ -98,6 +104,17 @@ class Promotion:
     """A sentence for each topic that has records at the source which are not here, or may have."""
 
 
+class SchemaSource(SchemaCopier, SchemaPlanner, Protocol):
+    """A copier of schemas that also serves a dry run."""
+
+
+class _Step(NamedTuple):
+    """What a dry run and a promotion do for one kind of state. None means nothing."""
+
+    check: Callable[[], Awaitable[None]] | None
+    copy: Callable[[], Awaitable[None]] | None
+
+
 async def mirrored_topics(target: MirrorTarget, names: Sequence[str]) -> tuple[list[TargetTopic], list[str]]:
     """Return the named topics that are mirrored, and the names of the others. Raises MirrorError if one is unknown."""
     await target.check_support()
@@ -131,7 +148,7 @@ class PromotionJob:
         target: MirrorTarget,
         options: PromotionOptions,
         tell: Callable[[str], None],
-        schemas: SchemaCopier | None = None,
+        schemas: SchemaSource | None = None,
     ) -> None:
         self.result = Promotion()
         """The result. After an error, it shows what was done until then."""
@@ -141,6 +158,7 @@ class PromotionJob:
         self._tell = tell
         self._clock = target.clock
         self._queues = QueueFollower(source, target, options.groups)
+        self._schema_source = schemas
         self._schemas = None if schemas is None else SchemaBarrier(schemas, target.clock)
         self._topics: dict[str, TargetTopic] = {}
         """The topics that are not promoted yet."""
@@ -173,40 +191,58 @@ class PromotionJob:
         await self._check_stops()
         ends = await self._source_ends(topics)
         await self._note_retention(topics)
+        await self._persist(self._check_group_names, "the source does not list its groups", "--no-groups leaves them")
         await self._follow_queues((), {one.setting.origin.topic: one.name for one in topics})
         await self._check_expiry()
         ends = await self._wait_for_quiet(topics, ends)
-        if self._options.validate_only:
-            copies = await compare_partitions(self._source, self._target, topics)
-            _refuse(list(_stops(copies, accepts_gap=self._options.records.accepts_gap)))
-            await self._follow_groups(ends)
-            return
         cluster = await self._describe(topics)
-        await for_each(topics, lambda topic: self._take(topic, cluster), TOPICS_AT_ONCE)
-        async with background_tasks() as tasks:
-            copier = RecordCopier(self._source, self._target, self._schemas, self._options.records, tasks)
-            for topic in self._topics.values():
-                copier.hold(topic, cluster.topics[topic.setting.origin.topic])
-            await self._copy_rest(copier, tasks, ends)
-        await self._check_expiry()  # the records that were just copied may be old too
-        await self._check_tombstones([one for one in copier.partitions() if one.core.may_lack_tombstones])
-        await self._follow_groups(ends)
-        await self._follow_queues(self._topics.values(), {})
-        self.result.groups += () if self._queues.left_out else sorted(self._queues.there)
-        self.result.notes += [
-            f"queue {name!r} has had workers at the source just now: what they finish from now on comes again here"
-            for name in self._queues.working
-        ]
+        for _, step in kinds.walk(kinds.CopyTool.MIRROR, self._steps(cluster, ends)):
+            if act := step.check if self._options.validate_only else step.copy:
+                await act()
+        if self._options.validate_only:
+            return
         await self._persist(lambda: self._look_last(ends), "the copies cannot be compared", "Try again")
-        self.result.notes += _skipped(copier.partitions())
         await for_each(list(self._topics.values()), lambda topic: self._open(topic, cluster, ends), TOPICS_AT_ONCE)
         await self._look_for_late_records(topics, ends)
 
+    def _steps(self, cluster: SourceCluster, ends: Ends) -> dict[kinds.StateKind, _Step]:
+        take = partial(for_each, list(self._topics.values()), lambda one: self._take(one, cluster), TOPICS_AT_ONCE)
+        groups = partial(self._follow_groups, ends)
+        return {
+            kinds.SCHEMAS: _Step(self.check_schemas, None if self._schemas is None else self._schemas.wait),
+            # Only `run --acls` copies them. By now the source may deny its producers what they need here.
+            kinds.ACLS: _Step(None, None),
+            # Only `run` copies the settings, since it knows those that the operator has overridden.
+            kinds.TOPICS: _Step(None, take),
+            kinds.RECORDS: _Step(self._check_records, partial(self._copy_records, cluster, ends)),
+            kinds.GROUP_OFFSETS: _Step(groups, groups),
+            kinds.QUEUES: _Step(None, self._copy_queues),  # they are checked before the wait for a quiet source
+        }
+
     # ---- before the topics are taken from the mirror
+
+    async def check_schemas(self) -> None:
+        """Raise PromotionRefusedError if copying the schemas would fail. Changes nothing."""
+        if self._schema_source is not None:
+            _refuse((await self._schema_source.plan()).conflicts)
+
+    async def _check_records(self) -> None:
+        copies = await compare_partitions(self._source, self._target, self._topics.values())
+        _refuse(list(_stops(copies, accepts_gap=self._options.records.accepts_gap)))
 
     async def _check_stops(self) -> None:
         mirrors = await self._target.list_mirrors(self._topics)
         _refuse([f"topic {one.name} is stopped: {one.problem}" for one in mirrors if one.stopped_partitions])
+
+    async def _check_group_names(self) -> str:
+        """Refuse if a queue here has the name of a group. Return the temporary failures."""
+        if self._options.with_groups and (queues := await queue_names(self._target)):
+            try:
+                groups = await read_groups(self._source, self._options.groups, self._topics.values(), {})
+            except SourceUnavailableError as error:
+                return str(error)
+            _refuse(named_like_queues(groups, queues))
+        return ""
 
     async def _note_retention(self, topics: Sequence[TargetTopic]) -> None:
         """Warn of topics that retain less here than at the source. Retention begins to apply with the promotion."""
@@ -313,6 +349,16 @@ class PromotionJob:
         self._taken[topic.name] = None
         self._topics[topic.name] = await self._target.grow(taken, cluster.topics[topic.setting.origin.topic].partitions)
 
+    async def _copy_records(self, cluster: SourceCluster, ends: Ends) -> None:
+        async with background_tasks() as tasks:
+            copier = RecordCopier(self._source, self._target, self._schemas, self._options.records, tasks)
+            for topic in self._topics.values():
+                copier.hold(topic, cluster.topics[topic.setting.origin.topic])
+            await self._copy_rest(copier, tasks, ends)
+        await self._check_expiry()  # the records that were just copied may be old too
+        await self._check_tombstones([one for one in copier.partitions() if one.core.may_lack_tombstones])
+        self.result.notes += _skipped(copier.partitions())
+
     async def _copy_rest(self, copier: RecordCopier, tasks: BackgroundTasks, ends: Ends) -> None:
         self._tell("copying the rest")
         best_end_sum, deadline_ms = -1, 0
@@ -376,6 +422,14 @@ class PromotionJob:
             _refuse([f"{one}. --exclude-group leaves it out" for one in self._queues.left_out if one != OLD_TARGET])
             notes = (*self._queues.left_out, *self._queues.notes)
             self.result.notes += [one for one in notes if one not in self.result.notes]
+
+    async def _copy_queues(self) -> None:
+        await self._follow_queues(self._topics.values(), {})
+        self.result.groups += () if self._queues.left_out else sorted(self._queues.there)
+        self.result.notes += [
+            f"queue {name!r} has had workers at the source just now: what they finish from now on comes again here"
+            for name in self._queues.working
+        ]
 
     async def _copy_groups(self, ends: Ends) -> str:
         """Copy groups' offsets, and return the temporary failures. After a refusal, the mirror still updates them."""

@@ -347,7 +347,9 @@ def resets_for(config: pb.TopicConfig, present: TargetTopic) -> Iterator[str]:
 
 
 def deletes_sooner(here: TopicConfig, there: TopicConfig) -> str:
-    """Return the setting by which retention would delete records here that the source keeps, or ""."""
+    """Return the setting by which retention or compaction would delete records here that the source keeps, or ""."""
+    if "compact" in here.cleanup_policy and "compact" not in there.cleanup_policy:
+        return f"cleanup_policy is {here.cleanup_policy} here, and {there.cleanup_policy} there"
     if "delete" not in here.cleanup_policy:
         return ""
     for name in ("retention_ms", "retention_bytes"):

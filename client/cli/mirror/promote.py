@@ -129,8 +129,8 @@ async def _promote(
         try:
             if choice.schemas is not False:
                 await _check_registry(source, target)
-            if choice.schemas and source.schemas is not None and not settings.dry_run:
-                await source.schemas.copy()  # without topics, the job copies none
+            if choice.schemas and source.schemas is not None:  # without topics, the job has no steps
+                await (job.check_schemas() if settings.dry_run else source.schemas.copy())
             await job.run(names)
         except PromotionRefusedError as error:
             _show_refusal(settings, error)

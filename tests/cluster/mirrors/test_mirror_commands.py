@@ -147,6 +147,9 @@ def test_schemas_and_acls_come_along_and_a_late_record_is_told(sites, monkeypatc
     preview = sites.json(f"run {source} --topics {topic} --acls --dry-run")
     assert (preview["schemas"]["new_versions"], preview["acls"]) == (1, 1)
     assert [len(preview["added"][kind]) for kind in ("schemas", "acls", "topics")] == [1, 1, 1]
+    text = sites.text(f"run {source} --topics {topic} --acls --dry-run")
+    assert f"+ ACLs: allows 'User:alice' READ on topic '{topic}'\n" in text
+    assert f"+ schemas: version 1 of subject 'numbers' (schema {schema_id})\n" in text
     with sites.mirror(f"{source} --topics {topic} --acls") as mirror:
         read_until(mirror, "following")
     set_mirror = MirrorTarget.set_mirror

@@ -539,6 +539,15 @@ async def test_a_promotion_names_a_retention_that_is_shorter_than_the_sources(si
     assert note in sites.told
 
 
+async def test_a_promotion_names_a_compaction_that_the_source_has_ended(sites):
+    await sites.admin.alter_topic(sites.name, {"cleanup_policy": "compact"})
+    async with sites.mirror():
+        await sites.reaches(0)
+    await sites.admin.alter_topic(sites.name, {"cleanup_policy": "delete"})
+    (note,) = (await sites.promote()).notes
+    assert note.endswith("cleanup_policy is compact here, and delete there")
+
+
 async def test_a_topic_whose_settings_cannot_be_read_waits_or_keeps_them(sites, monkeypatch):
     describe, denied, new = PenstockSource.describe, set(), f"{sites.name}-new"
 
