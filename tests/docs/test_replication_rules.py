@@ -59,6 +59,7 @@ def test_the_code_that_a_rule_names_exists(rule: int) -> None:
 def test_the_tests_and_mutants_that_rules_name_exist() -> None:
     tests = "".join(text for path, text in texts().items() if path.name.startswith("test_"))
     beside_tests = [*ROOT.glob("tests/node/partitions/repair/*.py"), *ROOT.glob("tests/node/coordinators/*/*.py")]
+    beside_tests.append(ROOT / "tests/simulation/test_backup_hazards.py")
     beside_tests.append(ROOT / "tests/simulation/test_finished_records.py")
     beside_tests.append(ROOT / "tests/node/cluster/controller/test_restarts.py")
     beside_tests.append(ROOT / "tests/node/partitions/followers/mutants.py")
