@@ -175,6 +175,8 @@ class MirrorRunner:
         """
         await self._target.check_support()
         await self._target.check_own_addresses()
+        if self._schemas is not None or self._options.with_acls:  # these are written before the topics
+            await self._check_topic_names()
         async with background_tasks() as tasks:
             copier = RecordCopier(self._source, self._target, self._schemas, self._options.records, tasks)
             self._copier, copier.on_doubt, copier.outlasts_refusals = copier, tasks.wake, True
@@ -185,6 +187,22 @@ class MirrorRunner:
             while True:
                 await self._pause(tasks, TOPICS_MS if self._can_wait_long else TOPICS_SOON_MS)
                 self._can_wait_long = await self._look_again(copier)
+
+    async def _check_topic_names(self) -> None:
+        """Raise MirrorError if a named topic is missing, or if a name is taken and no other topic can be copied."""
+        plans = await self._plan_start()
+        taken = [plan.note for plan in plans if plan.action is TopicAction.TAKEN]
+        if taken and not any(plan.action in {TopicAction.CREATE, TopicAction.CONTINUE} for plan in plans):
+            self._tell_of_others(plans)
+            raise MirrorError(taken[0])
+
+    async def _plan_start(self) -> list[TopicPlan]:
+        """Plan the topics, and change nothing. Raises MirrorError if a named topic is missing."""
+        selection, present = self._options.topics, await self._target.topics()
+        cluster = await self._source.describe(selection.wants)
+        plans = plan_topics(cluster, present, selection)
+        check_names(selection, plans, cluster)
+        return plans
 
     def _steps(
         self, copier: RecordCopier, tasks: BackgroundTasks
@@ -220,11 +238,7 @@ class MirrorRunner:
         """Copy the ACLs. This comes before the topics, so that nobody reads here what the source denies them."""
         if not self._options.with_acls:
             return
-        selection, present = self._options.topics, await self._target.topics()
-        cluster = await self._source.describe(selection.wants)
-        plans = plan_topics(cluster, present, selection)
-        check_names(selection, plans, cluster)
-        left_out = {TopicAction.SKIP, TopicAction.TAKEN}
+        plans, left_out = await self._plan_start(), {TopicAction.SKIP, TopicAction.TAKEN}
         names = {one.source.name: one.name for one in plans if one.source and one.action not in left_out}
         copied = await copy_acls(self._source, self._target, names, validate_only=False)
         self._tell(f"ACLs: {copied.added:,} added, {copied.present:,} here already, {copied.left_out:,} left out")

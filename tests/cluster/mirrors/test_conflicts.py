@@ -9,7 +9,7 @@ from typing import NamedTuple
 import grpc
 import pytest
 
-from penstock.client import Consumer, NewRecord, Producer, TopicPartition
+from penstock.client import Acl, Consumer, NewRecord, Producer, TopicPartition
 from penstock.client.backup import state_kinds
 from penstock.client.backup.state_kinds import RECORDS, SCHEMAS, STATE_KINDS, TOPICS, CopyTool, StateKind
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
@@ -165,6 +165,26 @@ async def test_a_conflict_is_refused(sites, conflict, capsys, tmp_path):
         await refuses(case.mirror_says, *promote, "--quiet-time", 0)
         if kind is SCHEMAS:
             await refuses(case.mirror_says, "mirror", "promote", "--schemas", *source, "--dry-run")
+
+
+@pytest.mark.parametrize(
+    ("words", "ending"),
+    [("another topic has its name here", ""), ("the source has no topic", "-missing")],
+    ids=["taken", "missing"],
+)
+async def test_a_mirror_that_ends_for_a_topics_name_has_copied_no_schemas_and_no_acls(sites, capsys, words, ending):
+    async with AsyncExitStack() as stack:
+        await taken_topic(sites, stack)
+        await register(stack, sites.admin, f"{sites.name}-value", '"double"')
+        await register(stack, sites.target, "own", '"double"')  # the same schema with the same id is no conflict
+        acls = [Acl("User:reader", "read", "group", sites.name)]
+        await sites.admin.add_acls(acls)
+        stack.push_async_callback(sites.admin.remove_acls, acls)
+        before = await contents(sites.target)
+        command = "mirror", "run", "--topics", sites.name + ending, "--from", sites.there, "--acls"
+        answer = await asyncio.to_thread(Shell(capsys, sites.here), *command, code=1)
+        assert words in answer["error"]["message"]
+        assert await contents(sites.target) == before
 
 
 async def test_no_promotion_passes_over_a_new_kind(sites, monkeypatch):
