@@ -1,14 +1,12 @@
-"""Simulated clusters that delete finished records: one that follows a script, and one with random faults."""
+"""A simulated cluster that deletes finished records, and follows a script."""
 
 import asyncio
 import contextlib
-from dataclasses import replace
 from unittest import mock
 
 import pytest
 
 from penstock.node.coordinators.queue.messages import DONE
-from penstock.node.partitions import Partition
 from penstock.node.requests.queues import changes, router, trimmer
 from penstock.storage import PartitionKey
 from penstock.v1 import producer_service_pb2, topic_service_pb2
@@ -18,9 +16,6 @@ from tests.simulation.cluster.process import ClientProcess
 from tests.simulation.cluster.world import World
 from tests.simulation.outcomes.caller import Caller
 from tests.simulation.outcomes.world import OutcomeMachine
-from tests.simulation.queues import queueing
-from tests.simulation.queues.queueing.clients import JOBS, OperatorClient
-from tests.simulation.queues.queueing.world import QueueWorld
 from tests.waiting import until
 
 TOPIC, DEAD = "mails", "dead"
@@ -158,45 +153,3 @@ class ScriptedWorld(World):
 def failure_of(steps):
     """Run a script, and return how it has failed, or None."""
     return ScriptedWorld(steps).run().failure
-
-
-class FinishingOperator(OperatorClient):
-    async def _create_topics(self):
-        await super()._create_topics()
-        await Caller(self).insist(topic_service_pb2.AlterTopicRequest(name=JOBS, config=AT_ONCE))
-
-
-class FinishingWorld(QueueWorld):
-    """A world of queues with random faults, in which the topic with transactions and delays loses finished records."""
-
-    def __init__(self, seed):
-        super().__init__(seed, queueing.plan_of(seed), options=replace(queueing.options_of(seed), new_addresses=False))
-        self.operator.__class__ = FinishingOperator
-
-    def _is_removed(self, topic_id, partition, offset):
-        start = self.checks.truth(PartitionKey(topic_id, partition)).trim_asked
-        return super()._is_removed(topic_id, partition, offset) or (self._is_jobs(topic_id) and offset < start)
-
-    def _is_jobs(self, topic_id):
-        return topic_id == self.checks.image.topic_ids.get(JOBS)
-
-    def _check_move(self, key, start):
-        """No queue that has begun in the partition needs a record below the new start, by what is committed."""
-        for info in self.checks.image.queues.values():
-            account = self.audit.accounts.get((info.queue_id, *key))
-            if account and 0 <= min([account.cursor, *account.entries]) < start:
-                self.audit.breach("NoJobLost", f"{account} has {account.cursor}, {[*account.entries]}; start {start}")
-        truth = self.checks.truth(key)
-        truth.trim_asked = max(truth.trim_asked, start)
-        self.audit.facts["trims of finished records"] += 1
-
-    def _run(self):
-        move_start = Partition.move_start
-
-        def checked(partition, start):
-            if self._is_jobs(partition.key.topic_id):
-                self._check_move(partition.key, start)
-            move_start(partition, start)
-
-        with mock.patch.object(trimmer, "PAUSE_MS", 200), mock.patch.object(Partition, "move_start", checked):
-            super()._run()

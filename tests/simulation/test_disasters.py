@@ -24,7 +24,18 @@ def test_a_backup_of_older_nodes_skips_no_work():
 
 
 def test_a_restore_point_has_all_keys_while_compaction_runs():
-    assert facts_of("long reading")["copies of logs that compaction has changed"]
+    assert facts_of("long reading")["records that compaction has taken before a backup"]
+
+
+def test_all_parts_pass_their_checks_in_one_cluster_before_it_is_restored():
+    facts = facts_of("healed with all")
+    assert all(facts[one] for one in ("group: commits", "done", "moves of records off a disk", "restore, exact"))
+
+
+def test_a_conflict_is_refused_and_a_later_restore_revives_no_user():
+    facts = facts_of("same topic")
+    assert facts["restores refused for a topic"]
+    assert facts["restores into a cluster that has deleted its users"]
 
 
 @pytest.mark.nightly

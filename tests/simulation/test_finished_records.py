@@ -22,8 +22,8 @@ from penstock.v1 import queue_service_pb2 as pb
 from penstock.v1 import topic_service_pb2
 from tests.mutation import Edit
 from tests.simulation.cluster.consensus import RAFT_PORT
-from tests.simulation.finishing import AT_ONCE, DEAD, ROUNDS_S, TOPIC, FinishingWorld, failure_of
-from tests.simulation.queues.plan import in_small
+from tests.simulation.finishing import AT_ONCE, DEAD, ROUNDS_S, TOPIC, failure_of
+from tests.simulation.queues import queueing
 
 
 async def the_slowest_queue_decides(s):
@@ -439,7 +439,6 @@ def test_each_mutant_of_rule_82_is_caught(name, monkeypatch):
 
 @pytest.mark.nightly
 def test_no_trim_passes_a_queue_in_a_world_with_random_faults():
-    with in_small(1):
-        result = FinishingWorld(1).run()
+    result = queueing.run(1, deletes_finished=True)
     assert result.failure is None
     assert result.facts["trims of finished records"]

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.simulation.runner.found import REGRESSIONS, read
-from tests.simulation.runner.worlds import KINDS
+from tests.simulation.runner.worlds import NAMED
 
 FILES = sorted(REGRESSIONS.glob("*.json"))
 
@@ -20,5 +20,5 @@ def test_what_failed_once_fails_no_more(path: Path) -> None:
 def test_a_regression_says_what_it_is(path: Path) -> None:
     found = read(path)
     assert found.name == path.stem
-    assert found.world in KINDS
+    assert found.world in NAMED
     assert found.shows, "say in `shows` what it showed"

@@ -388,7 +388,7 @@ def test_shrinking_keeps_the_kind_of_failure_and_asks_for_one(tmp_path: Path) ->
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("name", worlds.KINDS)
+@pytest.mark.parametrize("name", worlds.NAMED)
 def test_a_real_world_replays_in_another_process_and_by_its_plan_in_a_file(name: str, tmp_path: Path) -> None:
     provider = worlds.kind_of(name).load()
     path = tmp_path / "plan.json"

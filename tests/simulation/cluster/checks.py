@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.batch import read
 from penstock.protocol.payload import check_payload, record_batch_of
-from penstock.raft.metadata.image import EMPTY_IMAGE, MetadataImage, PartitionInfo, TopicConfig
+from penstock.raft.metadata.image import EMPTY_IMAGE, QUEUES_TOPIC, MetadataImage, PartitionInfo, TopicConfig
 from penstock.storage import LogBatch, Outcome, PartitionKey
 from penstock.storage.types import APPEND_TIME
 from tests.violation import Violation
@@ -229,6 +229,8 @@ class Checks:
             look(machine, partition)
 
     def extended(self, machine: "Machine", truth: Truth, batch: LogBatch) -> None:
+        if truth.key.topic_id == self.image.topic_ids.get(QUEUES_TOPIC):
+            truth.trim_asked = truth.end  # its coordinator trims it, and the part `Queues` checks that
         for look in self._on_extended:
             look(machine, truth, batch)
 

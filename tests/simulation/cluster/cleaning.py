@@ -28,6 +28,8 @@ SMALL = (
     (source, "PORTION_PRODUCERS", 1),
 )
 """Limits of the product, made for logs of some hundred records."""
+WHOLE = {"cleanup_policy": "delete", "retention_ms": "none", "retention_bytes": 0}
+"""With these settings, a topic keeps all its records."""
 ID = "id"
 """Header that says which record a tombstone is."""
 

@@ -7,7 +7,6 @@ from penstock.client.consumer.options import ConsumerOptions
 from penstock.protocol.reasons import Reason
 from tests.simulation.cluster.cleaning import identity
 from tests.simulation.cluster.clocks import EPOCH_S
-from tests.simulation.cluster.copying import COPIES
 from tests.simulation.cluster.history import Content, Reading, Row, Spot, TimeFound
 from tests.simulation.cluster.process import ALLOWED, ClientProcess, Site, Topics
 
@@ -121,7 +120,7 @@ class FinalReader(ClientProcess):
         """`finds_times`: it looks for offsets by time, too; and logs may begin later than where it reads."""
         super().__init__(site)
         self._finds_times = finds_times
-        self.skipped = {COPIES}
+        self.skipped: set[str] = set()
         """Topics that have checks of their own."""
         self.content: Content | None = None
         self.last_error = ""

@@ -52,10 +52,15 @@ class NothingOwedIsGone(Invariant):
         if held is None:
             return
         problem = _misplaced(held)
-        if not problem and truth is not None:
+        if not problem and truth is not None and not self._compacts_transactions(truth):
             problem = self._missing(held, truth)
         if problem:
             self.breach(f"{key}: node {machine.node_id}: {problem}")
+
+    def _compacts_transactions(self, truth: Truth) -> bool:
+        """An aborted record supersedes none. The audit of backups and the worlds `transactions` judge such logs."""
+        is_compacted = _ever_compacted(self.checks, truth.key.topic_id)
+        return is_compacted and any(batch.header.transactional for batch in truth.batches)
 
     def _missing(self, held: "Held", truth: Truth) -> str:
         """What is not there and ought to be, or is there and ought not to be."""

@@ -455,6 +455,8 @@ class Machine:
         self.world = world
         self.node_id = node_id
         self.host = host or host_of(node_id)
+        self.adjustments: list[Callable[[NodeConfig], NodeConfig]] = []
+        """What the parts of its world change in the node's configuration."""
         self.moves = 0
         """How often it got other addresses."""
         self.clock_offset = 1_000.0 * node_id
@@ -598,10 +600,13 @@ class Machine:
             tail_cache_bytes=options.tail_cache_bytes,
             replication_credit_bytes=options.replication_credit_bytes,
         )
-        return NodeConfig(
+        config = NodeConfig(
             self.node_id, Path("/simulated") / self.host, client, peer, client, peer, self.world.voters,
             durability=options.durability, limits=limits, rack=rack_of(self.node_id) if self.world.has_racks else "",
         )  # fmt: skip
+        for adjusted in self.adjustments:
+            config = adjusted(config)
+        return config
 
     def commit_s(self) -> float:
         """Draw how long a commit of the store takes."""

@@ -173,7 +173,7 @@ class PublishingClient(ClientProcess):
 
 
 def _values(records: Iterable[Any]) -> tuple[bytes, ...]:
-    return tuple(record.value for record in records)
+    return tuple(record.value or b"" for record in records)  # the dead letter of a tombstone has none
 
 
 @contextlib.contextmanager
@@ -190,11 +190,11 @@ def watched(history: History, scheduler: Scheduler) -> Iterator[None]:
         return str(getattr(asyncio.get_running_loop(), "name", ""))
 
     def handled(handle: Any) -> Any:
-        async def call(publisher: PublishHandler, request: pb.PublishRequest, *more: Any) -> Any:
+        async def call(publisher: PublishHandler, request: pb.PublishRequest, *more: Any, **named: Any) -> Any:
             publisher.limit_s = min(publisher.limit_s, limit_s)
             history.handled.append(noted := Handled(host(), _values(request.records), scheduler.now))
             try:
-                return await handle(publisher, request, *more)
+                return await handle(publisher, request, *more, **named)
             finally:
                 noted.ended = scheduler.now
 

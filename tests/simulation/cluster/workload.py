@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import random
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from penstock.client import NewRecord, PenstockError, Producer
 from penstock.internal.v1 import controller_pb2
@@ -111,6 +111,18 @@ class Workload:
         """What is replaced in the product from `start` to `close`."""
         self._draw_cleanup = cleaning.draw_restless_config if options.restless else cleaning.draw_config
         self._min_isr = (1, 2, 2, 3) if options.single_copies else (2, 2, 2, 3)
+        self.kept_whole = {copying.SOURCE, copying.COPIES} if options.copiers else set()
+        """The topics that lose no record, since programs must come to exact results from them."""
+        self.leave_alone([copying.COPIES])
+
+    def leave_alone(self, topics: Sequence[str]) -> None:
+        """Neither the group nor the final reader reads these topics: they have checks of their own."""
+        self.reader.skipped.update(topics)
+        if self._world.checks.group is not None:
+            self._world.checks.group.skipped.update(topics)
+
+    def _cleanup_of(self, name: str, rng: random.Random) -> dict[str, Any]:
+        return self._draw_cleanup(rng) | (cleaning.WHOLE if name in self.kept_whole else {})
 
     def _site(self, host: str) -> Site:
         world = self._world
@@ -131,7 +143,8 @@ class Workload:
 
     def hosts(self) -> list[str]:
         """Of all clients that take part in the faults."""
-        return [client.site.host for client in (self.admin, *self.clients, *self.members, *self.copiers)]
+        of_parts = (program for part in self._world.parts for program in part.programs)
+        return [client.site.host for client in (self.admin, *self.clients, *self.members, *self.copiers, *of_parts)]
 
     # ---- the course
 
@@ -145,7 +158,7 @@ class Workload:
         for name, partitions in zip(TOPICS, (self._world.options.partitions, 1), strict=True):
             config = {"min_insync_replicas": rng.choice(self._min_isr)}
             if self._world.options.cleanup:
-                config |= self._draw_cleanup(rng)
+                config |= self._cleanup_of(name, rng)
             self.admin.create(name, partitions, 3, config)
         self._await_topics()
 
@@ -258,6 +271,11 @@ class Workload:
         last = self.probe, self.second_probe, self.reader, self.counter
         return self.admin, *self.clients, *self.members, *self.copiers, *last
 
+    def halt(self) -> None:
+        """All clients are gone, as with their site."""
+        for client in self._every():
+            client.halt()
+
     def close(self) -> None:
         self._in_place.close()
         for client in self._every():
@@ -285,12 +303,14 @@ class Workload:
         """Change what of a topic is kept."""
         name = self._topic(value)
         if name is not None:
-            self.admin.alter(name, self._draw_cleanup(random.Random(value)))
+            self.admin.alter(name, self._cleanup_of(name, random.Random(value)))
 
     def trim(self, value: float) -> None:
         """Ask the leader of a partition to delete the records below an offset."""
         world = self._world
-        rng, keys = random.Random(value), sorted(world.checks.partitions(internal=False))
+        rng, topics = random.Random(value), world.checks.image.topics
+        keys = sorted(world.checks.partitions(internal=False))
+        keys = [key for key in keys if topics[key.topic_id].name not in self.kept_whole]
         key = rng.choice(keys) if keys else None
         machine = None if key is None else world.leader_of(key)
         broker = None if machine is None else machine.broker
@@ -325,8 +345,8 @@ class Workload:
         return self.members[int(value * 100) % len(self.members)]
 
     def consumer(self, value: float) -> ClientProcess:
-        """Choose a member of the group, or a program that copies where there is no group."""
-        consumers: Sequence[ClientProcess] = self.members or self.copiers
+        """Choose a member of the group, or a program that copies."""
+        consumers: Sequence[ClientProcess] = [*self.members, *self.copiers]
         return consumers[int(value * 100) % len(consumers)]
 
     def crash_client(self, value: float) -> None:

@@ -6,7 +6,7 @@ import os
 import random
 import tempfile
 import traceback
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -23,6 +23,7 @@ from tests.simulation.cluster.consensus import RAFT_PORT
 from tests.simulation.cluster.faults import Faults
 from tests.simulation.cluster.history import Outcome
 from tests.simulation.cluster.machine import CLIENT_PORT, OTHER_CLIENT_PORT, Machine
+from tests.simulation.cluster.parts import Part
 from tests.simulation.cluster.plan import WARM_UP_S, Action, Options, options_of, plan_of
 from tests.simulation.cluster.strangers import ReassigningNetwork, Strangers
 from tests.simulation.cluster.workload import Workload
@@ -78,9 +79,13 @@ class World:
         mutations: Mutations | None = None,
         record: bool = False,
         folder: Path | None = None,
+        parts: Sequence[Part] = (),
     ) -> None:
         """`folder`: an empty one, in which machines keep their logs in the real store; else in the one in memory."""
         self.seed = seed
+        self.parts = parts
+        for part in parts:
+            self.cleanup_invariants = part.cleanup_invariants or self.cleanup_invariants
         self.folder = folder
         self.options = options or options_of(seed)
         self.plan = plan_of(seed) if plan is None else plan
@@ -106,6 +111,15 @@ class World:
         """When a controller has last taken a heartbeat or a registration of each node."""
         self.is_healed = False
         """The faults are over: whatever ends is started again."""
+        for part in parts:
+            part.join(self)
+            self.workload.leave_alone(part.own_topics)
+            for machine in self.machines.values():
+                part.equip(machine)
+
+    def part(self, kind: type[Part]) -> Any:
+        """Return the part of a class, or None."""
+        return next((part for part in self.parts if isinstance(part, kind)), None)
 
     def _machine(self, node_id: int) -> Machine:
         return Machine(self, node_id, founding=node_id <= self.options.voters)
@@ -148,6 +162,7 @@ class World:
         if process is None:
             return
         self.trace("lose", machine.node_id, silently)
+        self._check_loop(machine, process)
         if silently:
             machine.disk.power_loss(self.disk_rng)
         else:
@@ -158,6 +173,14 @@ class World:
         self.checks.on_lost(machine)
         if self.is_healed:
             self.scheduler.after(0.1, self.start, machine)
+
+    def _check_loop(self, machine: Machine, process: Any) -> None:
+        for context in process.loop.errors if self.parts else ():
+            if isinstance(error := context.get("exception"), Exception):
+                self.fail(Violation(f"NobodyFails: {machine.host}: {context.get('message')}: {error!r}"))
+
+    def pass_time(self, seconds: float) -> None:
+        self.scheduler.run_until(self.scheduler.now + seconds)
 
     # ---- questions
 
@@ -192,27 +215,83 @@ class World:
         return Result(self.seed, scheduler.hash, failure, scheduler.lines, scheduler.events, self.checks.facts)
 
     def _run(self) -> None:
+        with contextlib.ExitStack() as stack:
+            for part in self.parts:
+                stack.enter_context(part.in_place())
+            self._set_up()
+            self._run_plan()
+            if all(part.is_healed_in_the_end for part in self.parts):
+                self._heal_and_check()
+            for part in self.parts:
+                part.end()
+
+    def _set_up(self) -> None:
+        for part in self.parts:
+            part.begin()
+        self._start_programs()
         for machine in self.machines.values():
             self.start(machine)
         for stranger in self.strangers.all.values():
             stranger.start()
         self.workload.start()
         self._watch(0, 0)
+        for part in self.parts:
+            part.prepare()
+
+    def _start_programs(self) -> None:
+        if not all(part.is_ready for part in self.parts):
+            self.scheduler.after(0.05, self._start_programs)
+            return
+        for program in (program for part in self.parts for program in part.programs):
+            if not program.incarnation and not program.is_halted:
+                program.start()
+
+    def _run_plan(self) -> None:
+        start = max(START, self.scheduler.now - WARM_UP_S)
         if self.options.link_s:
-            self.scheduler.at(START + WARM_UP_S, setattr, self.network.weather, "usual_s", self.options.link_s)
+            self.scheduler.at(start + WARM_UP_S, setattr, self.network.weather, "usual_s", self.options.link_s)
         for action in self.plan:
-            self.scheduler.at(START + action.time, self.faults.perform, action)
-        end = max((action.time for action in self.plan), default=0.0)
-        self.scheduler.run_until(START + max(end, 2.0) + 0.5)
+            self.scheduler.at(max(start + action.time, self.scheduler.now), self._perform, action)
+        end = max((2.0, *(action.time for action in self.plan), *(part.lasts_s for part in self.parts)))
+        self.scheduler.run_until(start + end + 0.5)
+
+    def _perform(self, action: Action) -> None:
+        for part in self.parts:
+            part.notice(action)
+        next((part for part in self.parts if part.performs(action)), self.faults).perform(action)
+
+    def heal(self) -> None:
+        """End all faults."""
         self.trace("heal")
         self.is_healed = True
         self.faults.heal()
-        if self.options.rests:
+        for part in self.parts:
+            part.heal()
+
+    def _heal_and_check(self) -> None:
+        self.heal()
+        if self.parts:
+            self._bring_parts_to_rest()
+        elif self.options.rests:
             self._come_to_rest()
         self.workload.finish()
         self._await(self._why_not, "not converged")
         self.checks.at_end()
         self.workload.check()
+        for part in self.parts:
+            part.check()
+
+    def _bring_parts_to_rest(self) -> None:
+        def still_writing() -> str | None:
+            writing = [type(part).__name__ for part in self.parts if not part.is_silent]
+            return None if self.workload.is_silent and not writing else f"{writing}, {self.workload.unfinished()}"
+
+        self.workload.fall_silent(crash=False)
+        for part in self.parts:
+            part.fall_silent()
+        self._await(still_writing, "not silent")
+        for part in self.parts:
+            part.come_to_rest()
 
     def _come_to_rest(self) -> None:
         """Nobody writes until nothing is left to be done, and a little longer."""
@@ -251,6 +330,8 @@ class World:
         return rest.unrest(self.checks) if self.workload.is_silent else self.workload.unfinished()
 
     def _close(self) -> None:
+        for part in self.parts:
+            part.close()
         self.workload.close()
         for machine in (*self.machines.values(), *self.strangers.all.values()):
             process, machine.process = machine.process, None

@@ -1,4 +1,7 @@
-"""Whole clusters in which programs copy a topic in transactions, while everything fails that can fail."""
+"""Programs copy a topic in transactions in a whole cluster, while everything fails that can fail.
+
+Copiers are a feature of the worlds `disasters`. This is the profile that has only them, for tests with set seeds.
+"""
 
 import random
 from dataclasses import replace

@@ -1,17 +1,14 @@
-"""What each backup must hold, and the cluster that takes over.
+"""What the user's programs need of each backup, and of the cluster that takes over.
 
-Any copy has only committed records, loses no live key, and has the output of each input below its positions.
-A restore point also has all that was acknowledged before it began, each transaction whole or not at all, and no output
-or total of an exactly-once program beyond its position.
+Any copy has the output of each input below its positions. A restore point also has all that was acknowledged before it
+began, each transaction whole or not at all, and no output or total of an exactly-once program beyond its position.
 """
 
-from collections import Counter, defaultdict
-from typing import NamedTuple
+from collections import Counter
 
 from tests.simulation.cluster.checks import records_of
 from tests.simulation.disasters.programs import (
     COMPACTED,
-    SCRATCH,
     STAGES,
     TOTALS,
     TRANSFER,
@@ -20,80 +17,47 @@ from tests.simulation.disasters.programs import (
     total_key,
     totals_in,
 )
-from tests.simulation.queues.records import Records
 from tests.violation import Violation
 
 
-class Moment(NamedTuple):
-    """What the first cluster had at some time."""
-
-    acknowledged: tuple = ()
-    users: tuple = ()
-    stable_ends: tuple = ()
-
-
 class Audit:
-    """Knows all that the first cluster has committed, and what the programs were told. Its checks raise Violation."""
+    """Knows what the programs have written, and what they were told. Its checks raise Violation."""
 
     def __init__(self, world):
         self._world, self._count = world, world.checks.count
         self.stages = [stage for name, stage in STAGES.items() if name in world.traits.features]
-        self.acknowledged, self.users = [], []
+        self.acknowledged, self.users = {}, {}
+        """Values and names, each with the time of its acknowledgement."""
         self.transactions = []
         """The values of each."""
-        self.records = defaultdict(Records)
-        """By the partition's key."""
-        self._logs = {}
-        """The same by topic and partition, without the topic that is recreated."""
         self._written = {}
-        """By value: the place, the offset and the key."""
+        """By value: the place and the offset in the first cluster."""
 
     def on_extended(self, _, truth, batch):
         topic = self._world.checks.image.topics.get(truth.key.topic_id)
-        if topic is not None and not topic.internal and topic.name != SCRATCH:
-            place = topic.name, truth.key.partition
-            self._logs.setdefault(place, self.records[truth.key]).append(batch)
-            for known in () if batch.header.control else records_of(batch):
-                self._written.setdefault(known.value, (place, known.offset, known.key))
+        if topic is not None and topic.name in self._world.topics and not batch.header.control:
+            for known in records_of(batch):
+                self._written.setdefault(known.value, ((topic.name, truth.key.partition), known.offset))
 
-    def now(self):
-        stable_ends = tuple((place, log.stable_end) for place, log in self._logs.items())
-        return Moment(tuple(self.acknowledged), tuple(self.users), stable_ends)
+    def acknowledge(self, values):
+        self.acknowledged |= dict.fromkeys(values, self._world.scheduler.now)
+
+    def users_before(self, moment):
+        return [name for name, time in self.users.items() if time < moment.time]
 
     # ---- a copy of the first cluster
 
     def check_copy(self, what, contents, began, *, is_exact):
         """Check a backup or a promoted mirror, which must not be older than the moment `began`."""
-        stable_ends = dict(began.stable_ends)
-        for place, truth in self._logs.items():
-            log, stable_end = contents.logs.get(place, {}), stable_ends.get(place, 0)
-            if wrong := [at for at, record in log.items() if truth.jobs.get(at, ())[:2] != record]:
-                raise Violation(f"OnlyCommitted: {what} has {log[wrong[0]]} at {wrong[0]} of {place}")
-            for offset, record in truth.jobs.items():
-                if offset < stable_end and not self._has(contents, place, offset, record.key):
-                    rule = "LiveKeys" if place[0] in COMPACTED else "NoGaps"
-                    raise Violation(f"{rule}: {what} lacks {record[:2]} at {offset} of {place}, and all later ones")
-            if place[0] in COMPACTED and any(at < stable_end and at not in log for at in truth.jobs):
-                self._count("copies of logs that compaction has changed")
         self.check_work(what, contents, is_exact=is_exact)
         if is_exact:
             self._check_transactions(what, contents)
-            if missing := self._missing(contents, began.acknowledged):
+            if missing := self._missing(contents, (one for one, at in self.acknowledged.items() if at < began.time)):
                 raise Violation(f"Acknowledged: {what} lacks {missing}")
 
-    def _has(self, contents, place, offset, key):
-        """Whether a record is there, or compaction has a reason that it is not."""
-        log = contents.logs.get(place, {})
-        if offset in log or place[0] not in COMPACTED:
-            return offset in log
-        latest = max((at for at, record in log.items() if record.key == key), default=None)
-        if latest is not None:
-            return latest > offset
-        return any(at >= offset and record[:2] == (key, None) for at, record in self._logs[place].jobs.items())
-
     def _missing(self, contents, values):
-        found = ((value, self._written.get(value)) for value in values)
-        return [(value, where) for value, where in found if where is None or not self._has(contents, *where)][:3]
+        found, has = ((value, self._written.get(value)) for value in values), self._world.backup_audit.has
+        return [(value, where) for value, where in found if where is None or not has(contents, *where)][:3]
 
     def _check_transactions(self, what, contents):
         present = {record.value for log in contents.logs.values() for record in log.values()}
@@ -101,14 +65,12 @@ class Audit:
             if some := [value for value in values if value in present]:
                 if missing := self._missing(contents, values):
                     raise Violation(f"WholeTransactions: {what} has {self._written[some[0]]}, and lacks {missing}")
-            elif any(
-                at < contents.ends.get(place, 0) and at in self._logs[place].jobs for place, at in self._at(values)
-            ):
+            elif any(self._is_left_out(contents, *self._written[one]) for one in values if one in self._written):
                 self._count("committed transactions that a restore point leaves out")
 
-    def _at(self, values):
-        places = (self._written[value][:2] for value in values if value in self._written)
-        return [(place, offset) for place, offset in places if place[0] not in COMPACTED]
+    def _is_left_out(self, contents, place, offset):
+        is_below = place[0] not in COMPACTED and offset < contents.ends.get(place, 0)
+        return is_below and offset in self._world.backup_audit.records[contents.key_of(place)].jobs
 
     # ---- the work of the programs
 
@@ -117,7 +79,7 @@ class Audit:
             if offset > (end := contents.ends[tuple(place)]):
                 raise Violation(f"NoWorkSkipped: {what} has {name} at {offset} of {place}, which ends at {end}")
         for stage in self.stages:
-            handled = contents.handled(stage)
+            handled = contents.handled(stage.name)
             outputs = Counter(said_by(record.value) for record in contents.records(stage.target))
             del outputs[TRANSFER]
             compared = [(stage.target, Counter(record.value for _, record in handled), outputs)]
@@ -132,7 +94,7 @@ class Audit:
 
     def busy_stage(self, contents):
         """Return the name of a stage that has inputs left, or None."""
-        busy = (one.name for one in self.stages if len(contents.handled(one)) < len(contents.records(one.source)))
+        busy = (one.name for one in self.stages if len(contents.handled(one.name)) < len(contents.records(one.source)))
         return next(busy, None)
 
 
@@ -140,11 +102,12 @@ class Audit:
 
 
 def check_kept(what, former, contents):
-    """The cluster has the records of `former` at their offsets, and no others between them. Compaction may have run."""
+    """The cluster has the records of `former` at their offsets, and no others between them. Cleanup may have run."""
     for place, log in former.logs.items():
-        end, found = former.ends[place], contents.logs.get(place, {})
-        due = log | {at: record for at, record in found.items() if at >= end}
-        if place[0] in COMPACTED:
+        end, found, config = former.ends[place], contents.logs.get(place, {}), former.configs[place[0]]
+        start = contents.starts.get(place, 0) if _deletes(config) else 0
+        due = {at: one for at, one in log.items() if at >= start} | {at: one for at, one in found.items() if at >= end}
+        if "compact" in config["cleanup_policy"]:
             if contents.ends.get(place, 0) > end and not found.items() - due.items():
                 continue  # a later tombstone may have come and gone
             due, found = _live(due), _live(found)
@@ -153,18 +116,38 @@ def check_kept(what, former, contents):
             raise Violation(f"Kept: {place} ends at {contents.ends.get(place)}, and differs from {what} at {offsets}")
 
 
+def _deletes(config):
+    by_age = (config.get(name) for name in ("retention_ms", "finished_retention_ms"))
+    return config.get("retention_bytes") or any(time_ms is not None for time_ms in by_age)
+
+
 def _live(log):
     latest = {record.key: at for at, record in log.items()}
     return {at: log[at] for at in latest.values() if log[at].value is not None}
 
 
-def check_positions(what, former, contents, stages):
-    """The groups and queues of the stages have handled the same inputs as in `former`."""
-    for stage in stages:
-        if sorted(former.handled(stage)) != sorted(contents.handled(stage)):
-            raise Violation(
-                f"Kept: {stage.name} is not where it is in {what}: {contents.positions}, {former.positions}"
-            )
+def check_positions(what, former, contents, names=None):
+    """Groups and queues have finished the same records as in `former`. A job that was given up may have its letter."""
+    for name in names or sorted({name for name, *_ in (*former.positions, *contents.positions)}):
+        for place, log in former.logs.items():
+            both = log.keys() & contents.logs[place].keys()
+            before, now = (both.intersection(one.finished(name, place)) for one in (former, contents))
+            if odd := sorted(at for at in before ^ now if not former.open_jobs.get((name, *place, at))):
+                raise Violation(f"Kept: {name} has finished {sorted(now)} of {place}, and {what} differs at {odd}")
+
+
+def check_lineage(copy, cluster):
+    """Each topic of the cluster continues the one that was copied, from exactly where the copy ends."""
+    for place in copy.logs:
+        ancestors = cluster.lineages[place[0]].ancestors
+        ends = {one.topic_id: one.shared(place[1], 2**62) for one in ancestors}
+        if ends != {copy.ids[place[0]]: copy.ends[place]}:
+            raise Violation(f"Lineage: {place} was taken over at {copy.ends[place]}, and has {ancestors}")
+
+
+def state_of(image):
+    """Return what a restore changes in the metadata."""
+    return image.topic_ids, image.schemas, image.access, image.quotas, image.queues, image.next_producer_id
 
 
 def check_saved_schemas(what, contents, metadata):

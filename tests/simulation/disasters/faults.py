@@ -1,4 +1,4 @@
-"""The operations and faults of the first cluster, beside those of the worlds with tiers."""
+"""The operations and faults that meet the user's programs, and the steps of a backup."""
 
 import asyncio
 
@@ -6,10 +6,9 @@ from penstock.node.coordinators.transaction.coordinator import TransactionCoordi
 from penstock.node.coordinators.transaction.core import SendTransactionMarker
 from penstock.raft.metadata.image import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from penstock.storage import PartitionKey
+from tests.simulation.cluster.faults import Faults
 from tests.simulation.disasters import commands
-from tests.simulation.disasters.plan import HARMLESS
 from tests.simulation.disasters.programs import COMPACTED, PARCELS
-from tests.simulation.tiering.faults import TierFaults
 
 LEADERS = {"pause": (TRANSACTIONS_TOPIC, OFFSETS_TOPIC, PARCELS), "read": (*COMPACTED, PARCELS)}
 """The steps of a backup, and the topics on whose leaders each relies."""
@@ -28,45 +27,36 @@ def late_markers(most_s, rng):
     return TransactionCoordinator, "_carry_out", delayed
 
 
-class DisasterFaults(TierFaults):
+class DisasterFaults(Faults):
     """Some faults wait until a backup is at the step that they endanger, since that takes only milliseconds."""
 
     def __init__(self, world):
         super().__init__(world)
-        self.has_harmed = False
         self._waiting = {}
         """By step of a backup: what happens then, and the value of the action."""
 
+    def waits_for_step(self, action):
+        return action.kind.partition("_in_")[2] in LEADERS
+
     def perform(self, action):
-        self.has_harmed |= action.kind not in HARMLESS
-        harm, _, step = action.kind.partition("_in_")
-        if step in LEADERS:
+        if self.waits_for_step(action):
+            harm, _, step = action.kind.partition("_in_")
             self._waiting[step] = harm, action.value
         else:
             super().perform(action)
 
-    # ---- operations
-
-    def _add_partitions(self, *_):
+    def _grow_topic(self, *_):
         self._world.operate(commands.Growing)
-
-    def _recreate_topic(self, *_):
-        if not self._world.has_mirror:  # it would stop at this topic, as it should
-            self._world.operate(commands.Recreating)
-
-    def _trim(self, *_):
-        if not self._world.has_mirror:
-            self._world.operate(commands.Trimming)
 
     # ---- programs
 
     def _client(self, value):
         return self._rng(value).choice([*self._world.programs, *self._world.mirrors * 4])
 
-    def _crash_client(self, _, value):
+    def _crash_program(self, _, value):
         self._client(value).crash_and_restart(0.05 + value)
 
-    def _freeze_client(self, _, value):
+    def _freeze_program(self, _, value):
         self._client(value).loop.pause(self._world.scheduler.now + 2.5 * value)
 
     # ---- the steps of a backup
@@ -82,7 +72,7 @@ class DisasterFaults(TierFaults):
         world.trace("harm", harm)
         if harm == "kill":
             world.checks.count("backups killed")
-            self._kill(backup, value)
+            world.backup_part.faults.kill(backup, value)
             return
         backup.loop.pause(world.scheduler.now + 3.0 * value)
         image = world.checks.image

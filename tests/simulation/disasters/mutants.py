@@ -1,15 +1,19 @@
 """Deliberate bugs in the rules of backups. Each is searched for in small worlds that have just what it endangers."""
 
-from penstock.client.backup import backup_plan, positions
+from penstock.client.backup import backup_plan, metadata_restore, positions, restore_job
 from penstock.client.backup.backup_job import BackupJob
+from penstock.client.backup.cluster_history import ClusterHistory
 from penstock.client.backup.leaders import BackupLeaders
 from penstock.client.backup.log_end import LogEnd
 from penstock.client.backup.log_saver import LogSaver
+from penstock.client.backup.metadata_restore import MetadataRestore
 from penstock.client.backup.restore_job import RestoreJob
 from penstock.client.backup.restore_point import RestorePointFinder
 from penstock.node.coordinators.transaction import commit_pause
 from penstock.node.coordinators.transaction.core import TransactionCoordinatorCore
 from penstock.node.partitions.compaction_bounds import CompactionBounds
+from penstock.node.services.admin import backup_service
+from penstock.protocol.lineage import TopicLineage
 from tests.mutation import Edit, Mutant, failures
 from tests.simulation.disasters import scenes
 
@@ -24,6 +28,10 @@ def _mutant(rule, name, what, change, scene, shows):
 
 
 async def _nothing(*_): ...
+
+
+async def _no_commands(_):
+    return []
 
 
 MUTANTS = [
@@ -124,7 +132,7 @@ MUTANTS = [
         110,
         "compaction not confirmed",
         "a backup that has lost its lease loses keys",
-        Edit(LogSaver, "_misfit", "if is_compacted(extent.topic):", "if False:"),
+        Edit(LogSaver, "_misfit", "now = await self._end_now(extent, ends_lease=True)", 'return ""'),
         "frozen in the reading",
         ("LiveKeys", "Acknowledged"),
     ),
@@ -167,5 +175,73 @@ MUTANTS = [
         (positions, "earlier_state", lambda state, former: state),
         "older nodes with a queue",
         SKIPS,
+    ),
+    _mutant(
+        107,
+        "queues after ends",
+        "a job is saved as given up without its dead letter",
+        Edit(
+            BackupJob,
+            "_save_all",
+            *("await self._save_topics(before)", "await queues(); await self._save_topics(before)"),
+        ),
+        "dead letters",
+        SKIPS,
+    ),
+    _mutant(
+        "state",
+        "schemas are not compared",
+        "restored records are read with the schema that has their id in the second cluster",
+        (MetadataRestore, "_plan_schemas", _no_commands),
+        "other schema",
+        ("SameSchemas",),
+    ),
+    _mutant(
+        "state",
+        "topics before the plan",
+        "a restore that is refused has created topics",
+        Edit(RestoreJob, "_topic_step", "validate_only=True)", "validate_only=False)"),
+        "other schema",
+        ("RefusedBeforeAnyChange",),
+    ),
+    _mutant(
+        "state",
+        "absent users count as lost",
+        "the restore of a deleted topic brings deleted users back",
+        (metadata_restore, "history_of", lambda *_: ClusterHistory.NEW),
+        "same topic",
+        ("NoRightsRevived",),
+    ),
+    _mutant(
+        "state",
+        "a cluster in use gets no users",
+        "a new cluster with a topic of its own is restored without users",
+        (metadata_restore, "history_of", lambda *_: ClusterHistory.SHARED),
+        "same topic",
+        ("Kept",),
+    ),
+    _mutant(
+        "state",
+        "a cancelled restore gets no answer",
+        "the other partitions of its commit never hear that their writes are durable",
+        Edit(backup_service, "_append", "asyncio.shield(answers[-1])", "answers[-1]"),
+        "killed restore",
+        ("liveness", "NobodyFails"),
+    ),
+    _mutant(
+        "lineage",
+        "a restored topic is a new one",
+        "programs do not recognize the records that they have handled",
+        (restore_job, "lineage_config", lambda _: {}),
+        "slow calls",
+        ("Lineage",),
+    ),
+    _mutant(
+        "lineage",
+        "a lineage without an end",
+        "programs take new records for those that the lost cluster had at their offsets",
+        Edit(TopicLineage, "ending_at", "range(len(ends)), ends)", "range(len(ends)), [end + 1 for end in ends])"),
+        "forced switch",
+        ("Lineage",),
     ),
 ]

@@ -6,10 +6,11 @@ from collections import Counter
 from typing import NamedTuple
 
 from penstock.client import Acl, Admin, Consumer, Producer, TopicPartition, TransactionAbortedError
+from tests.simulation.backups.contents import read_to_end
 from tests.simulation.mirror.sites.programs import Program
 
-ORDERS, PARCELS, TOTALS, INVOICES, COPIES = "orders", "parcels", "totals", "invoices", "copies"
-LABELS, PROFILES, TYPED, SCRATCH = "labels", "profiles", "typed", "scratch"
+ORDERS, PARCELS, TOTALS, INVOICES, COPIES = "purchases", "parcels", "totals", "invoices", "receipts"
+LABELS, PROFILES, TYPED = "labels", "profiles", "typed"
 COMPACTED = TOTALS, PROFILES
 TRANSFER = b"transfer"
 
@@ -37,15 +38,6 @@ def said_by(value):
 
 def total_key(partition, customer):
     return b"%d/%s" % (partition, customer[:2])
-
-
-async def read_to_end(consumer, places):
-    """Return the committed records up to the high watermarks, and those. This waits for open transactions."""
-    await consumer.assign(places, start="earliest")
-    records, ends = [], await consumer.end_offsets(places, "read_uncommitted")
-    while any(consumer.position(place) < end for place, end in ends.items()):
-        records += await consumer.poll(10_000, timeout=0.1)
-    return records, ends
 
 
 class Application(Program):
@@ -78,7 +70,7 @@ class Application(Program):
         for result in await asyncio.gather(*sent, return_exceptions=True):
             if isinstance(result, BaseException):
                 raise result
-        self.world.audit.acknowledged += [value for _, value in records if value is not None]
+        self.world.audit.acknowledge(value for _, value in records if value is not None)
 
     def member(self):
         options = {"auto_commit": False, "start": "earliest", "isolation": "read_committed", "rack": self.site.rack}
@@ -96,16 +88,6 @@ class OrderWriter(Application):
     async def run(self, producer):
         while await self.pause(0.06):
             await self.write(producer, ORDERS, [(b"c%d" % self.rng.randrange(6), self.value(b"order"))])
-
-
-class ScratchWriter(Application):
-    """Writes to the topic that the operator trims and recreates."""
-
-    topics = (SCRATCH,)
-
-    async def run(self, producer):
-        while await self.pause(0.4):
-            await (await producer.send(SCRATCH, self.value(b"note")))
 
 
 class ProfileWriter(Application):
@@ -141,7 +123,7 @@ class UserMaker(Application):
                 name = f"u{self.rng.getrandbits(48):x}"
                 await admin.alter_user(name)
                 await admin.add_acls([Acl(f"User:{name}", "read", "topic", ORDERS)])
-                self.world.audit.users.append(name)
+                self.world.audit.users[name] = self.now
 
 
 class PlainCopier(Application):
@@ -202,7 +184,7 @@ class Transactional(Application):
             if values and self.rng.random() < 0.1:
                 await transaction.flush()
                 raise GivenUpError
-        audit.acknowledged += values
+        audit.acknowledge(values)
 
 
 class Transferrer(Transactional):
@@ -211,7 +193,7 @@ class Transferrer(Transactional):
     open_s = 0.02
 
     async def run(self, producer):
-        topics = [name for name in self.world.topics if name not in {SCRATCH, TYPED}]
+        topics = [name for name in self.world.topics if name != TYPED]
         while await self.pause(0.1):
             with contextlib.suppress(GivenUpError, TransactionAbortedError):
                 async with self.transaction(producer) as send:
@@ -277,7 +259,7 @@ class Totaller(Biller):
 
     async def _load(self, partition):
         async with self.client(Consumer, isolation="read_committed") as reader:
-            records, _ = await read_to_end(reader, [TopicPartition(TOTALS, partition % self.world.topics[TOTALS])])
+            records, *_ = await read_to_end(reader, [TopicPartition(TOTALS, partition % self.world.topics[TOTALS])])
         return totals_in(records)
 
 
@@ -299,4 +281,4 @@ PROGRAMS = {
 
 
 def programs_of(features):
-    return [OrderWriter, ScratchWriter, *(one for name, some in PROGRAMS.items() if name in features for one in some)]
+    return [OrderWriter, *(one for name, some in PROGRAMS.items() if name in features for one in some)]

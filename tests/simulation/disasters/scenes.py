@@ -3,16 +3,33 @@
 Each scene has a hundred seeds in a row, in the order of `SCENES`.
 """
 
+from dataclasses import replace
+
 from tests.simulation import disasters
-from tests.simulation.cluster.plan import Action, from_json, to_json
-from tests.simulation.disasters.plan import ATTACH, FORCED, OLDER_NODES, PLANNED, Traits
+from tests.simulation.cluster.cleaning import WHOLE
+from tests.simulation.cluster.plan import WARM_UP_S, Action, from_json, to_json
+from tests.simulation.disasters.plan import (
+    ATTACH,
+    FORCED,
+    OLDER_NODES,
+    OTHER_SCHEMA,
+    PLANNED,
+    SAME_TOPIC,
+    SECOND,
+    Traits,
+)
 
 __all__ = ["from_json", "plan_of", "run", "to_json"]
 
 SEEDS = 100
+SLOW_DISK = Action(0.09, "slow_disk", who=SECOND, value=0.5)
+"""A restore has just created its topics."""
 
 
 def _scene(features, *plan, **traits):
+    """The workload's topics keep all records, unless the scene says otherwise. Its times count from the first fault."""
+    traits = {"cleanup": tuple(WHOLE.items()), **traits}
+    plan = tuple(one if one.who else replace(one, time=WARM_UP_S + one.time) for one in plan)
     return Traits(frozenset(features.split(", ")), **traits), plan
 
 
@@ -24,12 +41,19 @@ SCENES = {
     "plain programs": _scene("copies, schemas, users", call_delay_s=0.15, is_second_in_use=True),
     "open transactions": _scene("copies, long transactions", read_delay_s=0.3),
     "attached": _scene("copies, long transactions, tiers", recovery=ATTACH),
-    "frozen in the reading": _scene("profiles", Action(0.7, "freeze_in_read", value=0.9), seconds=5.0),
+    "frozen in the reading": _scene(
+        "profiles", Action(0.7, "freeze_in_read", value=0.9), seconds=5.0, read_delay_s=0.1
+    ),
     "long reading": _scene("profiles", read_delay_s=2.0, seconds=9.0),
     "older nodes": _scene("copies, long transactions", unknown_calls=OLDER_NODES),
     "older nodes with a queue": _scene("queue, long transactions", unknown_calls=OLDER_NODES, seconds=5.0),
-    "planned switch": _scene("totals, schemas", recovery=PLANNED, seconds=1.5),
+    "planned switch": _scene("totals, schemas", recovery=PLANNED, heals_first=True, seconds=1.5),
     "forced switch": _scene("totals, queue", recovery=FORCED, seconds=2.0),
+    "dead letters": _scene("workers", call_delay_s=0.15),
+    "healed with all": _scene("totals, members, copiers, workers, tiers", heals_first=True, seconds=2.0),
+    "same topic": _scene("users", is_second_in_use=True, conflict=SAME_TOPIC, restores_again=True, seconds=1.5),
+    "other schema": _scene("schemas", is_second_in_use=True, conflict=OTHER_SCHEMA, seconds=1.5),
+    "killed restore": _scene("copies", SLOW_DISK, Action(0.25, "kill_recovery", who=SECOND), seconds=1.0),
 }
 
 

@@ -2,7 +2,7 @@
 
 Topics and queues are trimmed, compacted, purged, retried, altered and created again. The limits are so small that a few
 dozen records fill a queue, its cache and its log. When the faults are over, each queue must finish without standing
-still for 15 simulated seconds. The worlds of `tests.simulation.queues.queueing` use the same `audit`.
+still for 15 simulated seconds. The part of whole worlds in `queueing` uses the same `audit`.
 """
 
 import logging

@@ -78,6 +78,10 @@ class Account:
     not_before: dict = field(default_factory=dict)
     closings: Counter = field(default_factory=Counter)
     """By offset: how often the record has stopped being open."""
+    letters: dict = field(default_factory=lambda: defaultdict(list))
+    """By offset: the topic id, partition and offset of each of the record's dead letters."""
+    buried: set = field(default_factory=set)
+    """Offsets of records that stopped being open for the first time when they had their letter."""
     cut_at: int = NEVER
     """From here on an unclean election has replaced records, so an offset may stand for several."""
     unopened: set = field(default_factory=set)
@@ -91,12 +95,14 @@ class Audit:
     """Is told all that is committed. `is_removed(topic_id, partition, offset)`: whether cleanup may have taken it.
 
     `believed_s()`: by how much a clock that a coordinator may trust has been behind, and ahead.
+    `names`: the queues whose workers report to it, if not all do. It judges no others.
     """
 
-    def __init__(self, scheduler, is_removed, believed_s=lambda: (0.0, 0.0)):
+    def __init__(self, scheduler, is_removed, believed_s=lambda: (0.0, 0.0), names=None):
         self._scheduler = scheduler
         self._is_removed = is_removed
         self._believed_s = believed_s
+        self._names = names
         self.images = [EMPTY_IMAGE]
         self.records = defaultdict(Records)
         self.accounts = {}
@@ -146,6 +152,7 @@ class Audit:
             if "source" in told:
                 source = bytes.fromhex(told["source"].decode())
                 account = self.account(int.from_bytes(source[:8]), source[8:], int(told["partition"]))
+                account.letters[int(told["offset"])].append((topic_id, partition, known.offset))
                 self._on_letter(account, int(told["offset"]), topic_id, known)
 
     def _on_letter(self, account, offset, target, letter):
@@ -191,7 +198,10 @@ class Audit:
         image = self.images[bisect_right(self.images, record.metadata_version, key=lambda one: one.version) - 1]
         numbers = set()
         for change in record.queues:
-            settings = next(info.settings for info in image.queues.values() if info.queue_id == change.queue_id)
+            info = next(info for info in image.queues.values() if info.queue_id == change.queue_id)
+            if self._names is not None and info.name not in self._names:
+                continue
+            settings = info.settings
             for topic in change.topics:
                 self._topics[change.queue_id][topic.name] = topic.topic_id
             opened = 0
@@ -253,7 +263,7 @@ class Audit:
         if cursor < min(former, account.cut_at):
             self.breach("CursorGoesOn", f"{account}: the cursor goes from {former} to {cursor}")
         for offset in range(max(0, former), min(cursor, account.cut_at)):
-            if offset in changed or self._may_go(account, offset):
+            if offset in changed or self.may_go(account, offset):
                 continue
             if offset >= account.records.stable_end:
                 self.breach("OnlyCommitted", f"{account}: the cursor passes {offset}, which is not decided")
@@ -268,7 +278,7 @@ class Audit:
         if old is not None and (new is None or is_retried):
             self._close(account, offset, old, settings)
             old, is_new = None, False
-        elif old is None and new is None and is_new and not self._may_go(account, offset):
+        elif old is None and new is None and is_new and not self.may_go(account, offset):
             self.breach("NoJobLost", f"{account}: {offset} goes as it is opened")
         if new is None:
             return
@@ -320,10 +330,12 @@ class Audit:
         if old.parcel:
             key = str(account), offset, old.target
             has_cause = self._letters[key] >= self._owed[key] or not settings.dead_letter_topic
+            if account.letters[offset] and account.closings[offset] == 1:
+                account.buried.add(offset)
         else:
             is_done = self._has_said(account, offset, old, DONE)
             is_dropped = not settings.dead_letter_topic and self._is_given_up(account, offset, old, settings)
-            has_cause = is_done or is_dropped or self._may_go(account, offset)
+            has_cause = is_done or is_dropped or self.may_go(account, offset)
             self.facts["done" if is_done else "dropped" if is_dropped else "purged or vanished"] += 1
         if not has_cause:
             self.breach("NoJobLost", f"{account}: {offset} goes without a cause, after {old}")
@@ -334,7 +346,7 @@ class Audit:
         for delivery in account.deliveries[offset].values():
             delivery.is_closed = True
 
-    def _may_go(self, account, offset):
+    def may_go(self, account, offset):
         is_dropped = offset < account.records.purged_below or (offset, "drop") in account.changed
         return is_dropped or self._is_no_job(account, offset)
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from tests.simulation.runner.pool import ROOT
-from tests.simulation.runner.worlds import KINDS, Kind
+from tests.simulation.runner.worlds import NAMED, Kind
 
 PRODUCT = ("proto", "storage", "raft", "client", "node")
 SOURCES = (".py", ".c", ".h")
@@ -36,7 +36,7 @@ def version_of(kind: Kind) -> str:
 
 def files_of(kind: Kind) -> list[Path]:
     """All sources that such worlds consist of."""
-    return list(_product(ROOT) if kind.name in KINDS else _module(kind.module))
+    return list(_product(ROOT) if kind.name in NAMED else _module(kind.module))
 
 
 def hash_of(root: Path, files: Iterable[Path], facts: Sequence[str]) -> str:
@@ -68,7 +68,7 @@ def seeds_of_commit() -> range:
     try:
         name = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True, timeout=60).stdout
     except (OSError, subprocess.SubprocessError):
-        name = version_of(KINDS["cluster"])
+        name = version_of(NAMED["cluster"])
     return seeds_named(name)
 
 

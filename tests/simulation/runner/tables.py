@@ -19,7 +19,7 @@ from typing import Any, Protocol, cast
 
 from tests.mutation import Mutant, caught
 from tests.simulation.runner.worker import Stuck, cpu_limit, own_output
-from tests.simulation.runner.worlds import KINDS, Kind, kind_of
+from tests.simulation.runner.worlds import NAMED, Kind, kind_of
 
 
 class Table(Protocol):
@@ -94,7 +94,7 @@ def load(module: str) -> Table:
 
 def worlds_of(table: str, module: str) -> Kind | None:
     """The worlds of which a table's seeds are."""
-    name = getattr(load(module), "WORLDS", table if table in KINDS else None)
+    name = getattr(load(module), "WORLDS", table if table in NAMED else None)
     return None if name is None else kind_of(name)
 
 

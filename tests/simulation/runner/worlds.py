@@ -78,7 +78,6 @@ KINDS = {
         Kind("addresses", "tests.simulation.addresses", seeds=100, chunk=10, least=4),
         Kind("silence", "tests.simulation.silence", seeds=80, chunk=8, least=2),
         Kind("lasting", "tests.simulation.lasting", seeds=105, chunk=3, least=4),
-        Kind("copying", "tests.simulation.copying", seeds=200, chunk=10, least=4),
         Kind("damage", "tests.simulation.damage", seeds=200, chunk=8, least=4),
         Kind("consensus", "tests.simulation.consensus", seeds=6000, chunk=100, least=40),
         Kind("replication", "tests.simulation.replication", seeds=2000, chunk=100, least=30),
@@ -87,13 +86,21 @@ KINDS = {
         Kind("members", "tests.simulation.members", seeds=2000, chunk=100, least=30),
         Kind("transactions", "tests.simulation.transactions", seeds=3000, chunk=100, least=60),
         Kind("queues", "tests.simulation.queues", seeds=1000, chunk=25, least=14),
-        Kind("queueing", "tests.simulation.queues.queueing", seeds=100, chunk=5, least=4),
-        Kind("tiering", "tests.simulation.tiering", seeds=100, chunk=5, least=3),
-        Kind("disasters", "tests.simulation.disasters", seeds=200, chunk=5, least=3),
+        Kind("disasters", "tests.simulation.disasters", seeds=400, chunk=5, least=10),
         Kind("outcomes", "tests.simulation.outcomes", seeds=100, chunk=5, least=6),
         Kind("mirror", "tests.simulation.mirror", seeds=200, chunk=10, least=5),
     )
 }
+PROFILES = {
+    kind.name: kind
+    for kind in (
+        Kind("copying", "tests.simulation.copying", seeds=200, chunk=10, least=4),
+        Kind("queueing", "tests.simulation.queues.queueing", seeds=100, chunk=5, least=4),
+        Kind("tiering", "tests.simulation.tiering", seeds=100, chunk=5, least=3),
+    )
+}
+"""Set choices among the features of `disasters`. Kept plans and mutants name their seeds; `all` leaves them out."""
+NAMED = KINDS | PROFILES
 ALL = "all"
 
 
@@ -101,9 +108,9 @@ def kind_of(name: str) -> Kind:
     """Find worlds by name, or by the dotted name of a module that provides them."""
     if "." in name:
         return Kind(name, name, seeds=200, chunk=10, least=10)
-    if name not in KINDS:
-        raise SystemExit(f"no worlds named {name!r}; there are: {', '.join(KINDS)}, {ALL}")
-    return KINDS[name]
+    if name not in NAMED:
+        raise SystemExit(f"no worlds named {name!r}; there are: {', '.join(NAMED)}, {ALL}")
+    return NAMED[name]
 
 
 def kinds_of(name: str) -> list[Kind]:

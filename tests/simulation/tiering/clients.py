@@ -1,67 +1,13 @@
-"""The programs around tiered topics: the backup service, and readers that compare each record with the truth."""
+"""Readers of tiered topics, which compare each record with the truth."""
 
 import asyncio
 
 from penstock.client import Consumer, OffsetOutOfRangeError, PenstockError, TopicPartition
-from penstock.client.backup.backup_job import BackupJob
-from penstock.client.backup.cluster import BackupAdmin
-from penstock.client.backup.errors import BackupError
-from penstock.client.backup.prune_job import KeptBackups, prune
-from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.repository import BackupRepository
-from penstock.protocol.reasons import Reason
 from penstock.storage import PartitionKey
-from tests.simulation.cluster.process import ALLOWED, ClientProcess, LoopClock
+from tests.simulation.cluster.process import ALLOWED, ClientProcess
 from tests.simulation.cluster.workload import TOPICS
 from tests.simulation.queues.queueing.clients import JOBS
-from tests.simulation.tiering.location import ADDRESS, LocationClient
 from tests.violation import Violation
-
-ALL_TOPICS = (*TOPICS, JOBS)
-
-
-class BackupService(ClientProcess):
-    """Does what `penstock backup create --every … --keep …` does."""
-
-    def __init__(self, site, world):
-        super().__init__(site)
-        self._world = world
-        self._every_s, self._kept = self.rng.choice((0.3, 0.8)), KeptBackups(self.rng.choice((1, 1, 3)))
-        self.succeeded_at = 0.0
-        """When the last run began that has both saved and pruned."""
-        self.error = ""
-
-    async def work(self):
-        repository = BackupRepository(ADDRESS, lambda: self._world.unique().hex())
-        repository.store = LocationClient(self._world.location, self.site.host)
-        while True:
-            cluster = BackupAdmin(self.site.bootstrap, timeout_ms=self.rng.choice((1_000, 4_000)))
-            cluster._dependencies, began = self.dependencies(), self.now
-            try:
-                async with cluster:
-                    await self._once(cluster, repository)
-            except (BackupError, PenstockError) as error:
-                self.error = str(error)
-                self.trace("backup failed", self.error)
-                self._world.checks.count("failed backups")
-                if isinstance(error, PenstockError) and error.reason is Reason.INTERNAL:
-                    raise
-            else:
-                self.succeeded_at, self.error = began, ""
-            await asyncio.sleep(self._every_s * self.rng.uniform(0.5, 1.5) * (4 if self._world.is_healed else 1))
-
-    async def _once(self, cluster, repository):
-        clock = LoopClock(self.loop)
-        job = BackupJob(cluster, repository, ByteRateLimiter(None), clock.monotonic_ms)
-        try:
-            manifest = await job.run(())
-        finally:
-            if job.progress.lost and not self._world.location.has_hidden:
-                self._world.fail(Violation(f"NoFalseLoss: a backup says {job.progress.notes}"))
-        self.trace("backup", manifest.name, job.progress.notes)
-        self._world.checks.count("backups of the cluster")
-        if not job.progress.is_overtaken:
-            await prune(repository, cluster, self._kept, clock.wall_ms(), validate_only=False)
 
 
 class CheckingReader(ClientProcess):
@@ -97,7 +43,7 @@ class CheckingReader(ClientProcess):
             self._pass(place, self._consumer.position(place))
 
     def _pass(self, place, offset):
-        committed = self._world.audit.records[self._keys[place]].jobs
+        committed = self._world.backup_audit.records[self._keys[place]].jobs
         if offset < self.positions[place]:
             self._breach(f"goes back from {self.positions[place]} to {offset} in {place}")
         if skipped := [at for at in range(self.positions[place], offset) if at in committed]:
@@ -110,7 +56,7 @@ class CheckingReader(ClientProcess):
         found = offset, record.timestamp_ms, record.key, record.value
         if found != truth.records.get(offset, ())[:4] or record.leader_epoch != truth.epoch_at(offset):
             self._breach(f"has got {record}, and {truth.records.get(offset)} was committed")
-        elif self._isolation == "read_committed" and offset not in self._world.audit.records[key].jobs:
+        elif self._isolation == "read_committed" and offset not in self._world.backup_audit.records[key].jobs:
             self._breach(f"has got {record} of a transaction that is not committed")
 
     def _breach(self, text):
@@ -135,7 +81,7 @@ class HistoryReader(CheckingReader):
             await self.pause(5.0 if self._world.is_healed else 0.7)
 
     async def _read_all(self, *, is_last):
-        await self._consumer.assign_topics(ALL_TOPICS, "earliest")
+        await self._consumer.assign_topics(self._world.topics, "earliest")
         for place in () if is_last else self._consumer.assignment():
             if self.rng.random() < 0.2:
                 start = self._consumer.position(place)
@@ -165,7 +111,7 @@ class TailReader(CheckingReader):
 
     async def work(self):
         await self._open("read_uncommitted")
-        await self._consumer.assign_topics(ALL_TOPICS, "latest")
+        await self._consumer.assign_topics(self._world.topics, "latest")
         self._note_positions()
         while not self.stopping.is_set():
             try:

@@ -82,7 +82,7 @@ class StartsMoveForAReason(kept.StartsMoveForAReason):
 
     def with_an_age(self, truth, records):
         """A tier has neither markers nor the records of aborted transactions."""
-        committed = self.checks.world.audit.records[truth.key].jobs
+        committed = self.checks.world.backup_audit.records[truth.key].jobs
         return (known for known in records if known.offset in committed)
 
 
@@ -144,7 +144,7 @@ class TiersAreWhole(Invariant):
                 self._compare(key, batches_in(content), pointer.start_offset)
 
     def _compare(self, key, batches, start):
-        truth, records = self.checks.truth(key), self.checks.world.audit.records[key]
+        truth, records = self.checks.truth(key), self.checks.world.backup_audit.records[key]
         for batch in batches:
             offsets = range(max(start, batch.base_offset), batch.last_offset + 1)
             if offsets and batch.last_offset >= records.stable_end:

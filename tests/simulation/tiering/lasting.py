@@ -5,13 +5,13 @@ import asyncio
 from penstock.client import TopicPartition
 from penstock.client.backup.tier_format import TierIndex
 from penstock.storage import PartitionKey
+from tests.simulation.backups.location import FAILS, HANGS
 from tests.simulation.cluster.workload import TOPICS
 from tests.simulation.lasting.clients import WRITE_S, Writer
 from tests.simulation.lasting.demands import HEALTHY_AFTER_S
 from tests.simulation.lasting.oracle import Oracle, names
 from tests.simulation.tiering.clients import TailReader
 from tests.simulation.tiering.invariants import pointer_of
-from tests.simulation.tiering.location import FAILS, HANGS
 
 UNSAVED_MS = 8_000
 """The nodes' `limits.tier_unsaved_ms`."""

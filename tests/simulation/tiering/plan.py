@@ -63,15 +63,19 @@ def plan_of(seed):
     rng, options = random.Random(f"{seed} tier plan"), options_of(seed)
     # Trims are rarer than in other worlds, or they would leave nothing to read from a tier.
     actions = [one for one in every_plan.draw(seed, options) if one.kind != "trim" or rng.random() < 0.5]
+    return tuple(sorted((*actions, *draw(seed, options, rng)), key=lambda action: action.time))
+
+
+def draw(seed, options, rng):
+    """Yield what happens to backups and their location, beside the faults of every world."""
     time, per_s = WARM_UP_S, rng.choice((0.7, 1.5, 3.0))
     while (time := time + rng.expovariate(per_s)) < WARM_UP_S + options.seconds:
         kind = rng.choices(tuple(TIER_KINDS), tuple(TIER_KINDS.values()))[0]
         node, who = (0, "leader") if kind == "bounce" else (rng.randrange(options.nodes) + 1, "")
-        actions.append(Action(round(time, 4), kind, node, who, round(rng.random(), 4)))
+        yield Action(round(time, 4), kind, node, who, round(rng.random(), 4))
     if seed % 3 == 0:
         kind = STAYS + LASTING_KINDS[seed // 3 % len(LASTING_KINDS)]
-        actions.append(Action(WARM_UP_S + options.seconds, kind, value=round(rng.random(), 4)))
-    return tuple(sorted(actions, key=lambda action: action.time))
+        yield Action(WARM_UP_S + options.seconds, kind, value=round(rng.random(), 4))
 
 
 def draw_config(rng, tiered_share=0.85):

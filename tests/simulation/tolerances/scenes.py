@@ -11,8 +11,9 @@ from pathlib import Path
 from unittest import mock
 
 from penstock.node.partitions import replicas
-from tests.simulation import members, queues, transactions
+from tests.simulation import members, queues, tiering, transactions
 from tests.simulation.cluster import producing
+from tests.simulation.cluster.parts import TrueClocks
 from tests.simulation.cluster.plan import WARM_UP_S, Action, Options
 from tests.simulation.cluster.world import World
 from tests.simulation.consensus import options as consensus_options
@@ -25,10 +26,9 @@ from tests.simulation.lasting.world import LastingWorld
 from tests.simulation.members import plan as members_plan
 from tests.simulation.queues import plan as queues_plan
 from tests.simulation.queues import world as queues_world
-from tests.simulation.queues.queueing.world import QueueWorld
+from tests.simulation.queues.queueing.part import Queues
 from tests.simulation.store.lmdb_disk import TMPFS
 from tests.simulation.tiering import plan as tier_plan
-from tests.simulation.tiering.world import TierWorld
 from tests.simulation.transactions import plan as transactions_plan
 from tests.simulation.transactions.kafka_world import KafkaWorld
 from tests.simulation.transactions.world import World as TransactionWorld
@@ -208,12 +208,13 @@ def workers_that_overrun_their_leases(seed):
 def delays_beside_a_wrong_clock(seed):
     with queues_plan.in_small(seed):
         plan = (FAR_AHEAD, _lasting(2.5))
-        return _until_healing(QueueWorld(seed, plan, options=replace(QUIET, records_per_s=5.0)))
+        options = replace(QUIET, records_per_s=5.0)
+        return _until_healing(World(seed, plan, options=options, parts=(TrueClocks(), Queues())))
 
 
 def _tiers(seed, plan, config, run):
     with tier_plan.in_small(seed):
-        world = TierWorld(seed, plan, options=replace(QUIET, cleanup=True, rests=True))
+        world = World(seed, plan, options=replace(QUIET, cleanup=True), parts=tiering.parts())
         world.workload._draw_cleanup = lambda _: {"remote_storage": True, **config}
         return run(world)
 

@@ -27,14 +27,12 @@ OF_TWO_SITES = (addressee, "GONE_AFTER_S", 0.5), (every_world, "EVENTS_PER_S", 3
 class OtherSite(World):
     """A cluster that shares time, network and chance with the world."""
 
-    machine_type = Machine
-
-    def __init__(self, world, options, cluster_id):
-        vars(self).update(vars(world))
+    def __init__(self, world, options, cluster_id, **own):
+        vars(self).update(vars(world), **own)
         self.options, self.cluster_id = options, cluster_id
         self.checks, self.faults = Checks(self), Faults(self)
         node_ids = range(FIRST_NODE, FIRST_NODE + options.nodes)
-        self.machines = {node_id: self.machine_type(self, node_id, founding=True) for node_id in node_ids}
+        self.machines = {node_id: Machine(self, node_id, founding=True) for node_id in node_ids}
         for machine in self.machines.values():
             machine.journal_disk.identity = machine.journal_disk.identity._replace(cluster_id=self.cluster_id)
 

@@ -85,7 +85,7 @@ class OperatorClient(QueueClient):
     def __init__(self, site, world):
         super().__init__(site, world)
         self.asked = []
-        self.topic_configs = {}
+        self.topic_configs = {JOBS: {}, LETTERS: {}}
         self.is_ready = False
 
     async def work(self):
@@ -116,7 +116,7 @@ class OperatorClient(QueueClient):
         for name in (JOBS, LETTERS):
             while name not in self.world.audit.image.topic_ids:
                 try:
-                    await admin.create_topic(name, self.rng.choice((1, 2)), 3, self.topic_configs.get(name))
+                    await admin.create_topic(name, self.rng.choice((1, 2)), 3, self.topic_configs[name])
                 except PenstockError as error:
                     if error.reason is not Reason.INVALID_REPLICATION_FACTOR:  # so many nodes are not there yet
                         self.tolerate(error, (*ALLOWED, TopicExistsError), f"creating {name}")

@@ -1,16 +1,13 @@
 """The faults of the location and of backups, beside those of every world."""
 
-from penstock.client.backup.backup_format import FOLDER
-from penstock.client.backup.repository import NOTICE
-from tests.simulation.queues.queueing.world import QueueFaults
-from tests.simulation.tiering import location
-from tests.simulation.tiering.plan import STAYS
+from tests.simulation.backups import location
+from tests.simulation.cluster.faults import Faults
 
 RUN_REQUESTS = 40
 """A backup makes about so many requests to the location."""
 
 
-class TierFaults(QueueFaults):
+class BackupFaults(Faults):
     """A backup is killed or frozen at one of its next requests, so that each of its steps is met."""
 
     def __init__(self, world):
@@ -19,9 +16,8 @@ class TierFaults(QueueFaults):
         """For the host of a backup: how many of its requests are left, and what happens then."""
         world.location.before_request = self._before_request
 
-    def perform(self, action):
-        if not action.kind.startswith(STAYS):
-            super().perform(action)
+    def disarm(self):
+        self._armed.clear()
 
     # ---- backups
 
@@ -41,11 +37,11 @@ class TierFaults(QueueFaults):
         def kill(backup, rng):
             self._world.checks.count("backups killed")
             # With a delay it dies in the call to the cluster that follows.
-            self._world.scheduler.after(rng.choice((0.0, 0.01)) * rng.random(), self._kill, backup, rng.random())
+            self._world.scheduler.after(rng.choice((0.0, 0.01)) * rng.random(), self.kill, backup, rng.random())
 
         self._arm(value, kill)
 
-    def _kill(self, backup, seconds):
+    def kill(self, backup, seconds):
         if not self._world.is_healed:
             backup.crash_and_restart(seconds)
 
@@ -90,23 +86,3 @@ class TierFaults(QueueFaults):
 
     def _location_garbles(self, machine, value):
         self._disturb_location(location.GARBLES, machine, value)
-
-    # ---- others
-
-    def _workers_rest(self, _, value):
-        """Jobs leave the disks before a queue has read them."""
-        self._world.rests_until = self._world.scheduler.now + 2.0 + 4.0 * value
-
-    def heal(self):
-        super().heal()
-        self._armed.clear()
-        self._world.rests_until = 0.0
-        self._world.location.heal()
-        self._delete_torn_objects()
-
-    def _delete_torn_objects(self):
-        """A backup may fail before it has deleted a torn manifest or notice. Then the operator must do that."""
-        place = self._world.location
-        for name in [name for name in place.torn if name == NOTICE or name.startswith(FOLDER)]:
-            self._world.checks.count("torn objects deleted by hand")
-            place.delete("operator", name)

@@ -1,0 +1,89 @@
+"""The process that makes backups."""
+
+import asyncio
+
+from penstock.client import PenstockError
+from penstock.client.backup.backup_format import backup_at, decode_manifest
+from penstock.client.backup.backup_job import BackupJob
+from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.errors import BackupError
+from penstock.client.backup.prune_job import KeptBackups, prune
+from penstock.client.backup.rate_limiter import ByteRateLimiter
+from penstock.client.backup.repository import BackupRepository
+from penstock.protocol.reasons import Reason
+from tests.simulation.backups.location import ADDRESS, LocationClient
+from tests.simulation.cluster.process import ClientProcess, LoopClock
+from tests.violation import Violation
+
+
+class AuditedStore(LocationClient):
+    """Shows the world each manifest before it is sent, since its writer may not live to hear the answer."""
+
+    def __init__(self, process, backups):
+        super().__init__(backups.location, process.site.host)
+        self._process, self._backups = process, backups
+
+    async def write(self, name, content):
+        self._backups.objects[name] = content
+        if backup_at(name) and self._process.began is not None:
+            self._backups.on_manifest(decode_manifest(name, content), self._process.began)
+        await super().write(name, content)
+
+
+def repository_of(process, backups):
+    """Return a process's way to the location. Its manifests are audited unless `process.began` is None."""
+    repository = BackupRepository(ADDRESS, lambda: backups.unique().hex())
+    repository.store = AuditedStore(process, backups)
+    return repository
+
+
+class BackupService(ClientProcess):
+    """Does what `penstock backup create --every … --keep …` does."""
+
+    def __init__(self, site, backups):
+        super().__init__(site)
+        self._backups = backups
+        self.every_s, self._kept = self.rng.choice((0.3, 0.8)), KeptBackups(self.rng.choice((1, 1, 3)))
+        self.began = None
+        """What the cluster had when the present run began."""
+        self.succeeded_at = 0.0
+        """When the last run began that has both saved and pruned."""
+        self.error = ""
+
+    def admin(self):
+        return BackupAdmin(self.site.bootstrap, timeout_ms=self.rng.choice((1_000, 4_000)))
+
+    def on_run(self, manifest):
+        """A run has written this manifest. With None it has failed, and `error` says why."""
+
+    async def work(self):
+        repository = repository_of(self, self._backups)
+        while True:
+            cluster, began, self.began = self.admin(), self.now, self._backups.backup_audit.now()
+            cluster._dependencies = self.dependencies()
+            try:
+                async with cluster:
+                    await self._once(cluster, repository)
+            except (BackupError, PenstockError) as error:
+                self.error = str(error)
+                self.trace("backup failed", self.error)
+                self._backups.checks.count("failed backups")
+                if isinstance(error, PenstockError) and error.reason is Reason.INTERNAL:
+                    raise
+                self.on_run(None)
+            else:
+                self.succeeded_at, self.error = began, ""
+            await asyncio.sleep(self.every_s * self.rng.uniform(0.5, 1.5) * (4 if self._backups.is_healed else 1))
+
+    async def _once(self, cluster, repository):
+        clock = LoopClock(self.loop)
+        job = BackupJob(cluster, repository, ByteRateLimiter(None), clock.monotonic_ms)
+        try:
+            manifest = await job.run(())
+        finally:
+            if job.progress.lost and not self._backups.location.has_hidden:
+                self._backups.fail(Violation(f"NoFalseLoss: a backup says {job.progress.notes}"))
+        self.trace("backup", manifest.name, job.progress.notes)
+        self.on_run(manifest)
+        if not job.progress.is_overtaken:
+            await prune(repository, cluster, self._kept, clock.wall_ms(), validate_only=False)

@@ -1,0 +1,110 @@
+"""Tiered topics as a part of a whole-system world: readers, health, and perhaps one fault that stays."""
+
+from dataclasses import replace
+
+from penstock.node.listeners.metrics import exporter
+from penstock.node.partitions.tier.partition_tier import PartitionTier
+from penstock.node.requests.queues.leader_reads import METHOD
+from penstock.node.settings.config import Endpoint
+from tests.mutation import applied
+from tests.simulation.cluster.invariants import ElectableHoldAllCommitted
+from tests.simulation.cluster.parts import Part
+from tests.simulation.cluster.workload import TOPICS
+from tests.simulation.lasting.demands import Demands
+from tests.simulation.lasting.machines import METRICS_PORT, PageListener
+from tests.simulation.queues.queueing.clients import JOBS
+from tests.simulation.queues.queueing.part import Queues
+from tests.simulation.tiering.clients import HistoryReader
+from tests.simulation.tiering.invariants import TIER_INVARIANTS, TiersAreWhole
+from tests.simulation.tiering.lasting import UNSAVED_MS, LastingTierFault, TierOracle
+from tests.simulation.tiering.plan import STAYS, draw_config
+
+
+class Tiers(Part):
+    """It comes after `Backups`. The topics of the workload are tiered, and that of `Queues` if the world has those."""
+
+    cleanup_invariants = TIER_INVARIANTS
+
+    def join(self, world):
+        super().join(world)
+        self.location.on_change = self.checks.invariant(TiersAreWhole).on_change
+        if self.folder is not None:  # it reads whole logs for each batch, which takes too long in the real store
+            self.checks._on_extended.remove(self.checks.invariant(ElectableHoldAllCommitted).on_extended)
+        self.demands, self.nodes, self.topics = Demands(self), self.machines, TOPICS
+        self.workload._draw_cleanup, self.workload.slowness = draw_config, 1.0
+        self._workers = ()
+        if (queues := self.part(Queues)) is not None:
+            config = queues.operator.topic_configs[JOBS]
+            config |= {} if config else draw_config(self.scheduler.rng("jobs"), tiered_share=1.0)
+            self.topics, self._workers = (*TOPICS, JOBS), queues.workers
+        site = self.workload._site
+        self.reader, self.oracle = HistoryReader(site("history"), self), TierOracle(site("watcher"), self)
+        self.programs, self._later_programs = (self.reader, self.oracle), []
+
+    def equip(self, machine):
+        """A node has a page of metrics, and often a cache for a few blocks only."""
+
+        def configured(config):
+            cache_bytes = self.scheduler.rng(f"tier cache {machine.host}").choice((1, 5_000, 1 << 26))
+            limits = replace(config.limits, tier_cache_bytes=cache_bytes, tier_unsaved_ms=UNSAVED_MS)
+            return replace(config, limits=limits, metrics_listen=Endpoint(machine.host, METRICS_PORT))
+
+        machine.pages = None
+        machine.adjustments.append(configured)
+
+    def start_client(self, client):
+        self._later_programs.append(client)
+        client.start()
+
+    def operate(self, work):
+        """Let the operator do something, and return its result."""
+        task = self.oracle.loop.run(self.oracle.loop.create_task, work)
+        self._await(lambda: None if task.done() else "the operator", "no answer")
+        return task.result()
+
+    # ---- the course
+
+    def in_place(self):
+        read = PartitionTier.read
+
+        async def counted(tier, request, end):
+            batches = await read(tier, request, end)
+            if batches:
+                self.checks.count(
+                    "reads of queues from the tier" if request.reader == METHOD else "reads from the tier"
+                )
+            return batches
+
+        def listener(pages, address, *_):
+            return PageListener(next(one for one in self.machines.values() if one.host == address.host), pages)
+
+        return applied((PartitionTier, "read", counted), (exporter, "page_listener", listener))
+
+    def come_to_rest(self):
+        self._recover()
+        for worker in self._workers:  # a channel without keepalive would call a node's former address for ever
+            worker.loop.run(worker.connect)
+        for action in self.plan:
+            if action.kind.startswith(STAYS):
+                LastingTierFault(self, action.kind.removeprefix(STAYS), action.value).run()
+                self._recover()
+        self.reader.finish()
+        self._await(lambda: None if self.reader.done else str(self.reader.positions), "not all is read")
+        self.backups[0].halt()
+
+    def _recover(self):
+        """Without anybody's help, a backup must succeed, and health must become green."""
+        since, backup = self.scheduler.now, self.backups[0]
+        self._await(lambda: None if backup.succeeded_at >= since else backup.error or "it runs", "no backup")
+        while not self.operate(self.oracle.is_green(self.scheduler.now - since)):
+            self.pass_time(1.0)
+        self._await(self.checks.converged, "not converged")
+
+    def perform(self, action):
+        """A fault that stays begins when the others are over."""
+
+    def performs(self, action):
+        return action.kind.startswith(STAYS)
+
+    def processes(self):
+        return *self.programs, *self._later_programs
