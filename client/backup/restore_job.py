@@ -49,6 +49,7 @@ from penstock.client.backup.restore_options import RestoreProgress as RestorePro
 from penstock.client.backup.restore_plan import (
     PartitionToRestore,
     TopicToRestore,
+    at_risk,
     config_of,
     fillers,
     lineage_config,
@@ -58,6 +59,7 @@ from penstock.client.backup.restore_plan import (
     offsets_for,
     requests,
     targets,
+    with_damage,
 )
 from penstock.client.backup.schema_ids import SchemaIdFinder
 from penstock.client.backup.tier_job import attach_restored
@@ -271,10 +273,19 @@ class RestoreJob:
             for _, step in steps:
                 await step.write()
             for target in to_restore:
-                await self._cluster.alter_topic(target.name, lineage_config(target.topic), reset=["restoring"])
+                await self._open(target, restore)
             if restore.holder and manifest.name not in (await self._begun()).values():
                 await self._repository.release(manifest.name, restore.holder)
         self.result.lost, self.result.lost_queues = reader.lost, list(reader.lost_queues)
+
+    async def _open(self, target: TopicToRestore, restore: _Restore) -> None:
+        """Open a complete topic to producers, with its final lineage."""
+        lost = [one for one in restore.reader.lost if one.topic == target.name]
+        if (begun := restore.present.get(target.name)) is not None:  # what that run skipped may be mended by now
+            lost += at_risk(target, skips_damaged=SKIPPING in begun.config.restoring)
+        await self._cluster.alter_topic(
+            target.name, with_damage(lineage_config(target.topic), lost), reset=["restoring"]
+        )
 
     async def _steps(self, restore: _Restore) -> dict[kinds.StateKind, _Step]:
         metadata = await self._load_metadata(restore)
@@ -308,9 +319,11 @@ class RestoreJob:
         async def write() -> None:
             await self._create(new, mark, options, validate_only=False)
             restore.holder = await self._hold(restore.manifest.name)
-            for _, name in restore.topics:
-                if name in present and (options.config or present[name].config.restoring != mark):
-                    await self._cluster.alter_topic(name, {**options.config, "restoring": mark})
+            for target in restore.topics:
+                if target.name in present and (options.config or present[target.name].config.restoring != mark):
+                    risk = at_risk(target, skips_damaged=options.skips_damaged)
+                    config = with_damage(lineage_config(target.topic), risk) | {**options.config, "restoring": mark}
+                    await self._cluster.alter_topic(target.name, config)
 
         return _Step(plan, write)
 
@@ -390,7 +403,8 @@ class RestoreJob:
             factor = options.replication_factor or min(topic.replication_factor, machines)
             if validate_only and factor < topic.replication_factor and options.replication_factor is None:
                 self.result.notes.append(f"topic {name} gets {factor} replicas instead of {topic.replication_factor}")
-            config = config_of(topic, factor, options.config, mark)
+            risk = at_risk(TopicToRestore(topic, name), skips_damaged=options.skips_damaged)
+            config = with_damage(config_of(topic, factor, options.config, mark), risk)
             if options.attaches and any(partition.index for partition in topic.partitions):
                 config["remote_storage"] = True
             await self._cluster.create_topic(name, len(topic.partitions), factor, config, validate_only=validate_only)

@@ -7,6 +7,7 @@ from penstock.client.backup.backup_format import (
     BackupManifest,
     BackupSegment,
     GroupOffsetBackup,
+    LostOffsets,
     OffsetGap,
     PartitionBackup,
     TopicBackup,
@@ -18,7 +19,7 @@ from penstock.internal.v1 import data_pb2
 from penstock.protocol.copied_batch import strip_producer
 from penstock.protocol.health_advice import ATTACHING
 from penstock.protocol.health_advice import SKIPPING as SKIPPING
-from penstock.protocol.lineage import TopicLineage
+from penstock.protocol.lineage import LineageGap, TopicLineage
 from penstock.protocol.payload import check_payload
 from penstock.protocol.topic_settings import min_insync_of_copy
 
@@ -92,8 +93,24 @@ def lineage_config(topic: TopicBackup) -> dict[str, Any]:
         saved, topic_id = TopicLineage.parse(topic.lineage), bytes.fromhex(topic.topic_id)
     except ValueError as error:
         raise BackupError(f"the backup of topic {topic.name} has an invalid id or lineage: {error}") from None
-    lineage = saved.continued(topic_id, [one.end for one in topic.partitions])
+    logs = topic.partitions
+    undecided = {at: [LineageGap(one.stable_end, one.end)] for at, one in enumerate(logs) if one.stable_end is not None}
+    lineage = saved.continued(topic_id, [one.end for one in logs]).lacking(undecided)
     return {"lineage": lineage} if lineage.ancestors else {}
+
+
+def with_damage(config: Mapping[str, Any], lost: Iterable[LostOffsets]) -> dict[str, Any]:
+    """Return a topic's settings with a lineage that has gaps for these offsets of the topic."""
+    gaps: dict[int, list[LineageGap]] = {}
+    for one in lost:
+        gaps.setdefault(one.partition, []).append(LineageGap(one.first_offset, one.last_offset + 1, is_damage=True))
+    return {**config, "lineage": config["lineage"].lacking(gaps)} if "lineage" in config else dict(config)
+
+
+def at_risk(target: TopicToRestore, *, skips_damaged: bool) -> list[LostOffsets]:
+    """Return the offsets that an unfinished restore may leave out. Readers may pass them before it knows which."""
+    logs = logs_of([target]) if skips_damaged else ()
+    return [LostOffsets(log.topic, log.partition, log.saved.log_start, log.saved.end - 1) for log in logs]
 
 
 def offsets_for(

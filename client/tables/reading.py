@@ -49,7 +49,8 @@ def read_table(bootstrap: Bootstrap, topic: str, **options: Unpack[TableOptions]
     - `since`, `until`: the range, without the record at `until`. Each is "earliest", "latest", an offset, a datetime
       with a zone, a text like "-2h", "2026-01-31" or "-100", or a mapping from partitions to offsets. Times are
       compared with the timestamp of each record. The `offsets` of a piece also hold in a restored or mirrored topic, up
-      to where that took over. In any other topic they raise OffsetOutOfRangeError.
+      to where that took over. In any other topic they raise OffsetOutOfRangeError. So does a `since` that would skip
+      records which a restore had left out of the topic that was read.
     - `latest`: only the last record of each key in the range, unless that is a tombstone.
     - `partitions`: the partitions to read, by default all.
     - `value_format`, `key_format`: "schema", "json", "text" or "bytes". With "auto", values have a schema or are JSON

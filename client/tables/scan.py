@@ -166,6 +166,7 @@ class TopicScan:
         self.topic = consumer.described(self._topic)
         self._since, self._until = (self.topic.resolved(one) if isinstance(one, dict) else one for one in bounds)
         partitions = self._partitions()
+        self.topic.check_nothing_skipped(self._given, (one.partition for one in partitions))
         self.starts = consumer.offsets_at(partitions, self._since, "earliest")
         self._check_starts(consumer.end_offsets(partitions, "read_uncommitted"))
         # Timestamps may be out of order, so a scan with a time as `until` must read to the end.

@@ -9,13 +9,16 @@ consumer group is used.
   its rows from the former ones.
 - The table also stores which ranges of offsets it has, for the topic and for its ancestors. A topic that was restored
   or mirrored adds what lies outside them, such as records that were deleted before the sink began.
+- A restored topic may lack some records in the gaps of its lineage. These count as not read in its ancestors. A related
+  topic reads them again, and adds the records for which the table has no row.
 - A partition that has no offset in the table, such as one that was added, is read from its start.
 - Each offset has its leader epoch. If an unclean election has removed records that the table has, reading fails.
 """
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -39,11 +42,13 @@ class DeltaSink:
         with Admin(bootstrap) as admin:
             known = admin.describe_topic(topic)
             log_starts = {one.partition: one.offset for one in admin.list_offsets(topic, "earliest")}
-        saved, since, copied = self.offsets(known.topic_id, len(log_starts)), {}, {}
+        saved, since, copied, in_gaps = self.offsets(known.topic_id, len(log_starts)), {}, {}, {}
+        related = (*known.lineage.ancestors, TopicAncestor(known.topic_id, None))
         for number, log_start in log_starts.items():
             copied[number] = self._copied(known.topic_id, known.lineage.ancestors, number, log_start)
             start = _first_missing(copied[number], log_start)
             since[number] = saved[number] if number in saved and saved[number].offset == start else CommitPoint(start)
+            in_gaps[number] = self._in_gaps(related, number, start)
         for piece in read_pieces(bootstrap, topic, since=since, partitions=list(since), max_rows=max_rows):
             if piece.topic_id != known.topic_id:
                 raise RuntimeError(f"topic {topic!r} was created anew just now: start again")
@@ -52,7 +57,7 @@ class DeltaSink:
                 return
             # The offsets can advance without any rows, past aborted transactions that retention may delete later.
             if any(point.offset > since[number].offset for number, point in piece.offsets.items()):
-                rows = _without(piece.table, copied, since)
+                rows = _without(piece.table, copied, in_gaps, since)
                 self.append(replace(piece, table=rows), log_starts)
                 yield len(rows)
 
@@ -76,8 +81,28 @@ class DeltaSink:
         if ranges and self._stored(topic_id, partition, "bounds") is None:  # rows may have been deleted on purpose
             ranges = [range(min(log_start, ranges[0].start), ranges[0].stop)]
         for one in ancestors:
-            ranges += filter(None, (_shared(one, partition, part) for part in self._ranges(one.topic_id, partition)))
+            for part in self._ranges(one.topic_id, partition):
+                ranges += _shared(one, partition, part)
         return _merged(ranges)
+
+    def _in_gaps(self, related: Sequence[TopicAncestor], partition: int, start: int) -> list[int]:
+        """Return the offsets from `start` on of the rows that came from the gaps of restored topics."""
+        end = max(self._stored(one.topic_id, partition, "gaps_end") or 0 for one in related)
+        if end <= start:
+            return []
+        offsets, rows = [], f"_partition = {partition:d} and _offset >= {start:d} and _offset < {end:d}"
+        for source in self._select("distinct _topic_id", rows):
+            ends = (self._stored(one.topic_id, partition, f"shared_with.{source}") or 0 for one in related)
+            shared = max(one.shared(partition, end) for one, end in zip(related, ends, strict=True))
+            if shared > start:
+                offsets += self._select("_offset", f"{rows} and _topic_id = '{source}' and _offset < {shared:d}")
+        return offsets
+
+    def _select(self, column: str, condition: str) -> list[Any]:
+        if all(field.name != "_offset" for field in self._table.schema().fields):
+            return []
+        query = f"select {column} from t where {condition}"  # noqa: S608 - all values are numbers
+        return list(pa.table(QueryBuilder().register("t", self._table).execute(query).read_all())[0].to_pylist())
 
     def _ranges(self, topic_id: bytes, partition: int) -> list[range]:
         """Return the ranges that are stored under one topic id. The last one ends at the stored offset."""
@@ -90,20 +115,31 @@ class DeltaSink:
         return list(map(range, bounds[::2], [*bounds[1::2], end]))
 
     def _first_row(self, topic_id: bytes, partition: int, default: int) -> int:
-        if all(field.name != "_offset" for field in self._table.schema().fields):
-            return default
-        query = f"select min(_offset) from t where _topic_id = '{topic_id.hex()}' and _partition = {partition:d}"  # noqa: S608 - both are numbers
-        first = pa.table(QueryBuilder().register("t", self._table).execute(query).read_all())[0][0].as_py()
-        return default if first is None else int(first)
+        firsts = self._select("min(_offset)", f"_topic_id = '{topic_id.hex()}' and _partition = {partition:d}")
+        return next((int(first) for first in firsts if first is not None), default)
 
-    def _adding(self, topic_id: bytes, partition: int, read: range, epoch: int | None) -> list[Transaction]:
-        """Return the application transactions that add a range to the stored ones."""
+    def _adding(self, topic_id: bytes, partition: int, read: Iterable[range], epoch: int | None) -> list[Transaction]:
+        """Return the application transactions that add ranges to the stored ones."""
         before = self._ranges(topic_id, partition)
-        *bounds, end = (bound for one in _merged([*before, read]) for bound in (one.start, one.stop))
+        *bounds, end = (bound for one in _merged([*before, *read]) for bound in (one.start, one.stop))
         values = {"offset": end, "bounds": len(bounds)} | {f"bound.{index}": one for index, one in enumerate(bounds)}
         if not before or end > before[-1].stop:
             values["epoch"] = NO_EPOCH if epoch is None else epoch
-        return [Transaction(_app_id(topic_id, partition, name), value) for name, value in values.items()]
+        return _transactions(topic_id, partition, values)
+
+    def _adding_to_ancestor(
+        self, ancestor: TopicAncestor, partition: int, read: range, copy: bytes
+    ) -> list[Transaction]:
+        """Return the application transactions that say what reading in a copy means for one of its ancestors."""
+        topic_id, shared, gaps = ancestor.topic_id, _shared(ancestor, partition, read), ancestor.gaps_in(partition)
+        for gap in gaps:
+            shared = [part for one in shared for part in _outside(one, gap.start, gap.end)]
+        transactions = self._adding(topic_id, partition, shared, None) if shared else []  # it has other epochs
+        if gaps:
+            gaps_end = max(self._stored(topic_id, partition, "gaps_end") or 0, *(gap.end for gap in gaps))
+            values = {"gaps_end": gaps_end, f"shared_with.{copy.hex()}": ancestor.shared(partition, read.stop)}
+            transactions += _transactions(topic_id, partition, values)
+        return transactions
 
     def append(self, piece: TablePiece, log_starts: Mapping[int, int] | None = None) -> None:
         """Commit rows that complete the table from `log_starts`, or else from 0, up to the piece's offsets.
@@ -113,10 +149,9 @@ class DeltaSink:
         transactions: list[Transaction] = []
         for partition, (offset, epoch, _) in piece.offsets.items():
             read = range(min(log_starts[partition], offset) if log_starts else 0, offset)
-            transactions += self._adding(piece.topic_id, partition, read, epoch)
+            transactions += self._adding(piece.topic_id, partition, [read], epoch)
             for ancestor in piece.lineage.ancestors:
-                if shared := _shared(ancestor, partition, read):
-                    transactions += self._adding(ancestor.topic_id, partition, shared, None)  # it has other epochs
+                transactions += self._adding_to_ancestor(ancestor, partition, read, piece.topic_id)
         rows = piece.table if len(piece.table) else piece.table.select([])  # only rows fix the types of columns
         rows = rows.rename_columns([re.sub("(?i)^_topic_id_*$", r"\g<0>_", name) for name in rows.column_names])
         rows = rows.append_column("_topic_id", pa.repeat(piece.topic_id.hex(), len(piece.table)))
@@ -140,8 +175,20 @@ def _app_id(topic_id: bytes, partition: int, name: str) -> str:
     return f"penstock.{topic_id.hex()}.{partition}.{name}"
 
 
-def _shared(ancestor: TopicAncestor, partition: int, offsets: range) -> range:
-    return range(offsets.start, ancestor.shared(partition, offsets.stop))
+def _transactions(topic_id: bytes, partition: int, values: Mapping[str, int]) -> list[Transaction]:
+    return [Transaction(_app_id(topic_id, partition, name), value) for name, value in values.items()]
+
+
+def _shared(ancestor: TopicAncestor, partition: int, offsets: range) -> list[range]:
+    """Return the part of a range that both topics share, if any. An empty range counts: it says where to go on."""
+    shared = range(offsets.start, ancestor.shared(partition, offsets.stop))
+    return [shared] if shared or shared.stop == offsets.stop else []
+
+
+def _outside(offsets: range, start: int, end: int) -> list[range]:
+    """Return the parts of a range below `start` and from `end` on. The lower one may be empty."""
+    lower, upper = range(offsets.start, min(offsets.stop, start)), range(max(offsets.start, end), offsets.stop)
+    return [lower] * (offsets.start <= start) + [upper] * bool(upper)
 
 
 def _merged(ranges: Iterable[range]) -> list[range]:
@@ -160,13 +207,20 @@ def _first_missing(copied: list[range], log_start: int) -> int:
     return next((one.stop for one in copied if start in one), start)
 
 
-def _without(rows: pa.Table, copied: Mapping[int, list[range]], since: Mapping[int, CommitPoint]) -> pa.Table:
+def _without(
+    rows: pa.Table,
+    copied: Mapping[int, list[range]],
+    in_gaps: Mapping[int, list[int]],
+    since: Mapping[int, CommitPoint],
+) -> pa.Table:
     """Drop the rows that the table has already."""
     partition, offset = pc.field("_partition"), pc.field("_offset")
     for number, ranges in copied.items():
         for one in ranges:
             if one.stop > since[number].offset:
                 rows = rows.filter((partition != number) | (offset < one.start) | (offset >= one.stop))
+        if in_gaps[number]:
+            rows = rows.filter((partition != number) | ~offset.isin(in_gaps[number]))
     return rows
 
 

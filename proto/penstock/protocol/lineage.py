@@ -2,10 +2,13 @@
 
 Invariant: below an ancestor's end, an offset means the same record in that ancestor and in the topic. A lineage may
 therefore leave ancestors out, or name ends that are too low, but never one that is too high.
+
+Invariant: below that end, a restore has left out none of the ancestor's records, except within the "gaps". A gap may
+be too wide, but never too narrow.
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -13,7 +16,21 @@ MAX_ANCESTORS = 16
 MAX_LINEAGE_CHARACTERS = 200_000
 """This has room for one ancestor with 10,000 partitions and ends of 18 digits."""
 _ID_BYTES = 16
-_ANCESTOR = re.compile(r"([0-9a-f]{32}):(\*|[0-9]{1,19}(?:,[0-9]{1,19})*)")
+_GAP = re.compile(r"/([td])([0-9]{1,19})\+([0-9]{1,19})")
+_PARTITION = rf"[0-9]{{1,19}}(?:{_GAP.pattern}){{0,2}}"
+_ANCESTOR = re.compile(rf"([0-9a-f]{{32}}):(\*|{_PARTITION}(?:,{_PARTITION})*)")
+
+
+class LineageGap(NamedTuple):
+    """Offsets at which a restored topic may lack some of an ancestor's records. `end` is not included."""
+
+    start: int
+    end: int
+    is_damage: bool = False
+    """Whether the backup had lost the records. Otherwise they are those of the transactions that were open at `end`."""
+
+    def __str__(self) -> str:
+        return f"/{'d' if self.is_damage else 't'}{self.start}+{self.end - self.start}"
 
 
 class TopicAncestor(NamedTuple):
@@ -22,6 +39,8 @@ class TopicAncestor(NamedTuple):
     topic_id: bytes
     ends: tuple[int, ...] | None
     """For each partition, the offset below which both have the same records. None while a mirror still copies it."""
+    gaps: tuple[tuple[LineageGap, ...], ...] = ()
+    """For each partition, at most one gap of each kind, in order. Empty if no partition has one. See `gaps_in`."""
 
     def shared(self, partition: int, offset: int) -> int:
         """Return `offset`, or the offset at which the two topics part if that is lower."""
@@ -29,8 +48,20 @@ class TopicAncestor(NamedTuple):
             return offset
         return min(offset, self.ends[partition]) if 0 <= partition < len(self.ends) else 0
 
+    def gaps_in(self, partition: int) -> tuple[LineageGap, ...]:
+        """Return where the topic may lack records of this ancestor, in order. Each gap starts below the shared end."""
+        return self.gaps[partition] if 0 <= partition < len(self.gaps) else ()
+
+    def lacking(self, gaps: Mapping[int, Iterable[LineageGap]]) -> "TopicAncestor":
+        """Return the ancestor with further gaps, by partition. Gaps that have no shared offset are dropped."""
+        if not gaps and not self.gaps:
+            return self
+        joined = tuple(_joined([*self.gaps_in(at), *gaps.get(at, ())], end) for at, end in enumerate(self.ends or ()))
+        return self._replace(gaps=joined if any(joined) else ())
+
     def __str__(self) -> str:
-        return f"{self.topic_id.hex()}:{'*' if self.ends is None else ','.join(map(str, self.ends))}"
+        partitions = (str(end) + "".join(map(str, self.gaps_in(at))) for at, end in enumerate(self.ends or ()))
+        return f"{self.topic_id.hex()}:{'*' if self.ends is None else ','.join(partitions)}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +97,11 @@ class TopicLineage:
     def ending_at(self, ends: Sequence[int]) -> "TopicLineage":
         """Return the lineage of this topic if its partitions have records of their own from `ends` on."""
         ancestors = (one._replace(ends=tuple(map(one.shared, range(len(ends)), ends))) for one in self.ancestors)
-        return _within_limits(tuple(ancestors))
+        return _within_limits(tuple(one.lacking({}) for one in ancestors))
+
+    def lacking(self, gaps: Mapping[int, Sequence[LineageGap]]) -> "TopicLineage":
+        """Return the lineage of this topic if a restore has left out records in these gaps, by partition."""
+        return _within_limits(tuple(one.lacking(gaps) for one in self.ancestors))
 
 
 NO_LINEAGE = TopicLineage()
@@ -94,8 +129,26 @@ def _within_limits(ancestors: tuple[TopicAncestor, ...]) -> TopicLineage:
     return lineage
 
 
+def _joined(gaps: Iterable[LineageGap], end: int) -> tuple[LineageGap, ...]:
+    """Return for each kind one gap that covers all which start below `end`."""
+    widest: dict[bool, LineageGap] = {}
+    for gap in sorted(gaps):
+        if gap.start < min(gap.end, end):
+            first = widest.setdefault(gap.is_damage, gap)
+            widest[gap.is_damage] = first._replace(end=max(first.end, gap.end))
+    return tuple(widest.values())
+
+
 def _ancestor(text: str) -> TopicAncestor:
     match = _ANCESTOR.fullmatch(text)
     if match is None:
         raise ValueError(f"{text[:100]!r} is not a topic id with the ends of its partitions")
-    return TopicAncestor(bytes.fromhex(match[1]), None if match[2] == "*" else tuple(map(int, match[2].split(","))))
+    if match[2] == "*":
+        return TopicAncestor(bytes.fromhex(match[1]), None)
+    partitions = match[2].split(",")
+    ancestor = TopicAncestor(bytes.fromhex(match[1]), tuple(int(one.partition("/")[0]) for one in partitions))
+    return ancestor.lacking({at: _gaps(one) for at, one in enumerate(partitions) if "/" in one})
+
+
+def _gaps(text: str) -> list[LineageGap]:
+    return [LineageGap(int(start), int(start) + int(length), kind == "d") for kind, start, length in _GAP.findall(text)]

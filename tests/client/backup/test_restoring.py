@@ -3,6 +3,8 @@
 import errno
 import json
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -33,6 +35,8 @@ class MemoryCluster:
         self.restoring: dict[str, str] = {}
         self.logs: dict[TopicPartition, list[data_pb2.StoredBatch]] = {}
         self.room = 1000
+        self.stated: dict[str, object] = {}
+        """The last lineage that a request has given each topic."""
 
     async def check_own_addresses(self) -> None:
         """Its one node has an address of its own."""
@@ -51,11 +55,13 @@ class MemoryCluster:
     ) -> None:
         if not validate_only:
             self.restoring[name] = config["restoring"]
+            self.stated[name] = config.get("lineage")
 
     async def alter_topic(
         self, name: str, config: Mapping[str, str] | None = None, *, reset: Iterable[str] = ()
     ) -> None:
         self.restoring[name] = "" if [*reset] else dict(config or {})["restoring"]
+        self.stated[name] = dict(config or {}).get("lineage")
 
     async def restore_metadata(self, entries: Iterable[bytes], *, validate_only: bool) -> list[str]:
         del entries, validate_only
@@ -219,3 +225,23 @@ async def test_a_damaged_manifest_does_not_prevent_new_backups(place: BackupRepo
     await place.store.write(path_of(OLD), b"")
     with pytest.raises(BackupError, match="No other can be read"):
         await creation._former("c")
+
+
+@pytest.mark.parametrize("interrupted", [None, RestoreOptions(), DAMAGED], ids=["never", "plain", "skipping"])
+async def test_the_lineage_covers_all_that_may_be_left_out(
+    place: BackupRepository, interrupted: RestoreOptions | None
+) -> None:
+    cluster, found, topic_id = MemoryCluster(), await place.find(None), "a" * 32
+    manifest = replace(found, topics=(replace(found.topics[0], topic_id=topic_id),))
+
+    async def lineage_after(wishes: RestoreOptions, room: int) -> str:
+        cluster.room = room
+        job = RestoreJob(cluster, place, ByteRateLimiter(None), lambda: 0.0)  # type: ignore[arg-type]  a part of one
+        with suppress(ConnectionError):
+            await job.run(manifest, wishes, validate_only=False)
+        return str(cluster.stated["orders"]).removeprefix(topic_id)
+
+    await flip(place, SECOND)
+    if interrupted is not None:
+        assert await lineage_after(interrupted, 1) == (":15/d0+15" if interrupted is DAMAGED else ":15")
+    assert await lineage_after(DAMAGED, 1000) == (":15/d0+15" if interrupted is DAMAGED else ":15/d8+2")

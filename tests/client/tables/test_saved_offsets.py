@@ -1,10 +1,13 @@
 """What the offsets of a piece mean in other topics."""
 
+from contextlib import nullcontext
+from dataclasses import replace
+
 import pytest
 
 from penstock.client import CommitPoint, InvalidRequestError, OffsetOutOfRangeError
 from penstock.client.tables.saved_offsets import ScannedTopic
-from penstock.protocol.lineage import NO_LINEAGE
+from penstock.protocol.lineage import NO_LINEAGE, LineageGap
 
 ORIGINAL = ScannedTopic("t", b"a" * 16, 3, NO_LINEAGE)
 PLAIN = dict.fromkeys(range(3), CommitPoint(7, 4))
@@ -52,3 +55,49 @@ def test_offsets_outlast_restores_with_fewer_records_and_partitions():
         offsets = older.saved(older.resolved(offsets), offsets)
     assert right.resolved(offsets) == dict.fromkeys(range(3), CommitPoint(7))
     assert right.resolved({0: offsets[0]._replace(offset=1)}) == {0: CommitPoint(1)}
+
+
+def lacking(number, end, *gaps):
+    copy = restored(number, [end])
+    return replace(copy, lineage=copy.lineage.lacking({0: gaps}))
+
+
+def read(*steps):
+    """Return the offsets after reading each topic up to an offset."""
+    offsets = {}
+    for topic, end in steps:
+        topic.check_nothing_skipped(offsets, [0])
+        offsets = topic.saved({0: CommitPoint(end)}, offsets)
+    return offsets
+
+
+OPEN, DAMAGED = lacking(1, 15, LineageGap(5, 15)), lacking(2, 15, LineageGap(5, 15, is_damage=True))
+CHILD = ScannedTopic("t", b"c" * 16, 1, OPEN.lineage.continued(OPEN.topic_id, [30]))
+
+
+@pytest.mark.parametrize(
+    ("steps", "topic", "unread"),
+    [
+        ([(OPEN, 5)], ORIGINAL, None),
+        ([(OPEN, 6)], ORIGINAL, 5),
+        ([(OPEN, 20)], restored(3, [30]), 5),
+        ([(OPEN, 20)], restored(3, [5]), None),
+        ([(OPEN, 20)], lacking(3, 15, LineageGap(5, 15)), None),
+        ([(OPEN, 20)], lacking(3, 9, LineageGap(5, 9)), None),
+        ([(OPEN, 20)], lacking(3, 20, LineageGap(5, 20)), 5),
+        ([(OPEN, 20)], CHILD, None),
+        ([(CHILD, 30)], OPEN, None),
+        ([(CHILD, 30)], ORIGINAL, 5),
+        ([(OPEN, 15), (restored(3, [2]), 2)], ORIGINAL, 5),
+        ([(ORIGINAL, 15), (OPEN, 20)], ORIGINAL, None),
+        ([(ORIGINAL, 9), (OPEN, 12), (OPEN, 20)], ORIGINAL, 9),
+        ([(DAMAGED, 15)], OPEN, 5),
+        ([(OPEN, 15)], DAMAGED, 5),
+        ([(DAMAGED, 15), (lacking(2, 15), 15)], ORIGINAL, None),  # the restore has ended, and has found no damage
+    ],
+)
+def test_offsets_do_not_pass_records_that_the_copy_lacked(steps, topic, unread):
+    offsets = read(*steps)
+    topic.check_nothing_skipped(offsets, [1])
+    with nullcontext() if unread is None else pytest.raises(OffsetOutOfRangeError, match=f"from offset {unread} on"):
+        topic.check_nothing_skipped(offsets, [0])

@@ -11,7 +11,7 @@ from penstock.client import Deduplicator, OffsetOutOfRangeError, TopicPartition,
 from penstock.client.backup import restore_point
 from penstock.client.backup.cluster import BackupAdmin
 from penstock.client.backup.leaders import BackupLeaders
-from penstock.client.blocking import Admin, Consumer
+from penstock.client.blocking import Admin, Consumer, Producer
 from penstock.client.cli import run
 from penstock.client.mirror.failover import ForcedPromotionJob
 from penstock.client.mirror.penstock_source import PenstockSource
@@ -24,7 +24,7 @@ from penstock.v1.producer_service_pb2_grpc import ProducerServiceStub
 from tests.client.tables.samples import send
 from tests.client.tables.test_lake import catch_up, stored, write_without_ranges
 from tests.cluster.conftest import CALM
-from tests.waiting import poll_until
+from tests.waiting import poll_until, wait_until
 
 pytestmark = pytest.mark.long
 
@@ -182,6 +182,74 @@ def test_trimmed_records_are_backfilled_from_restores(first, tmp_path):
     for lake in (tmp_path / "lake", tmp_path / "former"):
         assert [catch_up(one.at, one.name, lake) for one in (*copies, first, *copies)] == [2, 2, 1, 0, 0]
         assert stored(lake) == list(range(7))
+
+
+def save_with_open_transaction(topic, folder):
+    """The backup has 0, 1 and 3. The transaction with 2 and 4 commits afterwards."""
+    with Producer(topic.at, transactional_id=topic.name) as producer, producer.transaction() as transaction:
+        transaction.send(topic.name, b'{"n": 2}', partition=0).result()
+        topic.write(3)
+        transaction.send(topic.name, b'{"n": 4}', partition=0).result()
+        topic.save(folder)
+    topic.write(5)
+    wait_until(lambda: len(read_table(topic.at, topic.name)) == 6)
+
+
+def test_a_transaction_that_a_copy_lacks_is_not_skipped_elsewhere(first, tmp_path):
+    save_with_open_transaction(first, tmp_path / "open")
+    first.save(tmp_path / "later")
+    copy, twin = (first.restored(tmp_path / "open", first.at, suffix) for suffix in ("-copy", "-twin"))
+    later = first.restored(tmp_path / "later", first.at, "-later")
+    (piece,) = read_pieces(copy.at, copy.name)
+    offsets = json.loads(json.dumps(piece.offsets))
+    assert len(read_table(twin.at, twin.name, since=offsets)) == 0
+    for topic in (first, later):
+        lake = tmp_path / topic.name
+        assert [catch_up(one.at, one.name, lake) for one in (copy, twin, topic, first, later)] == [3, 0, 3, 0, 0]
+        assert stored(lake) == list(range(6))
+        with pytest.raises(OffsetOutOfRangeError, match=r"since=offsets \| \{0: 2\}"):
+            read_table(topic.at, topic.name, since=offsets)
+        assert read_table(topic.at, topic.name, since=offsets | {0: 2})["n"].to_pylist() == [2, 3, 4, 5]
+        assert len(read_table(topic.at, topic.name, until=offsets)) == 5
+    (whole,) = read_pieces(first.at, first.name, until=5)
+    (passed,) = read_pieces(copy.at, copy.name, since=whole.offsets)
+    assert len(passed.table) == 0
+    assert read_table(later.at, later.name, since=passed.offsets)["n"].to_pylist() == [5]
+
+
+def test_records_that_a_damaged_backup_has_lost_are_not_skipped_elsewhere(first, tmp_path):
+    first.write(2)
+    first.save(tmp_path / "backups")
+    (segment,) = (tmp_path / "backups" / "segments").iterdir()
+    segment.write_bytes(segment.read_bytes()[:-1] + b"?")
+    copy = Topic(first.at, "damaged")
+    options = f"--rename={first.name}={copy.name}", "--skip-damaged", "--bootstrap-server", copy.at
+    run(["backup", "restore", str(tmp_path / "backups"), *options])
+    (piece,) = read_pieces(copy.at, copy.name)
+    assert (len(piece.table) < 3, piece.offsets[0].offset) == (True, 3)
+    with pytest.raises(OffsetOutOfRangeError, match="damaged"):
+        read_table(first.at, first.name, since=piece.offsets)
+    assert sum(catch_up(one.at, one.name, tmp_path / "lake") for one in (copy, first)) == 3
+    assert stored(tmp_path / "lake") == [0, 1, 2]
+
+
+@pytest.mark.parametrize("position", [0, 1])
+def test_a_copy_that_starts_above_a_reader_stops_it(sites, tmp_path, position):
+    topic = Topic(sites[0], f"trimmed-{position}")
+    topic.cli("topic", "create", topic.name, "--partitions", 2)
+    send(topic.at, topic.name, [9], partition=1)
+    topic.write(*range(position))
+    catch_up(topic.at, topic.name, tmp_path / "lake")
+    (piece,) = read_pieces(topic.at, topic.name)
+    topic.write(1, 2, 3)
+    with Admin(topic.at) as admin:
+        admin.trim_topic(topic.name, {0: 2})
+    topic.save(tmp_path / "backups")
+    copy = topic.restored(tmp_path / "backups", topic.at, "-copy")
+    with pytest.raises(OffsetOutOfRangeError):
+        read_table(copy.at, copy.name, since=piece.offsets)
+    with pytest.raises(OffsetOutOfRangeError):
+        catch_up(copy.at, copy.name, tmp_path / "lake")
 
 
 def test_a_backup_of_a_mirror_that_is_promoted_meanwhile(sites, first, tmp_path, monkeypatch):

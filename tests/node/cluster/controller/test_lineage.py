@@ -3,7 +3,7 @@
 import pytest
 
 from penstock.node.cluster.controller.topics import plan_create
-from penstock.protocol.lineage import MAX_ANCESTORS, NO_LINEAGE, TopicLineage
+from penstock.protocol.lineage import MAX_ANCESTORS, NO_LINEAGE, LineageGap, TopicLineage
 from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
 from penstock.raft.metadata.command import LINEAGE_LEVEL, RESTORE_LEVEL, level_of
 from penstock.raft.metadata.topic_config import InvalidConfigError, altered, initial
@@ -18,6 +18,13 @@ FILLED = {"restoring": "backup", "mirror": str(MirrorSetting(MirrorOrigin("east"
 def test_a_copy_shares_no_more_with_an_ancestor_than_it_has_taken_over():
     assert str(TopicLineage.parse(OF_A).continued(B, [7, 3, 4])) == f"{A.hex()}:5,3,0 {B.hex()}:7,3,4"
     assert NO_LINEAGE.continued(b"", [1]) == NO_LINEAGE
+
+
+def test_gaps_are_inherited_below_the_ends_and_damage_is_joined():
+    copy = TopicLineage.parse(f"{A.hex()}:9/d1+1,9/t6+3").continued(B, [12, 6])
+    copy = copy.lacking({0: [LineageGap(10, 12), LineageGap(4, 5, is_damage=True)]})
+    assert str(copy) == f"{A.hex()}:9/d1+4,6 {B.hex()}:12/d4+1/t10+2,6"
+    assert TopicLineage.parse(str(copy)) == copy
 
 
 @pytest.mark.parametrize(("ends", "kept"), [([1], MAX_ANCESTORS), ([10**17] * 10_000, 1)])
