@@ -12,7 +12,7 @@ that may write there. The "former" backup is the latest readable one in the repo
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence, Set
 from contextlib import aclosing, suppress
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
@@ -138,8 +138,7 @@ class BackupJob:
         self._leaders: BackupLeaders
         self._logs: LogSaver
         self._attempt = _Attempt(is_last=False)
-        self._overtaken: set[bytes] = set()
-        """The topics in which an attempt has met deleted records."""
+        self._lost_attempts: list[_Attempt] = []
         self._unsaved: dict[LogId, int] = {}
         """The first offset of each log that the first attempt had to read."""
 
@@ -190,6 +189,7 @@ class BackupJob:
             self._attempt = _Attempt(is_last=False)
             with suppress(NoRestorePointError):
                 return await self._save_all(cluster_id, patterns)
+            self._lost_attempts.append(self._attempt)
         self._attempt = _Attempt(is_last=True)
         return await self._save_all(cluster_id, patterns)
 
@@ -402,7 +402,9 @@ class BackupJob:
         self.progress.total_records = self.progress.read_records + unread
         deleted = set[bytes]()
         self._leaders.session.metadata.want(topic.name for topic in found.topics)
-        extents.sort(key=self._urgency, reverse=True)
+        overtaken = self._passed(found, lambda attempt: attempt.needed)
+        moved = self._passed(found, lambda attempt: {log: at.log_start for log, at in attempt.found.ends.items()})
+        extents.sort(key=lambda one: self._urgency(one, overtaken, moved), reverse=True)
         await for_each(extents, lambda one: self._save_unless_deleted(one, deleted), PARTITIONS_AT_ONCE)
         await self._save_newly_compacted([one for one in extents if not is_compacted(one.topic)], deleted)
         for one in extents:
@@ -412,11 +414,26 @@ class BackupJob:
             await self._leaders.refresh_to_latest()  # a mirror may have been promoted before its last end was read
         return tuple(self._topic_backup(topic) for topic in found.topics if topic.topic_id not in deleted)
 
-    def _urgency(self, extent: PartitionRange) -> tuple[bool, bool, bool]:
-        """Rank a log. Records that may be deleted once they are processed come first, as no lease protects them."""
+    def _passed(self, found: BackupEnds, offsets_of: Callable[[_Attempt], Mapping[LogId, int]]) -> set[bytes]:
+        """Return the topics in which a log now starts above an offset of a lost attempt, read by that or not."""
+        offsets = (one for attempt in self._lost_attempts for one in offsets_of(attempt).items())
+        return {log.topic_id for log, offset in offsets if log in found.ends and found.ends[log].log_start > offset}
+
+    def _urgency(self, extent: PartitionRange, overtaken: Set[bytes], moved: Set[bytes]) -> tuple[bool, ...]:
+        """Rank a log. A lease holds compaction back, but not deletion, so needed records that may go come first.
+
+        Since a lost attempt, deletion has taken needed records of the `overtaken` topics, and any of the `moved` ones.
+        """
+        config, topic_id = extent.topic.config, extent.topic.topic_id
         is_needed, is_leased = extent.log in self._attempt.needed, is_compacted(extent.topic)
-        goes_soon = extent.topic.config.finished_retention_ms is not None or extent.topic.topic_id in self._overtaken
-        return goes_soon, is_needed and not is_leased, is_leased
+        return (
+            config.finished_retention_ms is not None or topic_id in overtaken,
+            is_needed and topic_id in moved,
+            is_needed and not is_leased,  # a compacted log is read from its start, which takes longer
+            is_needed and "delete" in config.cleanup_policy,
+            topic_id in moved,
+            is_leased,
+        )
 
     async def _save_newly_compacted(self, extents: Sequence[PartitionRange], deleted: set[bytes]) -> None:
         """Save those logs again whose topics have become compacted since their ends were read, if only for a while."""
@@ -467,8 +484,6 @@ class BackupJob:
             self.progress.is_overtaken = True
             self._note(f"topic {extent.topic.name} was deleted while the backup ran: its former records are left out")
             return
-        if saved.log_start > extent.at.log_start:
-            self._overtaken.add(extent.topic.topic_id)
         if saved.log_start > self._attempt.needed.get(extent.log, saved.log_start):
             self._attempt.lose(extent, _UNPROCESSED)
 

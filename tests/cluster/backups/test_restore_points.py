@@ -1,11 +1,12 @@
 """Backups of a real node whose programs act at the worst moments, and what a restore brings back."""
 
 from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import count
 
 import pytest
 
 from penstock.client import Consumer, Producer, TopicPartition
-from penstock.client.backup import restore_point
+from penstock.client.backup import backup_job, restore_point
 from penstock.client.backup.backup_job import RESTORE_POINTS, BackupJob
 from penstock.client.backup.cluster import BackupAdmin
 from penstock.client.backup.leaders import BackupLeaders
@@ -263,3 +264,36 @@ async def test_logs_that_no_lease_protects_are_read_first(site, monkeypatch):
     monkeypatch.setattr(LogSaver, "save", lambda logs, one, lose: order.append(one.topic.name) or save(logs, one, lose))
     await site.back_up()
     assert order == ["out", "compacted", "in"]
+
+
+async def test_needed_logs_that_can_be_deleted_are_read_before_other_compacted_ones(site, monkeypatch):
+    for topic, policy in (("a-table", "compact"), ("window", "compact,delete"), ("z-table", "compact")):
+        await site.admin.create_topic(topic, 1, 1, {"cleanup_policy": policy})
+        await site.send(topic, "unread")
+        await site.admin.alter_offsets("plain", {TopicPartition(topic, 0): 0})
+    order, save = [], LogSaver.save
+    monkeypatch.setattr(LogSaver, "save", lambda logs, one, lose: order.append(one.topic.name) or save(logs, one, lose))
+    await site.back_up()
+    assert order[0] == "window"
+
+
+async def test_one_lost_attempt_shows_all_logs_that_deletion_overtakes(site, monkeypatch):
+    fast, save = [TopicPartition(f"window-{number}", 0) for number in range(RESTORE_POINTS)], LogSaver.save
+    for topic, _ in fast:
+        await site.admin.create_topic(topic, 1, 1, {"cleanup_policy": "compact,delete"})
+    for topic, _ in (INPUT, *fast):
+        await site.send(topic, *"abcd")
+    await site.admin.alter_offsets("plain", dict.fromkeys((INPUT, *fast), 0))
+    positions = count(1)
+
+    async def slowly(logs, extent, lose):
+        if extent.named == INPUT:
+            position = next(positions)
+            await site.admin.alter_offsets("plain", dict.fromkeys(fast, position))
+            for topic, _ in fast:
+                await site.admin.trim_topic(topic, position)
+        return await save(logs, extent, lose)
+
+    monkeypatch.setattr(backup_job, "PARTITIONS_AT_ONCE", 1)
+    monkeypatch.setattr(LogSaver, "save", slowly)
+    assert ((await site.back_up()).inexact, next(positions)) == ((), 3)
