@@ -11,6 +11,7 @@ file.
 import asyncio
 import functools
 import inspect
+import logging
 import os
 import struct
 import threading
@@ -37,6 +38,12 @@ _RecordIds: TypeAlias = tuple[bytes, ...]
 MAX_ID_BYTES = 1024
 DAY_MS = 24 * 60 * 60 * 1000
 _RECORD_ID = struct.Struct(">IqqH")
+_LOG = logging.getLogger("penstock.client")
+_INHERITED = (
+    "%s is skipped, because it was handled in a topic that a restore or a promotion links to this one. So may be "
+    "further records of this topic. If the handler's effects were lost, as outputs in a lost cluster are, give the "
+    "Deduplicator a new `scope`, and set the group back to where the restore or the promotion had put it"
+)
 H = TypeVar("H", bound=Callable[[Record], object])
 
 
@@ -61,6 +68,8 @@ class Deduplicator:
     - `topic_id`: returns the id of a topic, for example `consumer.topic_id`. Without it the topic's name is used. Then
       only the timestamp distinguishes a record from one of an earlier topic with the same name. With
       `consumer.topic_id`, a record is also recognized in a restored or promoted copy of its topic, under any name.
+      The first such record of each topic logs a warning: if the handler's effects were lost with the cluster, it needs
+      a new `scope` to make them again.
     - `scope`: a name for the handler, if several handlers share the file.
     - `keep_ms`, `keep_records`: how long marks are kept, and how many. Choose them to cover all records that may be
       delivered again.
@@ -91,6 +100,8 @@ class Deduplicator:
         self._claims: dict[bytes, Future[None]] = {}
         """Ids whose handlers run in this process. The future is done when the handler has ended."""
         self._duplicates = 0
+        self._warned: set[bytes] = set()
+        """The ids of the topics in which a mark from a related topic was met."""
 
     def __enter__(self) -> Self:
         return self
@@ -109,7 +120,7 @@ class Deduplicator:
 
     def seen(self, record: Record) -> bool:
         """Return whether the record is marked as done."""
-        return self._marks.has(*self._ids(record))
+        return self._is_marked(record, self._ids(record))
 
     def done(self, record: Record) -> None:
         """Mark the record as done. Return when the mark is durable."""
@@ -142,21 +153,23 @@ class Deduplicator:
         The transaction is committed when the block ends. Do not commit in the block. It blocks the thread, and other
         threads that use this object, so do not await in the block.
         """
-        return self._transaction(self._ids(record))
+        return self._transaction(record, self._ids(record))
 
     @contextmanager
-    def _transaction(self, ids: _RecordIds) -> Iterator[Connection | None]:
+    def _transaction(self, record: Record, ids: _RecordIds) -> Iterator[Connection | None]:
         with self._marks.transaction(*ids) as connection:
             if connection is None:
                 self._count_duplicate()
             yield connection
+        if connection is None:
+            self._warn_if_inherited(record, ids)
 
     def _run(self, handler: Callable[[Record], object], record: Record) -> object:
         ids = self._ids(record)
         while (running_claim := self._claim(ids)) is not None:
             wait([running_claim])
         try:
-            if self._is_duplicate(ids):
+            if self._is_duplicate(record, ids):
                 return None
             result = handler(record)
             if inspect.isawaitable(result):
@@ -171,7 +184,7 @@ class Deduplicator:
         while (running_claim := self._claim(ids)) is not None:
             await asyncio.shield(asyncio.wrap_future(running_claim))
         try:
-            if await asyncio.to_thread(self._is_duplicate, ids):
+            if await asyncio.to_thread(self._is_duplicate, record, ids):
                 return None
             result = await handler(record)
             await _to_the_end(asyncio.create_task(asyncio.to_thread(self._marks.put, *ids)))
@@ -194,11 +207,26 @@ class Deduplicator:
                 del self._claims[one]
         claim.set_result(None)
 
-    def _is_duplicate(self, ids: _RecordIds) -> bool:
-        if self._marks.has(*ids):
+    def _is_duplicate(self, record: Record, ids: _RecordIds) -> bool:
+        if is_marked := self._is_marked(record, ids):
             self._count_duplicate()
-            return True
-        return False
+        return is_marked
+
+    def _is_marked(self, record: Record, ids: _RecordIds) -> bool:
+        if is_marked := self._marks.has(*ids):
+            self._warn_if_inherited(record, ids)
+        return is_marked
+
+    def _warn_if_inherited(self, record: Record, ids: _RecordIds) -> None:
+        """Warn once for each topic if a marked record has its mark from another topic."""
+        topic = ids[0][1 + _RECORD_ID.size :]  # its id, and the scope
+        if self._topic_id is None or topic in self._warned or self._marks.has_own(ids[0]):
+            return
+        with self._lock:
+            is_first = topic not in self._warned
+            self._warned.add(topic)
+        if is_first:
+            _LOG.warning(_INHERITED, _where(record))
 
     def _count_duplicate(self) -> None:
         with self._lock:

@@ -37,6 +37,7 @@ _ADD_FIRST_ID = (
     "CREATE INDEX penstock_done_by_first_id ON penstock_done (first_id) WHERE first_id IS NOT NULL",
 )
 _MARKED = "SELECT 1 FROM penstock_done WHERE id = :id OR first_id = :id"
+_MARKED_ITSELF = "SELECT 1 FROM penstock_done WHERE id = :id"
 _TOO_OLD = "SELECT number FROM penstock_done WHERE done_ms < ? ORDER BY done_ms LIMIT ?"
 _TOO_MANY = "SELECT number FROM penstock_done WHERE number <= (SELECT max(number) FROM penstock_done) - ? LIMIT ?"
 
@@ -102,6 +103,11 @@ class DeduplicationStore:
         """Return whether this id is marked."""
         with self._held(), self._wrapping_errors():
             return self._has(identity, *former)
+
+    def has_own(self, identity: bytes) -> bool:
+        """Return whether a mark was made under this very id, and not in another copy of the record."""
+        with self._held(), self._wrapping_errors():
+            return bool(self._connection.execute(_MARKED_ITSELF, {"id": identity}).fetchall())
 
     def put(self, identity: bytes, *former: bytes) -> None:
         """Mark this id. Return when the mark is durable."""

@@ -9,6 +9,7 @@ import threading
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -82,6 +83,33 @@ def test_a_record_is_new_while_its_consumer_does_not_know_of_the_promotion(path:
         assert not made.seen(record(2))
         ids["copy"] = id_with_lineage(copy, NO_LINEAGE.continued(original, [1]))
         assert [made.seen(record(offset, topic="copy")) for offset in range(3)] == [True, False, True]
+
+
+@pytest.mark.parametrize("way", ["seen", "wrap", "wrap async", "transaction"])
+def test_a_mark_from_a_related_topic_is_reported_once_for_each_topic(
+    path: Path, caplog: pytest.LogCaptureFixture, way: str
+) -> None:
+    lineage = NO_LINEAGE.continued(b"a" * 16, [3])
+    ids = {"orders": b"a" * 16} | {name: id_with_lineage(name.encode() * 4, lineage) for name in ("copy", "twin")}
+
+    def meet(one: Record) -> None:
+        if way == "transaction":
+            with made.transaction(one):
+                return
+        if way == "wrap async":
+            asyncio.run(made.wrap(AsyncMock())(one))
+        else:
+            (made.seen if way == "seen" else made.wrap(repr))(one)
+
+    with Deduplicator(path, topic_id=ids.__getitem__) as made:
+        for one in (record(0), record(1), record(2, topic="copy")):
+            made.done(one)
+            meet(one)
+        assert not caplog.messages
+        for one in (record(0, topic="copy"), record(1, topic="copy"), record(2, topic="twin")):
+            meet(one)
+    assert [text.partition(" is ")[0] for text in caplog.messages] == ["copy-0 offset 0", "twin-0 offset 2"]
+    assert "new `scope`" in caplog.text
 
 
 def test_a_mark_survives_a_crash(path: Path) -> None:
