@@ -16,16 +16,20 @@ from typing import Any, NamedTuple
 
 from penstock.client.admin.descriptions import TopicDescription
 from penstock.client.admin.queues import QueueSummary
+from penstock.client.admin.topic_config import config_message, config_of, reset_names
 from penstock.client.backup.backup_format import BackupManifest, QueueBackup
 from penstock.client.backup.cluster import BackupAdmin
 from penstock.client.backup.errors import BackupError
 from penstock.client.backup.queue_plan import pages_of, restored_partitions, restored_retries
+from penstock.client.backup.restore_options import RestoreOptions
 from penstock.client.backup.restore_plan import TopicToRestore
 from penstock.client.errors import QueueExistsError, TopicExistsError
+from penstock.protocol.dead_letter_rules import dead_letter_obstacles
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_QUEUES
 from penstock.protocol.printable import command_line, shell_word
 from penstock.protocol.reasons import Reason
-from penstock.v1.queue_service_pb2 import QueueStatePage
+from penstock.v1.queue_service_pb2 import QueueOffset, QueueStatePage
 
 
 class _QueueToRestore(NamedTuple):
@@ -52,6 +56,18 @@ def _refusal(queue: str, why: str) -> BackupError:
     return BackupError(f"queue {queue!r} cannot be restored: {why}. Run this again afterwards, or use --no-queues")
 
 
+def _check_count(added: Sequence[str], existing: int) -> None:
+    if (count := existing + len(added)) > MAX_QUEUES:
+        raise _refusal(added[-1], f"the cluster would have {count} queues, the limit is {MAX_QUEUES}: delete some")
+
+
+def _permitting(setting: str, cleanup_policy: str) -> str:
+    """Return the value with which a setting lets a topic take dead letters, and delete no more than before."""
+    if setting != "cleanup_policy":
+        return "false"
+    return "delete" if "delete" in cleanup_policy else "none"
+
+
 async def queue_names(cluster: BackupAdmin) -> set[str] | None:
     """Return the names of a cluster's queues, or None if its version has no queues."""
     try:
@@ -66,9 +82,17 @@ class QueueRestore:
     """The part of a restore that is about queues. Its methods raise BackupError and PenstockError."""
 
     def __init__(
-        self, cluster: BackupAdmin, read: Callable[[QueueBackup], Awaitable[QueueStatePage]], notes: list[str]
+        self,
+        cluster: BackupAdmin,
+        read: Callable[[QueueBackup], Awaitable[QueueStatePage]],
+        notes: list[str],
+        options: RestoreOptions | None = None,
+        location: str = "",
     ) -> None:
-        """`read` loads a queue's saved state. Messages for the operator are appended to `notes`."""
+        """`read` loads a queue's saved state from `location`. Messages for the operator are appended to `notes`."""
+        self._options = options or RestoreOptions()
+        self._changes = config_message(self._options.config)  # an invalid one is not the fault of any queue
+        self._location = location
         self._cluster = cluster
         self._read = read
         self._notes = notes
@@ -100,6 +124,8 @@ class QueueRestore:
                     self._plan_existing(saved, (await self._cluster.describe_queue(saved.name)).summary)
                 else:
                     await self._plan_new(saved, manifest)
+        if added := [one.saved.name for one in self._planned if one.settings is not None]:
+            _check_count(added, len(existing))
         for planned in self._planned:
             await self._read(planned.saved)  # this finds damage before any change
         return [planned.saved.name for planned in self._planned]
@@ -115,10 +141,10 @@ class QueueRestore:
 
     def _settings_of(self, saved: QueueBackup) -> dict[str, Any]:
         """Return the settings, with the new name of the dead-letter topic (`dlq`)."""
-        new_names, dlq = (
-            {target.topic.name: target.name for target in self._found},
-            saved.settings["dead_letter_topic"],
-        )
+        dlq, renames = saved.settings["dead_letter_topic"], self._options.renames
+        # An earlier run may have restored it under its new name, and this one skips it.
+        new_names = {old: new for old, new in renames.items() if new in self._present and old not in self._present}
+        new_names |= {target.topic.name: target.name for target in self._found}
         return {**saved.settings, "dead_letter_topic": new_names.get(dlq, dlq)}
 
     def _plan_existing(self, saved: QueueBackup, queue: QueueSummary) -> None:
@@ -147,20 +173,54 @@ class QueueRestore:
     async def _plan_new(self, saved: QueueBackup, manifest: BackupManifest) -> None:
         settings, topics = self._settings_of(saved), self._topics_of(saved)
         dlq = settings["dead_letter_topic"]
-        is_restored = any(target.name == dlq for target in self._found)
-        # Validation would refuse a dead-letter topic that does not exist yet.
-        settings_to_check = settings if dlq in self._present else settings | {"dead_letter_topic": None}
+        restored = next((target for target in self._found if target.name == dlq), None)
+        # A node can validate only a dead-letter topic that exists, and has its final settings.
+        is_final = dlq in self._present and restored is None
+        settings_to_check = settings if is_final else settings | {"dead_letter_topic": None}
         await self._cluster.create_queue(saved.name, validate_only=True, **settings_to_check)
-        if dlq is not None and not is_restored and dlq not in self._present:
+        if restored is not None:
+            self._check_dead_letter_topic(saved.name, restored, manifest.name)
+        elif dlq is not None and not is_final:
             if any(topic.name == dlq for topic in manifest.topics):
                 advice = f"add `--topics {shell_word(dlq)}`, or run `{command_line('penstock topic create', dlq)}`"
                 raise _refusal(saved.name, f"its dead-letter topic is not among the restored ones: {advice}")
+            await self._cluster.create_topic(dlq, 1, validate_only=True)
             self.missing_topics[dlq] = None
             self._notes.append(f"the backup lacks {dlq}, the dead-letter topic of {saved.name!r}: it begins empty")
         if omitted_topics := sorted({*saved.topics, *saved.other_topics} - {target.topic.name for target in topics}):
             text = f"queue {saved.name!r} comes back without {', '.join(omitted_topics)}"
             self._notes.append(f"{text}: if a worker names such a topic, it begins there as its setting `start` says")
         self._planned.append(_QueueToRestore(saved, topics, settings, has_other_topics=False))
+
+    def _check_dead_letter_topic(self, queue: str, target: TopicToRestore, backup: str) -> None:
+        """Raise BackupError if the settings that a restored topic will have do not let it take dead letters."""
+        begun, changes = self._present.get(target.name), self._options.config
+        stored = target.topic.config if begun is None else asdict(begun.config)
+        message = config_message({name: value for name, value in stored.items() if value is not None})
+        message.MergeFrom(self._changes)
+        config = config_of(message)
+        obstacles = dead_letter_obstacles(config, compacts="compact" in config.cleanup_policy)
+        if not obstacles:
+            return
+        kept = {name: value for name, value in changes.items() if reset_names(name)[0] not in reset_names(obstacles)}
+        mended = kept | {name: _permitting(name, config.cleanup_policy) for name in obstacles}
+        words = f"--backup {shell_word(backup)} {self._options.words_for(target.topic.name, mended)}"
+        raise BackupError(
+            f"queue {queue!r} cannot be restored: topic {target.name!r} {next(iter(obstacles.values()))}, so it cannot "
+            "take dead letters. Nothing was changed. First restore that topic alone: "
+            f"`{command_line('penstock backup restore', self._location, options=words)}`. "
+            "Then run this again with `--skip-existing`"
+        )
+
+    def _retried_before(self, state: QueueStatePage, settings: Mapping[str, Any] | None) -> Iterator[QueueOffset]:
+        """Yield how far a new queue has retried the letters of a dead-letter topic that an earlier run has restored."""
+        topic = None if settings is None else self._present.get(settings["dead_letter_topic"])
+        if topic is None or any(target.name == topic.name for target in self._found):
+            return
+        ancestors = {one.topic_id: one for one in topic.lineage.ancestors if one.ends is not None}
+        for one in state.retried:
+            if one.topic_id in ancestors and (offset := ancestors[one.topic_id].shared(one.partition, one.offset)):
+                yield QueueOffset(topic=topic.name, partition=one.partition, offset=offset)
 
     async def run(self) -> None:
         """Create the planned queues, and restore their states. Their topics must be complete, and still `restoring`."""
@@ -170,7 +230,8 @@ class QueueRestore:
         surviving = {topic.topic_id: name for name, topic in self._present.items()}
         for saved, topics, settings, has_other_topics in self._planned:
             state = await self._read(saved)
-            retried = restored_retries(state, self._found, {} if has_other_topics else surviving)
+            retried = [*restored_retries(state, self._found, {} if has_other_topics else surviving)]
+            retried += self._retried_before(state, settings)
             with _restoring(saved.name):
                 if settings is not None:
                     await self._create(saved.name, settings)

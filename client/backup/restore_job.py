@@ -264,7 +264,7 @@ class RestoreJob:
         present = {topic.name: topic for topic in await self._cluster.list_topics()}
         to_restore = _targets(manifest, wishes, present)
         reader = BackupReader(self._repository, manifest, skips_damaged=wishes.skips_damaged)
-        queues = QueueRestore(self._cluster, reader.queue_state, self.result.notes)
+        queues = QueueRestore(self._cluster, reader.queue_state, self.result.notes, wishes, self._repository.address)
         restore = _Restore(manifest, wishes, present, to_restore, reader, queues)
         steps = kinds.walk(kinds.CopyTool.BACKUP, await self._steps(restore))
         for kind, step in reversed(steps):  # what a kind needs is known before the kinds that it refers to are planned
@@ -313,19 +313,25 @@ class RestoreJob:
 
         async def plan() -> list[str]:
             await self._create(new, mark, options, validate_only=True)
+            await self._alter_begun(restore, validate_only=True)
             self.result.topics = [target.name for target in restore.topics]
             return [*self.result.topics, *restore.queues.missing_topics]
 
         async def write() -> None:
             await self._create(new, mark, options, validate_only=False)
             restore.holder = await self._hold(restore.manifest.name)
-            for target in restore.topics:
-                if target.name in present and (options.config or present[target.name].config.restoring != mark):
-                    risk = at_risk(target, skips_damaged=options.skips_damaged)
-                    config = with_damage(lineage_config(target.topic), risk) | {**options.config, "restoring": mark}
-                    await self._cluster.alter_topic(target.name, config)
+            await self._alter_begun(restore, validate_only=False)
 
         return _Step(plan, write)
+
+    async def _alter_begun(self, restore: _Restore, *, validate_only: bool) -> None:
+        """Give the topics of an interrupted restore the options of this run."""
+        options, present, mark = restore.options, restore.present, restore.mark
+        for target in restore.topics:
+            if target.name in present and (options.config or present[target.name].config.restoring != mark):
+                risk = at_risk(target, skips_damaged=options.skips_damaged)
+                config = with_damage(lineage_config(target.topic), risk) | {**options.config, "restoring": mark}
+                await self._cluster.alter_topic(target.name, config, validate_only=validate_only)
 
     def _record_step(self, restore: _Restore) -> _Step:
         options, cluster_uuid = restore.options, ""

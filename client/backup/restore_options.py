@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from penstock.client.backup.backup_format import LostOffsets
+from penstock.protocol.printable import shell_word
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +36,24 @@ class RestoreOptions:
     """Without `with_metadata`, restore the subjects of the schemas that the records name."""
     ignores_schema_ids: bool = False
     """Restore records whatever their schema ids mean in the cluster."""
+
+    def words_for(self, topic: str, config: Mapping[str, str]) -> str:
+        """Return the command line's options that restore only this topic of the backup, with this `config`."""
+        values = [
+            ("rename", f"{topic}={self.renames[topic]}") if topic in self.renames else ("topics", topic),
+            *(("config", f"{name}={value}") for name, value in config.items()),
+            *(("skip-groups", pattern) for pattern in self.skipped_groups),
+            *([("replication-factor", str(self.replication_factor))] if self.replication_factor else ()),
+        ]
+        flags = {
+            "--no-queues": True,
+            "--no-metadata": not (self.with_metadata or self.with_needed_schemas),
+            "--skip-damaged": self.skips_damaged,
+            "--ignore-schema-ids": self.ignores_schema_ids,
+            "--attach": self.attaches,
+            "--take-over": self.takes_over,
+        }
+        return " ".join([*(f"--{name} {shell_word(value)}" for name, value in values), *filter(flags.get, flags)])
 
 
 @dataclass(slots=True)

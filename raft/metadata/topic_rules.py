@@ -7,6 +7,7 @@ checks the commands too, so that two changes at the same moment cannot break a r
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
+from penstock.protocol.dead_letter_rules import dead_letter_obstacles
 from penstock.raft.metadata.image import PartitionInfo, TopicInfo
 from penstock.raft.metadata.queues import QueueInfo
 from penstock.raft.metadata.topic_config import TopicConfig, defaults
@@ -19,7 +20,7 @@ RULES_LEVEL = 19
 
 def against_dead_letters(config: TopicConfig) -> str:
     """Say what a topic with these settings does that would lose or refuse dead letters. Return "" if nothing."""
-    return "is compacted" if config.compacts else "checks schemas" if config.reads_records else ""
+    return next(iter(dead_letter_obstacles(config, compacts=config.compacts).values()), "")
 
 
 def dead_letter_topic_problem(topic: TopicInfo) -> str | None:

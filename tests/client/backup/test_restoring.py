@@ -58,8 +58,15 @@ class MemoryCluster:
             self.stated[name] = config.get("lineage")
 
     async def alter_topic(
-        self, name: str, config: Mapping[str, str] | None = None, *, reset: Iterable[str] = ()
+        self,
+        name: str,
+        config: Mapping[str, str] | None = None,
+        *,
+        reset: Iterable[str] = (),
+        validate_only: bool = False,
     ) -> None:
+        if validate_only:
+            return
         self.restoring[name] = "" if [*reset] else dict(config or {})["restoring"]
         self.stated[name] = dict(config or {}).get("lineage")
 

@@ -2,12 +2,17 @@
 
 import asyncio
 import json
+import re
+import shlex
 from contextlib import contextmanager
+from dataclasses import replace
 
 import grpc
 import pytest
 
 from penstock.client import TopicPartition, blocking
+from penstock.client.backup import queue_restore
+from penstock.client.backup.backup_format import encode_manifest, path_of
 from penstock.client.backup.backup_job import BackupJob
 from penstock.client.backup.cluster import BackupAdmin
 from penstock.client.backup.errors import BackupError
@@ -233,6 +238,84 @@ def test_a_dead_letter_topic_alone_comes_back_with_what_was_retried(shell, admin
     assert shell(*restore)["queues"] == [jobs.queue]
     assert admin.retry_jobs(jobs.queue).retried == 1
     assert jobs.take_all(1) == [(1, 1)]
+
+
+def rewrite(place, change):
+    """Change the latest backup into one that today's nodes would not give."""
+    manifest = change(asyncio.run(BackupRepository(str(place)).find(None)))
+    (place / path_of(manifest.name)).write_bytes(encode_manifest(manifest))
+
+
+def check_refused(shell, admin, *words):
+    """Return why a restore and its dry run are refused. Neither may change anything."""
+    before = admin.list_topics(), admin.list_queues()
+    refusal = shell.refusal(*words, "--dry-run")
+    assert shell.refusal(*words) == refusal
+    assert (admin.list_topics(), admin.list_queues()) == before
+    return refusal
+
+
+@pytest.mark.parametrize(
+    "case",
+    [
+        ({"cleanup_policy": "compact"}, "", ["delete", "none"]),
+        ({"cleanup_policy": "compact,delete", "key_schema_validation": True}, "--rename {}=letters", ["delete"] * 2),
+        ({}, "--config cleanup.policy=compact --config max_batch_bytes=99999", ["compact", "none"]),
+    ],
+    ids=["compacted", "renamed", "changed"],
+)
+def test_a_topic_that_could_take_no_dead_letters_is_refused_first(shell, admin, jobs, tmp_path, case):
+    stored, options, policies = case
+    jobs.settle(jobs.create(admin, 1).take(1), GIVE_UP)
+    jobs.until(given_up=1, dying=0)
+    assert admin.retry_jobs(jobs.queue).retried == 1
+    jobs.settle(jobs.take(1))
+    shell("backup", "create", tmp_path)
+    wipe(admin)
+
+    def as_in_version_0_18(manifest):
+        dead, topic = manifest.topics
+        return replace(manifest, topics=(replace(dead, config=dead.config | stored), topic))
+
+    rewrite(tmp_path, as_in_version_0_18)
+    restore = "backup", "restore", tmp_path, "--topics", "*", *options.format(jobs.dead).split()
+    first, then = re.findall("`(.*?)`", check_refused(shell, admin, *restore))
+    shell(*shlex.split(first)[1:])
+    assert shell(*restore, then)["queues"] == [jobs.queue]
+    dead = admin.describe_queue(jobs.queue).summary.settings.dead_letter_topic
+    assert [admin.describe_topic(name).config.cleanup_policy for name in (jobs.topic, dead)] == policies
+    assert len({one.config.max_batch_bytes for one in admin.list_topics()}) == 1
+    assert admin.retry_jobs(jobs.queue).retried == 0
+
+
+def test_settings_for_an_interrupted_restore_are_checked_first(bootstrap, shell, admin, jobs, saved):
+    async def tap(method, request, call):
+        if method.endswith("CreateQueue") and not request.validate_only:
+            raise ConnectionError
+        return await call()
+
+    wipe(admin)
+    with pytest.raises(ConnectionError):
+        with_tap(bootstrap, saved, tap, restores=True)
+    restore = "backup", "restore", saved
+    assert "above the replication factor" in check_refused(shell, admin, *restore, "--config", "min_insync_replicas=2")
+    assert "is compacted" in check_refused(shell, admin, *restore, "--config", "cleanup_policy=compact")
+    admin.alter_topic(jobs.dead, {"cleanup_policy": "compact"})
+    assert "is compacted" in check_refused(shell, admin, *restore)
+    assert shell(*restore, "--config", "cleanup_policy=delete")["queues"] == [jobs.queue]
+
+
+def test_what_queues_need_beyond_their_settings_is_checked_first(shell, admin, jobs, saved, monkeypatch):
+    def with_reserved_name(manifest):
+        (queue,) = manifest.queues
+        return replace(manifest, queues=(replace(queue, settings=queue.settings | {"dead_letter_topic": "__queues"}),))
+
+    wipe(admin)
+    with monkeypatch.context() as patch:
+        patch.setattr(queue_restore, "MAX_QUEUES", 0)
+        assert "the limit is 0" in check_refused(shell, admin, "backup", "restore", saved)
+    rewrite(saved, with_reserved_name)
+    assert "reserved" in check_refused(shell, admin, "backup", "restore", saved)
 
 
 def test_an_interrupted_restore_goes_on(bootstrap, shell, admin, jobs, saved):
