@@ -12,6 +12,7 @@ from penstock.client.admin.access import acl_of
 from penstock.client.backup.acl_text import acl_text
 from penstock.client.backup.state_kinds import ACLS, PRODUCER_IDS, QUOTAS, SCHEMAS, USERS, StateKind
 from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.protocol.lineage import UNKNOWN_ORIGIN
 from penstock.v1 import access_service_pb2
 
 SubjectVersion: TypeAlias = tuple[str, int]
@@ -32,6 +33,8 @@ class MetadataEntries:
             self.commands[_KINDS.get(command.WhichOneof("kind") or "", SCHEMAS)].append(command)
         blocks = [one.allocate_producer_ids for one in self.commands[PRODUCER_IDS]]
         self.producer_ids = sum(one.at_least or one.count for one in blocks)
+        self.clusters = [uuid for one in blocks for uuid in one.origins]
+        """The UUID of the entries' cluster, and then its origins. Nodes up to version 0.18 name none."""
         registered = [one.register_schema for one in self.commands[SCHEMAS] if one.HasField("register_schema")]
         self.last_schema_id = max((one.schema_id for one in registered), default=0)
         self.schemas = {one.schema_id: one.schema for one in registered if one.subject != RESERVED}
@@ -44,12 +47,13 @@ class MetadataEntries:
 def counter_commands(saved: MetadataEntries, present: MetadataEntries, *, marks: bool) -> list[pb.MetadataCommand]:
     """Return the command that raises the cluster's count of producer ids to the backup's, if it is lower.
 
-    The command also marks the cluster as restored. With `marks`, it is returned for that alone.
+    The command also makes the backup's clusters origins of this one. With `marks`, it is returned for that alone.
     """
     count = min(saved.producer_ids - present.producer_ids, MAX_ADDED_PRODUCER_IDS)
-    if count <= 0 and not marks:
+    is_marked = set(saved.clusters or [UNKNOWN_ORIGIN]) <= set(present.clusters)
+    if count <= 0 and (is_marked or not marks):
         return []
-    block = pb.AllocateProducerIds(count=max(count, 1), at_least=max(saved.producer_ids, 1))
+    block = pb.AllocateProducerIds(count=max(count, 1), at_least=max(saved.producer_ids, 1), origins=saved.clusters)
     return [pb.MetadataCommand(allocate_producer_ids=block)]
 
 

@@ -27,7 +27,7 @@ from penstock.client.backup.metadata_plan import (
 from penstock.client.backup.restore_options import RestoreOptions, RestoreProgress
 from penstock.client.backup.restore_plan import TopicToRestore
 from penstock.client.backup.schema_plan import SchemaAdditions, SchemaPlanner, deleted_versions
-from penstock.client.backup.state_kinds import ACLS, IN_ENTRIES, PRODUCER_IDS, RECORDS, SCHEMAS, StateKind
+from penstock.client.backup.state_kinds import ACLS, PRODUCER_IDS, RECORDS, SCHEMAS, StateKind
 from penstock.client.errors import InvalidRequestError
 from penstock.client.network.failures import UnknownCallError
 from penstock.internal.v1.metadata_pb2 import AlterAcls, MetadataCommand
@@ -54,7 +54,7 @@ class MetadataRestore:
         self._history = ClusterHistory.NEW
         self._targets: Sequence[TopicToRestore] = ()
         self._other_topics: list[TopicDescription] = []
-        self._needs_mark = self._has_foreign_topics = False
+        self._gets_rights = self._has_foreign_topics = False
         self._planned: dict[StateKind, Sequence[MetadataCommand]] = {}
         self._reserves_ids = False
         self._kept: set[str] = set()
@@ -79,8 +79,7 @@ class MetadataRestore:
         self._targets, self._other_topics = targets, [topic for topic in topics if topic.name not in names]
         self._history = history_of(self._saved, saved_topics, self._present, self._other_topics, answer)
         self._has_foreign_topics = has_foreign_topics(saved_topics, self._other_topics)
-        if self._history is ClusterHistory.NEW and answer.HasField("is_restored") and not answer.is_restored:
-            self._needs_mark = any(self._saved.commands[kind] for kind in IN_ENTRIES if kind.is_access)
+        self._gets_rights = self._history is ClusterHistory.NEW or self._options.forces_access
 
     async def plan(self, kind: StateKind) -> list[str]:
         """Validate without changing anything, and return the names of what `write` will add."""
@@ -89,15 +88,12 @@ class MetadataRestore:
         elif not self._options.with_metadata:
             commands = []
         elif kind is PRODUCER_IDS:
-            commands = counter_commands(self._saved, self._present, marks=self._needs_mark)
-        elif self._history is ClusterHistory.NEW or self._options.forces_access:
+            commands = counter_commands(self._saved, self._present, marks=self._gets_rights)
+        elif self._gets_rights:
             commands = self._saved.commands[kind]
         else:
             commands = self._denials_of_targets() if kind is ACLS else []
-            if names := added_names(self._saved.commands[kind], [*self._present.commands[kind], *commands]):
-                self._result.left_out[kind.key] = names
-                text = f"these {kind.name} may have been deleted here on purpose, and are left out: {some(names)}"
-                self._result.notes.append(f"{text}. --metadata --skip-existing adds them")
+            self._leave_out(kind, kind.name, self._saved.commands[kind], commands)
         if kind is ACLS:
             self._note_lost_denials(commands)
         self._planned[kind] = commands
@@ -113,6 +109,15 @@ class MetadataRestore:
     async def _send(self, kind: StateKind, *, validate_only: bool) -> None:
         entries = [command.SerializeToString() for command in self._planned.get(kind, ())]
         self._note_kept(await self._cluster.restore_metadata(entries, validate_only=validate_only))
+
+    def _leave_out(
+        self, kind: StateKind, what: str, saved: Iterable[MetadataCommand], planned: Iterable[MetadataCommand] = ()
+    ) -> None:
+        """Name what the cluster will lack of `saved`."""
+        if names := added_names(saved, [*self._present.commands[kind], *planned]):
+            self._result.left_out[kind.key] = names
+            text = f"these {what} may have been deleted on purpose, and are left out: {some(names)}"
+            self._result.notes.append(f"{text}. --metadata --skip-existing adds them")
 
     def _note_kept(self, kept: Sequence[str]) -> None:
         self._result.notes += [f"{what}: exists, and stays as it is" for what in kept if what not in self._kept]
@@ -158,13 +163,16 @@ class MetadataRestore:
             plan = await self._plan_for_records(planner, used, absent & used.keys(), last_id)
         if options.with_metadata and (left_out := [str(one) for one in sorted(absent - plan.ids)]):
             self._result.notes.append(f"the schemas with these ids are left out: {some(left_out)}")
-        return plan.commands
+        if self._gets_rights:
+            return plan.commands
+        self._leave_out(SCHEMAS, "rules for schemas", (one for one in plan.commands if _is_rule(one)))
+        return [one for one in plan.commands if not _is_rule(one)]
 
     def _schema_planner(self) -> SchemaPlanner:
         saved, present, options = self._saved, self._present, self._options
         given_out = {one for one in saved.schemas if one <= present.last_schema_id}
         vacant = given_out - present.schemas.keys()
-        if options.forces_access or self._history is ClusterHistory.NEW:
+        if self._gets_rights:
             returning = {subject for subject, _ in saved.versions}
         else:
             names = [name for _, name in self._targets] if options.with_metadata else []
@@ -222,3 +230,7 @@ class MetadataRestore:
         if cases := [f"schema id {one} of topic {used[one]} {problem}" for one in sorted(ids & used.keys())]:
             text = f"{RECORDS.conflict}: {some(cases)}. Nothing was changed. {advice}"
             raise BackupError(f"{text}. If no reader looks these ids up in this cluster, use --ignore-schema-ids")
+
+
+def _is_rule(command: MetadataCommand) -> bool:
+    return command.HasField("configure_schemas")

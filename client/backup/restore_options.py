@@ -76,4 +76,4 @@ class RestoreProgress:
     added: dict[str, list[str]] = field(default_factory=dict)
     """The names of all that the restore adds, by the key of its kind."""
     left_out: dict[str, list[str]] = field(default_factory=dict)
-    """The users, ACLs and quotas that the cluster lacks, and does not get because it may have deleted them."""
+    """The users, ACLs, quotas and schema rules that the cluster does not get, because it may lack them on purpose."""

@@ -30,8 +30,6 @@ class StateKind:
     refers_to: tuple["StateKind", ...] = ()
     conflict: str = ""
     """The case in which a restore is refused. In all others, what the target has stays as it is."""
-    is_access: bool = False
-    """Whether it decides what callers may do. A cluster in use may lack it on purpose, and gets it only on request."""
 
     @property
     def key(self) -> str:
@@ -44,10 +42,10 @@ _BACKUP, _BOTH = (CopyTool.BACKUP,), tuple(CopyTool)
 SCHEMAS = StateKind(
     "schemas", ("schemas",), _BOTH, conflict="an id or a version has another schema, or a schema has another id"
 )
-QUOTAS = StateKind("quotas", ("quotas",), _BACKUP, is_access=True)
-ACLS = StateKind("ACLs", ("access.acls",), _BOTH, is_access=True)
-USERS = StateKind("users", ("access.users", "access.token_users"), _BACKUP, (QUOTAS, ACLS), is_access=True)
-PRODUCER_IDS = StateKind("producer ids", ("next_producer_id", "is_restored"), _BACKUP)
+QUOTAS = StateKind("quotas", ("quotas",), _BACKUP)
+ACLS = StateKind("ACLs", ("access.acls",), _BOTH)
+USERS = StateKind("users", ("access.users", "access.token_users"), _BACKUP, (QUOTAS, ACLS))
+PRODUCER_IDS = StateKind("producer ids", ("next_producer_id", "origins"), _BACKUP)
 TOPICS = StateKind("topics", ("topics", "topic_ids"), _BOTH, (ACLS,), "a topic has the name")
 RECORDS = StateKind(
     "records", ("tiers",), _BOTH, (SCHEMAS, TOPICS), "a schema id in the records would mean something else"
@@ -80,7 +78,7 @@ STATE_KINDS = (
     StateKind("progress of mirrors", ("__offsets.mirror",)),
     # These describe the cluster itself.
     StateKind("nodes", ("nodes", "voter_change", "restart", "copy_bytes_per_second")),
-    StateKind("cluster identity", ("version", "cluster_id", "cluster_uuid", "feature_level")),
+    StateKind("cluster identity", ("version", "cluster_id", "cluster_uuid", "feature_level", "has_removed_rights")),
 )
 """Each kind comes after those that it refers to."""
 IN_ENTRIES = (SCHEMAS, QUOTAS, ACLS, USERS, PRODUCER_IDS)

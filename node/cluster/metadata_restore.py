@@ -4,7 +4,7 @@ Each "entry" of a backup is a serialized metadata command. `raft.metadata.recrea
 """
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Protocol
 
 from google.protobuf.message import DecodeError
@@ -42,8 +42,8 @@ class RestoreControllerClient(Protocol):
         """Return a block of unused producer ids."""
         ...
 
-    async def skip_producer_ids(self, at_least: int, timeout_s: float) -> None:
-        """Raise the count of producer ids to this number."""
+    async def skip_producer_ids(self, at_least: int, origins: Sequence[str], timeout_s: float) -> None:
+        """Raise the count of producer ids to this number, and add to the cluster's origins."""
         ...
 
 
@@ -93,7 +93,7 @@ class MetadataRestorer:
     async def _submit(self, command: metadata.MetadataCommand, timeout_s: float) -> bool:
         """Submit a command. Return False if it was not applied because it was made for outdated metadata."""
         if command.HasField("allocate_producer_ids"):
-            await self._skip_producer_ids(command.allocate_producer_ids.at_least, timeout_s)
+            await self._skip_producer_ids(command.allocate_producer_ids, timeout_s)
             return True
         answer = await self._change(command, timeout_s)
         await self._view.wait_for(answer.metadata_version, timeout_s)
@@ -104,13 +104,13 @@ class MetadataRestorer:
             raise _refused(answer.result.detail)
         return refusal == metadata.REFUSAL_UNSPECIFIED
 
-    async def _skip_producer_ids(self, at_least: int, timeout_s: float) -> None:
+    async def _skip_producer_ids(self, counter: metadata.AllocateProducerIds, timeout_s: float) -> None:
         image = self._view.image
         if all_support(image, COUNTER_LEVEL):
-            await self._controller.skip_producer_ids(at_least, timeout_s)
+            await self._controller.skip_producer_ids(counter.at_least, counter.origins, timeout_s)
             return
         # Older controllers only add. Beyond one block, the clusters' bases keep their ids apart (ADR 66).
-        for left in range(min(at_least - image.next_producer_id, MAX_BLOCK), 0, -MAX_PRODUCER_IDS):
+        for left in range(min(counter.at_least - image.next_producer_id, MAX_BLOCK), 0, -MAX_PRODUCER_IDS):
             await self._controller.allocate_producer_ids(min(left, MAX_PRODUCER_IDS), timeout_s)
 
     async def _change(

@@ -9,6 +9,7 @@ from collections.abc import Collection
 from dataclasses import replace
 
 from penstock.raft.metadata.apply_schemas import MAX_SCHEMA_ID
+from penstock.raft.metadata.history import origins_after_recovery
 from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, PartitionInfo
 from penstock.v1.common_pb2 import DURABILITY_COMMIT
 
@@ -71,6 +72,7 @@ def forced(
         image,
         version=image.version + WIDE_GAP,
         cluster_uuid=cluster_uuid,
+        origins=origins_after_recovery(image, cluster_uuid),
         nodes=nodes,
         topics=topics,
         groups=groups,

@@ -87,7 +87,6 @@ def allocate_producer_ids(
         raise malformed(f"{command.at_least} producer ids are more than {MAX_RESTORED_PRODUCER_IDS}")
     if command.at_least:
         draft.next_producer_id = max(first, command.at_least)
-        draft.is_restored = True
         return pb.MetadataResult()
     if not 0 < command.count <= MAX_BLOCK or first + command.count > MAX_PRODUCER_ID:
         raise malformed(f"{command.count} producer ids are not in 1..{MAX_BLOCK}, or there are not enough left")

@@ -95,6 +95,9 @@ LINEAGE_LEVEL = 19
 COUNTER_LEVEL = 19
 """First feature level at which one command raises the count of producer ids to a given number."""
 
+HISTORY_LEVEL = 19
+"""First feature level at which a cluster records its origins, and that it has removed rights. It has no command."""
+
 _LEVELS = {
     "genesis": 0,
     "reassign_partitions": REASSIGNMENT_LEVEL,

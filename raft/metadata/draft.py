@@ -29,7 +29,8 @@ class MetadataImageBuilder:
         self.cluster_uuid = image.cluster_uuid
         self.feature_level = image.feature_level
         self.next_producer_id = image.next_producer_id
-        self.is_restored = image.is_restored
+        self.has_removed_rights = image.has_removed_rights
+        self.origins = image.origins
         self.nodes = image.nodes
         self.topics = image.topics
         self.topic_ids = image.topic_ids
@@ -128,7 +129,8 @@ class MetadataImageBuilder:
             topics=topics,
             topic_ids=self.topic_ids,
             next_producer_id=self.next_producer_id,
-            is_restored=self.is_restored,
+            has_removed_rights=self.has_removed_rights,
+            origins=self.origins,
             requests=self.requests,
             groups=self.groups,
             schemas=self.schemas,

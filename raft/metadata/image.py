@@ -288,8 +288,10 @@ class MetadataImage:
     tiers: Mapping[bytes, Mapping[int, TierPointer]] = field(default_factory=dict)
     """Pointers to tiered storage, by topic id and partition. If they were in `TopicInfo`, each change would make nodes
     check all partitions of the topic."""
-    is_restored: bool = False
-    """Whether a restore has set the count of producer ids, which it does after it has added the users."""
+    has_removed_rights: bool | None = None
+    """Whether a user, ACL, quota or schema rule was ever removed. None if the cluster began below level 19."""
+    origins: frozenset[str] = frozenset()
+    """The UUIDs of the clusters that this one has taken over from. See `raft.metadata.history`."""
 
     @property
     def known_uuid(self) -> str:

@@ -105,7 +105,6 @@ def encode_image(
         cluster_id=image.cluster_id,
         feature_level=image.feature_level,
         next_producer_id=image.next_producer_id,
-        is_restored=image.is_restored,
         nodes=[_node_record(image.nodes[node_id]) for node_id in sorted(image.nodes)],
     )
     requests = pb.MetadataSnapshot(
@@ -121,6 +120,8 @@ def encode_image(
         restart=_restart_record(image.restart),
         copy_bytes_per_second=image.copy_bytes_per_second,
         tiers=[tiers[index] for _, tiers in sorted(image.tiers.items()) for index in sorted(tiers)],
+        has_removed_rights=image.has_removed_rights,
+        origins=sorted(image.origins),
     )
     # The parts are in the order of their field numbers, so this equals a serialization of the complete message.
     return b"".join(
@@ -161,7 +162,8 @@ def decode_image(data: bytes) -> MetadataImage:
         topics=topics,
         topic_ids={topic.name: topic.topic_id for topic in topics.values()},
         next_producer_id=snapshot.next_producer_id,
-        is_restored=snapshot.is_restored,
+        has_removed_rights=snapshot.has_removed_rights if snapshot.HasField("has_removed_rights") else None,
+        origins=frozenset(snapshot.origins),
         requests={
             record.request_id: CompletedTopicCreation(record.topic_id, record.name) for record in snapshot.requests
         },

@@ -16,6 +16,7 @@ from penstock.protocol.compression import compress
 from penstock.raft.metadata.access import UserInfo, acl_record
 from penstock.raft.metadata.apply_cluster import MAX_BLOCK
 from penstock.raft.metadata.command import SUPPORTED_LEVEL, encode
+from penstock.raft.metadata.history import clusters_of, with_origins
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.quotas import entity_of, entity_record, order_of
 from penstock.raft.metadata.schemas import SchemaRegistryImage, SubjectInfo, SubjectVersionInfo
@@ -38,10 +39,11 @@ class FilteredRestoreCommand(NamedTuple):
 
 def commands_of(image: MetadataImage) -> Iterator[pb.MetadataCommand]:
     """Yield the commands in the order in which they must be applied."""
-    if image.next_producer_id:
-        # Clients may go on with producer ids of this cluster. The other one must not give them to new producers.
-        # Nodes up to version 0.18 read only `count`, and need a commit for each tenth of a block.
-        block = pb.AllocateProducerIds(count=min(MAX_BLOCK, image.next_producer_id), at_least=image.next_producer_id)
+    # Clients may go on with producer ids of this cluster. The other one must not give them to new producers.
+    # Nodes up to version 0.18 read only `count`, and need a commit for each tenth of a block.
+    used = image.next_producer_id
+    block = pb.AllocateProducerIds(count=min(MAX_BLOCK, used), at_least=used, origins=clusters_of(image))
+    if block.ListFields():
         yield pb.MetadataCommand(allocate_producer_ids=block)
     yield from _schema_commands(image.schemas)
     for entity in sorted(image.quotas, key=order_of):
@@ -197,8 +199,8 @@ def refusals(commands: Iterable[pb.MetadataCommand], image: MetadataImage) -> It
 def _fit_counter(
     command: pb.MetadataCommand, body: pb.AllocateProducerIds, image: MetadataImage
 ) -> FilteredRestoreCommand:
-    is_done = image.is_restored and 0 < body.at_least <= image.next_producer_id
-    return FilteredRestoreCommand(None if is_done else command)
+    is_done = body.at_least <= image.next_producer_id and with_origins(image, body.origins) == image.origins
+    return FilteredRestoreCommand(command if body.at_least and not is_done else None)
 
 
 def _as_it_is(command: pb.MetadataCommand, body: object, image: MetadataImage) -> FilteredRestoreCommand:

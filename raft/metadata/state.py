@@ -23,6 +23,7 @@ from penstock.raft.metadata import (
 )
 from penstock.raft.metadata.command import RESTART_LEVEL, CommandRefused, body, decode, level_of, malformed
 from penstock.raft.metadata.draft import MetadataImageBuilder
+from penstock.raft.metadata.history import record_history
 from penstock.raft.metadata.image import MetadataImage
 
 _HANDLERS: dict[str, Callable[[MetadataImageBuilder, Any, int], pb.MetadataResult]] = {
@@ -71,14 +72,14 @@ def apply(image: MetadataImage, index: int, data: bytes) -> CommandApplyResult:
     """Apply the command at a Raft index. Raises only UnknownCommandError."""
     draft = MetadataImageBuilder(image)
     try:
-        result = _apply(draft, index, data)
+        result = _apply(image, draft, index, data)
     except CommandRefused as refused:
         result = pb.MetadataResult(refusal=refused.refusal, detail=refused.detail)
         return CommandApplyResult(replace(image, version=index), result)
     return CommandApplyResult(draft.build(index), result)
 
 
-def _apply(draft: MetadataImageBuilder, index: int, data: bytes) -> pb.MetadataResult:
+def _apply(image: MetadataImage, draft: MetadataImageBuilder, index: int, data: bytes) -> pb.MetadataResult:
     command = decode(data)
     if command is None or not data:
         raise malformed("the entry is not a metadata command")
@@ -88,4 +89,6 @@ def _apply(draft: MetadataImageBuilder, index: int, data: bytes) -> pb.MetadataR
         text = f"the command needs feature level {level}, but the cluster has {draft.feature_level}"
         raise CommandRefused(pb.REFUSAL_UNSUPPORTED, text)
     kind, content = body(command)
-    return _HANDLERS[kind](draft, content, index)
+    result = _HANDLERS[kind](draft, content, index)
+    record_history(image, draft, command)
+    return result

@@ -10,7 +10,7 @@ based has changed since.
 
 import asyncio
 import uuid
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from types import SimpleNamespace
 from typing import Any, Generic, Protocol, TypeVar, cast
@@ -234,9 +234,9 @@ class ControllerClient:
         response = await self._allocate_producer_ids(request, timeout_s)
         return range(response.first_producer_id, response.first_producer_id + response.count)
 
-    async def skip_producer_ids(self, at_least: int, timeout_s: float) -> None:
-        """Raise the count of producer ids to this number. All nodes must support COUNTER_LEVEL."""
-        await self._allocate_producer_ids(pb.AllocateProducerIdsRequest(at_least=at_least), timeout_s)
+    async def skip_producer_ids(self, at_least: int, origins: Sequence[str], timeout_s: float) -> None:
+        """Raise the count of producer ids to this number, and add origins. All nodes must support COUNTER_LEVEL."""
+        await self._allocate_producer_ids(pb.AllocateProducerIdsRequest(at_least=at_least, origins=origins), timeout_s)
 
     async def report_unreachable(self, node_id: int, timeout_s: float) -> None:
         """Report that a node's address refuses connections. The controller checks that itself."""

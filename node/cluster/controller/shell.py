@@ -678,7 +678,7 @@ class Controller:
         """
         core = self.active_core()
         if request.at_least:
-            skip = metadata.AllocateProducerIds(at_least=request.at_least)
+            skip = metadata.AllocateProducerIds(at_least=request.at_least, origins=request.origins)
             command = metadata.MetadataCommand(allocate_producer_ids=skip)
             await self._reach_level(level_of(command), timeout_s)
             raise_refusal(await self.submit(command, timeout_s))

@@ -26,10 +26,8 @@ from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.services.rpc.status import Context
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
-from penstock.protocol.mirror_setting import PROMOTED_FROM
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import COUNTER_LEVEL, all_support, encode
-from penstock.raft.metadata.draft import REMEMBERED_REQUESTS
+from penstock.raft.metadata.command import encode
 from penstock.raft.metadata.recreation import commands_of
 from penstock.storage import LogBatch
 from penstock.v1 import backup_service_pb2 as pb
@@ -63,13 +61,7 @@ class BackupService:
         answer = pb.ReadMetadataResponse(
             entries=map(encode, commands_of(image)),
             deleted_topic_ids=[one.topic_id for one in image.requests.values() if one.topic_id not in image.topics],
-        )
-        if image.is_restored or (all_support(image, COUNTER_LEVEL) and len(image.requests) < REMEMBERED_REQUESTS):
-            answer.is_restored = image.is_restored
-        answer.mirrored_topic_ids.extend(
-            topic.topic_id
-            for topic in image.topics.values()
-            if topic.config.mirror or any(one.startswith(PROMOTED_FROM) for one in topic.config.explicit)
+            has_removed_rights=image.has_removed_rights,
         )
         if answer.ByteSize() >= MAX_MESSAGE_BYTES:
             text = f"users, ACLs, limits and schemas have {answer.ByteSize()} bytes, the limit is {MAX_MESSAGE_BYTES}"

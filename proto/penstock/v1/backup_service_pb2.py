@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from penstock.v1 import record_pb2 as penstock_dot_v1_dot_record__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n penstock/v1/backup_service.proto\x12\x0bpenstock.v1\x1a\x18penstock/v1/record.proto\"F\n\x13ReadMetadataRequest\x12\x1c\n\x14min_metadata_version\x18\x01 \x01(\x04\x12\x11\n\tis_latest\x18\x02 \x01(\x08\"\x88\x01\n\x14ReadMetadataResponse\x12\x0f\n\x07\x65ntries\x18\x01 \x03(\x0c\x12\x18\n\x0bis_restored\x18\x02 \x01(\x08H\x00\x88\x01\x01\x12\x19\n\x11\x64\x65leted_topic_ids\x18\x03 \x03(\x0c\x12\x1a\n\x12mirrored_topic_ids\x18\x04 \x03(\x0c\x42\x0e\n\x0c_is_restored\"@\n\x16RestoreMetadataRequest\x12\x0f\n\x07\x65ntries\x18\x01 \x03(\x0c\x12\x15\n\rvalidate_only\x18\x02 \x01(\x08\"\'\n\x17RestoreMetadataResponse\x12\x0c\n\x04kept\x18\x01 \x03(\t\"w\n\x15RestoreBatchesRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x0e\n\x06\x62\x61\x63kup\x18\x03 \x01(\t\x12)\n\x07\x62\x61tches\x18\x04 \x03(\x0b\x32\x18.penstock.v1.StoredBatch\"0\n\x16RestoreBatchesResponse\x12\x16\n\x0elog_end_offset\x18\x01 \x01(\x03\"\xb5\x02\n\x0bTierPointer\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x0f\n\x07version\x18\x03 \x01(\x04\x12\x14\n\x0cstart_offset\x18\x04 \x01(\x03\x12\x13\n\x0bstart_epoch\x18\x05 \x01(\x05\x12\r\n\x05index\x18\x06 \x01(\t\x12\x18\n\x10index_size_bytes\x18\x07 \x01(\r\x12\x10\n\x08sequence\x18\x08 \x01(\r\x12\x12\n\nend_offset\x18\t \x01(\x03\x12\x11\n\tend_epoch\x18\n \x01(\x05\x12\x12\n\nsize_bytes\x18\x0b \x01(\x04\x12\x18\n\x10max_timestamp_ms\x18\x0c \x01(\x03\x12\x1a\n\x12missing_end_offset\x18\r \x01(\x03\x12\x19\n\x11is_backup_failing\x18\x0e \x01(\x08\"C\n\x10ListTiersRequest\x12\x11\n\tis_latest\x18\x01 \x01(\x08\x12\x1c\n\x14min_metadata_version\x18\x02 \x01(\x04\"\x8d\x01\n\x11ListTiersResponse\x12\x14\n\x0c\x63luster_uuid\x18\x01 \x01(\t\x12\x10\n\x08location\x18\x02 \x01(\t\x12\'\n\x05tiers\x18\x03 \x03(\x0b\x32\x18.penstock.v1.TierPointer\x12\x11\n\ttopic_ids\x18\x04 \x03(\x0c\x12\x14\n\x0cis_restoring\x18\x05 \x01(\x08\":\n\x13\x44\x65scribeTierRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\"\x80\x02\n\x14\x44\x65scribeTierResponse\x12\x10\n\x08location\x18\x01 \x01(\t\x12&\n\x04tier\x18\x02 \x01(\x0b\x32\x18.penstock.v1.TierPointer\x12\x14\n\x0cstart_offset\x18\x03 \x01(\x03\x12\x1a\n\x12local_start_offset\x18\x04 \x01(\x03\x12\x19\n\x11local_base_offset\x18\x05 \x01(\x03\x12\x1a\n\x12last_stable_offset\x18\x06 \x01(\x03\x12\x16\n\x0elog_end_offset\x18\x07 \x01(\x03\x12-\n\x06\x65pochs\x18\x08 \x03(\x0b\x32\x1d.penstock.v1.LeaderEpochStart\">\n\x10LeaderEpochStart\x12\x14\n\x0cleader_epoch\x18\x01 \x01(\x05\x12\x14\n\x0cstart_offset\x18\x02 \x01(\x03\"\xef\x01\n\x11\x41ttachTierRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x17\n\x0f\x66ormer_sequence\x18\x03 \x01(\r\x12\r\n\x05index\x18\x04 \x01(\t\x12\x18\n\x10index_size_bytes\x18\x05 \x01(\r\x12\"\n\x15restored_start_offset\x18\x06 \x01(\x03H\x00\x88\x01\x01\x12\x1a\n\x12missing_end_offset\x18\x07 \x01(\x03\x12\x19\n\x11is_backup_failing\x18\x08 \x01(\x08\x42\x18\n\x16_restored_start_offset\"\x14\n\x12\x41ttachTierResponse2\x8d\x04\n\rBackupService\x12S\n\x0cReadMetadata\x12 .penstock.v1.ReadMetadataRequest\x1a!.penstock.v1.ReadMetadataResponse\x12\\\n\x0fRestoreMetadata\x12#.penstock.v1.RestoreMetadataRequest\x1a$.penstock.v1.RestoreMetadataResponse\x12Y\n\x0eRestoreBatches\x12\".penstock.v1.RestoreBatchesRequest\x1a#.penstock.v1.RestoreBatchesResponse\x12J\n\tListTiers\x12\x1d.penstock.v1.ListTiersRequest\x1a\x1e.penstock.v1.ListTiersResponse\x12S\n\x0c\x44\x65scribeTier\x12 .penstock.v1.DescribeTierRequest\x1a!.penstock.v1.DescribeTierResponse\x12M\n\nAttachTier\x12\x1e.penstock.v1.AttachTierRequest\x1a\x1f.penstock.v1.AttachTierResponseB;\n\x0f\x64\x65v.penstock.v1P\x01Z&penstock.dev/go/penstock/v1;penstockv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n penstock/v1/backup_service.proto\x12\x0bpenstock.v1\x1a\x18penstock/v1/record.proto\"F\n\x13ReadMetadataRequest\x12\x1c\n\x14min_metadata_version\x18\x01 \x01(\x04\x12\x11\n\tis_latest\x18\x02 \x01(\x08\"z\n\x14ReadMetadataResponse\x12\x0f\n\x07\x65ntries\x18\x01 \x03(\x0c\x12\x1f\n\x12has_removed_rights\x18\x02 \x01(\x08H\x00\x88\x01\x01\x12\x19\n\x11\x64\x65leted_topic_ids\x18\x03 \x03(\x0c\x42\x15\n\x13_has_removed_rights\"@\n\x16RestoreMetadataRequest\x12\x0f\n\x07\x65ntries\x18\x01 \x03(\x0c\x12\x15\n\rvalidate_only\x18\x02 \x01(\x08\"\'\n\x17RestoreMetadataResponse\x12\x0c\n\x04kept\x18\x01 \x03(\t\"w\n\x15RestoreBatchesRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x0e\n\x06\x62\x61\x63kup\x18\x03 \x01(\t\x12)\n\x07\x62\x61tches\x18\x04 \x03(\x0b\x32\x18.penstock.v1.StoredBatch\"0\n\x16RestoreBatchesResponse\x12\x16\n\x0elog_end_offset\x18\x01 \x01(\x03\"\xb5\x02\n\x0bTierPointer\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x0f\n\x07version\x18\x03 \x01(\x04\x12\x14\n\x0cstart_offset\x18\x04 \x01(\x03\x12\x13\n\x0bstart_epoch\x18\x05 \x01(\x05\x12\r\n\x05index\x18\x06 \x01(\t\x12\x18\n\x10index_size_bytes\x18\x07 \x01(\r\x12\x10\n\x08sequence\x18\x08 \x01(\r\x12\x12\n\nend_offset\x18\t \x01(\x03\x12\x11\n\tend_epoch\x18\n \x01(\x05\x12\x12\n\nsize_bytes\x18\x0b \x01(\x04\x12\x18\n\x10max_timestamp_ms\x18\x0c \x01(\x03\x12\x1a\n\x12missing_end_offset\x18\r \x01(\x03\x12\x19\n\x11is_backup_failing\x18\x0e \x01(\x08\"C\n\x10ListTiersRequest\x12\x11\n\tis_latest\x18\x01 \x01(\x08\x12\x1c\n\x14min_metadata_version\x18\x02 \x01(\x04\"\x8d\x01\n\x11ListTiersResponse\x12\x14\n\x0c\x63luster_uuid\x18\x01 \x01(\t\x12\x10\n\x08location\x18\x02 \x01(\t\x12\'\n\x05tiers\x18\x03 \x03(\x0b\x32\x18.penstock.v1.TierPointer\x12\x11\n\ttopic_ids\x18\x04 \x03(\x0c\x12\x14\n\x0cis_restoring\x18\x05 \x01(\x08\":\n\x13\x44\x65scribeTierRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\"\x80\x02\n\x14\x44\x65scribeTierResponse\x12\x10\n\x08location\x18\x01 \x01(\t\x12&\n\x04tier\x18\x02 \x01(\x0b\x32\x18.penstock.v1.TierPointer\x12\x14\n\x0cstart_offset\x18\x03 \x01(\x03\x12\x1a\n\x12local_start_offset\x18\x04 \x01(\x03\x12\x19\n\x11local_base_offset\x18\x05 \x01(\x03\x12\x1a\n\x12last_stable_offset\x18\x06 \x01(\x03\x12\x16\n\x0elog_end_offset\x18\x07 \x01(\x03\x12-\n\x06\x65pochs\x18\x08 \x03(\x0b\x32\x1d.penstock.v1.LeaderEpochStart\">\n\x10LeaderEpochStart\x12\x14\n\x0cleader_epoch\x18\x01 \x01(\x05\x12\x14\n\x0cstart_offset\x18\x02 \x01(\x03\"\xef\x01\n\x11\x41ttachTierRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x17\n\x0f\x66ormer_sequence\x18\x03 \x01(\r\x12\r\n\x05index\x18\x04 \x01(\t\x12\x18\n\x10index_size_bytes\x18\x05 \x01(\r\x12\"\n\x15restored_start_offset\x18\x06 \x01(\x03H\x00\x88\x01\x01\x12\x1a\n\x12missing_end_offset\x18\x07 \x01(\x03\x12\x19\n\x11is_backup_failing\x18\x08 \x01(\x08\x42\x18\n\x16_restored_start_offset\"\x14\n\x12\x41ttachTierResponse2\x8d\x04\n\rBackupService\x12S\n\x0cReadMetadata\x12 .penstock.v1.ReadMetadataRequest\x1a!.penstock.v1.ReadMetadataResponse\x12\\\n\x0fRestoreMetadata\x12#.penstock.v1.RestoreMetadataRequest\x1a$.penstock.v1.RestoreMetadataResponse\x12Y\n\x0eRestoreBatches\x12\".penstock.v1.RestoreBatchesRequest\x1a#.penstock.v1.RestoreBatchesResponse\x12J\n\tListTiers\x12\x1d.penstock.v1.ListTiersRequest\x1a\x1e.penstock.v1.ListTiersResponse\x12S\n\x0c\x44\x65scribeTier\x12 .penstock.v1.DescribeTierRequest\x1a!.penstock.v1.DescribeTierResponse\x12M\n\nAttachTier\x12\x1e.penstock.v1.AttachTierRequest\x1a\x1f.penstock.v1.AttachTierResponseB;\n\x0f\x64\x65v.penstock.v1P\x01Z&penstock.dev/go/penstock/v1;penstockv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,32 +35,32 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._serialized_options = b'\n\017dev.penstock.v1P\001Z&penstock.dev/go/penstock/v1;penstockv1'
   _globals['_READMETADATAREQUEST']._serialized_start=75
   _globals['_READMETADATAREQUEST']._serialized_end=145
-  _globals['_READMETADATARESPONSE']._serialized_start=148
-  _globals['_READMETADATARESPONSE']._serialized_end=284
-  _globals['_RESTOREMETADATAREQUEST']._serialized_start=286
-  _globals['_RESTOREMETADATAREQUEST']._serialized_end=350
-  _globals['_RESTOREMETADATARESPONSE']._serialized_start=352
-  _globals['_RESTOREMETADATARESPONSE']._serialized_end=391
-  _globals['_RESTOREBATCHESREQUEST']._serialized_start=393
-  _globals['_RESTOREBATCHESREQUEST']._serialized_end=512
-  _globals['_RESTOREBATCHESRESPONSE']._serialized_start=514
-  _globals['_RESTOREBATCHESRESPONSE']._serialized_end=562
-  _globals['_TIERPOINTER']._serialized_start=565
-  _globals['_TIERPOINTER']._serialized_end=874
-  _globals['_LISTTIERSREQUEST']._serialized_start=876
-  _globals['_LISTTIERSREQUEST']._serialized_end=943
-  _globals['_LISTTIERSRESPONSE']._serialized_start=946
-  _globals['_LISTTIERSRESPONSE']._serialized_end=1087
-  _globals['_DESCRIBETIERREQUEST']._serialized_start=1089
-  _globals['_DESCRIBETIERREQUEST']._serialized_end=1147
-  _globals['_DESCRIBETIERRESPONSE']._serialized_start=1150
-  _globals['_DESCRIBETIERRESPONSE']._serialized_end=1406
-  _globals['_LEADEREPOCHSTART']._serialized_start=1408
-  _globals['_LEADEREPOCHSTART']._serialized_end=1470
-  _globals['_ATTACHTIERREQUEST']._serialized_start=1473
-  _globals['_ATTACHTIERREQUEST']._serialized_end=1712
-  _globals['_ATTACHTIERRESPONSE']._serialized_start=1714
-  _globals['_ATTACHTIERRESPONSE']._serialized_end=1734
-  _globals['_BACKUPSERVICE']._serialized_start=1737
-  _globals['_BACKUPSERVICE']._serialized_end=2262
+  _globals['_READMETADATARESPONSE']._serialized_start=147
+  _globals['_READMETADATARESPONSE']._serialized_end=269
+  _globals['_RESTOREMETADATAREQUEST']._serialized_start=271
+  _globals['_RESTOREMETADATAREQUEST']._serialized_end=335
+  _globals['_RESTOREMETADATARESPONSE']._serialized_start=337
+  _globals['_RESTOREMETADATARESPONSE']._serialized_end=376
+  _globals['_RESTOREBATCHESREQUEST']._serialized_start=378
+  _globals['_RESTOREBATCHESREQUEST']._serialized_end=497
+  _globals['_RESTOREBATCHESRESPONSE']._serialized_start=499
+  _globals['_RESTOREBATCHESRESPONSE']._serialized_end=547
+  _globals['_TIERPOINTER']._serialized_start=550
+  _globals['_TIERPOINTER']._serialized_end=859
+  _globals['_LISTTIERSREQUEST']._serialized_start=861
+  _globals['_LISTTIERSREQUEST']._serialized_end=928
+  _globals['_LISTTIERSRESPONSE']._serialized_start=931
+  _globals['_LISTTIERSRESPONSE']._serialized_end=1072
+  _globals['_DESCRIBETIERREQUEST']._serialized_start=1074
+  _globals['_DESCRIBETIERREQUEST']._serialized_end=1132
+  _globals['_DESCRIBETIERRESPONSE']._serialized_start=1135
+  _globals['_DESCRIBETIERRESPONSE']._serialized_end=1391
+  _globals['_LEADEREPOCHSTART']._serialized_start=1393
+  _globals['_LEADEREPOCHSTART']._serialized_end=1455
+  _globals['_ATTACHTIERREQUEST']._serialized_start=1458
+  _globals['_ATTACHTIERREQUEST']._serialized_end=1697
+  _globals['_ATTACHTIERRESPONSE']._serialized_start=1699
+  _globals['_ATTACHTIERRESPONSE']._serialized_end=1719
+  _globals['_BACKUPSERVICE']._serialized_start=1722
+  _globals['_BACKUPSERVICE']._serialized_end=2247
 # @@protoc_insertion_point(module_scope)

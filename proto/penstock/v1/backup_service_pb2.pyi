@@ -47,12 +47,11 @@ class ReadMetadataResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     ENTRIES_FIELD_NUMBER: _builtins.int
-    IS_RESTORED_FIELD_NUMBER: _builtins.int
+    HAS_REMOVED_RIGHTS_FIELD_NUMBER: _builtins.int
     DELETED_TOPIC_IDS_FIELD_NUMBER: _builtins.int
-    MIRRORED_TOPIC_IDS_FIELD_NUMBER: _builtins.int
-    is_restored: _builtins.bool
-    """Whether the metadata of a backup was restored into this cluster. It is absent if that is not recorded and the
-    cluster's history is incomplete: a node is older than version 0.19, or deleted topics may have been forgotten.
+    has_removed_rights: _builtins.bool
+    """Whether a user, an ACL, a quota or a rule for schemas was ever removed here. It is absent if that is unknown,
+    because the cluster was founded by a version before 0.19.
     """
     @_builtins.property
     def entries(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
@@ -62,25 +61,20 @@ class ReadMetadataResponse(_message.Message):
     def deleted_topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The deleted topics whose creation the cluster remembers."""
 
-    @_builtins.property
-    def mirrored_topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """of the topics that a mirror copies, or has copied before their promotion"""
-
     def __init__(
         self,
         *,
         entries: _abc.Iterable[_builtins.bytes] | None = ...,
-        is_restored: _builtins.bool | None = ...,
+        has_removed_rights: _builtins.bool | None = ...,
         deleted_topic_ids: _abc.Iterable[_builtins.bytes] | None = ...,
-        mirrored_topic_ids: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_is_restored", b"_is_restored", "is_restored", b"is_restored"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_has_removed_rights", b"_has_removed_rights", "has_removed_rights", b"has_removed_rights"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_is_restored", b"_is_restored", "deleted_topic_ids", b"deleted_topic_ids", "entries", b"entries", "is_restored", b"is_restored", "mirrored_topic_ids", b"mirrored_topic_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_has_removed_rights", b"_has_removed_rights", "deleted_topic_ids", b"deleted_topic_ids", "entries", b"entries", "has_removed_rights", b"has_removed_rights"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType__is_restored: _TypeAlias = _typing.Literal["is_restored"]  # noqa: Y015
-    _WhichOneofArgType__is_restored: _TypeAlias = _typing.Literal["_is_restored", b"_is_restored"]  # noqa: Y015
-    def WhichOneof(self, oneof_group: _WhichOneofArgType__is_restored) -> _WhichOneofReturnType__is_restored | None: ...
+    _WhichOneofReturnType__has_removed_rights: _TypeAlias = _typing.Literal["has_removed_rights"]  # noqa: Y015
+    _WhichOneofArgType__has_removed_rights: _TypeAlias = _typing.Literal["_has_removed_rights", b"_has_removed_rights"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__has_removed_rights) -> _WhichOneofReturnType__has_removed_rights | None: ...
 
 Global___ReadMetadataResponse: _TypeAlias = ReadMetadataResponse  # noqa: Y015
 

@@ -1,6 +1,7 @@
 """What a restore does about a cluster's own schemas, users and counters. A node's real restorer takes the entries."""
 
 from dataclasses import replace
+from itertools import count
 
 import pytest
 
@@ -18,7 +19,7 @@ from penstock.node.cluster.metadata_restore import MetadataRestorer
 from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.lineage import NO_LINEAGE
 from penstock.protocol.payload import to_kafka
-from penstock.raft.metadata.command import encode
+from penstock.raft.metadata.command import HISTORY_LEVEL, SUPPORTED_LEVEL, encode
 from penstock.raft.metadata.recreation import commands_of
 from penstock.raft.metadata.schemas import replaced_subject
 from penstock.v1.backup_service_pb2 import ReadMetadataResponse, RestoreMetadataRequest
@@ -27,9 +28,9 @@ from tests.client.backup.test_restoring import NEW, MemoryCluster
 from tests.client.backup.world import write_backup
 from tests.node.cluster.test_metadata_restore import CountingNode
 from tests.raft.metadata.access_world import acl, acls, user, users
-from tests.raft.metadata.metadata_world import World
+from tests.raft.metadata.metadata_world import World, id16, placement
 from tests.raft.metadata.quota_world import quota, quotas
-from tests.raft.metadata.schema_world import delete, register
+from tests.raft.metadata.schema_world import configure, delete, register
 from tests.raft.metadata.test_recreation import content
 
 WHOLE = RestoreOptions()
@@ -40,6 +41,14 @@ NO_METADATA = RestoreOptions(with_metadata=False)
 SOME = replace(NO_METADATA, topics=["orders"], with_needed_schemas=True)
 RENAMED = replace(SOME, topics=(), renames={"orders": "copy"})
 ALL_WAYS = pytest.mark.parametrize("options", [WHOLE, NO_METADATA, SOME, RENAMED], ids=["whole", "bare", "some", "new"])
+_CLUSTERS = count()
+
+
+def cluster(level=SUPPORTED_LEVEL):
+    """Return a new cluster with a UUID of its own."""
+    world = World.with_nodes(level=level)
+    world.image = replace(world.image, cluster_uuid=f"cluster-{next(_CLUSTERS)}")
+    return world
 
 
 class Target(MemoryCluster, CountingNode):
@@ -47,8 +56,8 @@ class Target(MemoryCluster, CountingNode):
 
     def __init__(self, world=None, topics=(), is_old=False):
         MemoryCluster.__init__(self)
-        CountingNode.__init__(self, world)
-        self.topic_ids, self.lineages, self.deleted, self.mirrored = dict(topics), {}, [], []
+        CountingNode.__init__(self, world or cluster(HISTORY_LEVEL - is_old))
+        self.topic_ids, self.lineages, self.deleted = dict(topics), {}, []
         self.restoring = dict.fromkeys(self.topic_ids, "")
         self.is_old = is_old
         self.requests = 1000
@@ -70,10 +79,10 @@ class Target(MemoryCluster, CountingNode):
 
     async def latest_metadata(self):
         image = self.world.image
-        history = {} if self.is_old else {"is_restored": image.is_restored, "deleted_topic_ids": self.deleted}
-        return ReadMetadataResponse(
-            entries=map(encode, commands_of(image)), mirrored_topic_ids=self.mirrored, **history
-        )
+        if self.is_old:
+            return ReadMetadataResponse(entries=map(encode, commands_of(replace(image, cluster_uuid=""))))
+        history = {"has_removed_rights": image.has_removed_rights, "deleted_topic_ids": self.deleted}
+        return ReadMetadataResponse(entries=map(encode, commands_of(image)), **history)
 
     async def restore_metadata(self, entries, *, validate_only):
         self.requests -= not validate_only
@@ -96,7 +105,7 @@ class Target(MemoryCluster, CountingNode):
 
 def registry(names):
     """Return a cluster with a subject and a schema for each name."""
-    world = World.with_nodes()
+    world = cluster()
     for name in names:
         register(world, name, name)
     return world
@@ -180,7 +189,7 @@ async def test_the_values_of_a_topic_with_a_subject_are_never_taken_for_numbers(
 
 
 async def test_the_same_text_with_other_references_is_another_schema(backup):
-    source, target = World.with_nodes(), World.with_nodes()
+    source, target = cluster(), cluster()
     for world, text in ((source, "cents"), (target, "dollars")):
         register(world, "money", text)
         register(world, "order", "order", ("money", 1))
@@ -198,7 +207,7 @@ async def test_a_registry_that_does_not_fit_is_refused_before_any_of_it_is_added
 async def test_an_id_that_the_cluster_would_give_out_later_is_refused_unless_its_schema_can_come(backup):
     restore = await backup(registry("ab"), head_of(2))
     await check_refused(restore, Target(registry("b")), SOME, "conflicts with a version here")
-    mirrored = World.with_nodes()
+    mirrored = cluster()
     mirrored.do(configure_schemas={"mirror": {"lock": True}})
     await check_refused(restore, Target(mirrored), SOME, "would be given to another schema")
 
@@ -216,14 +225,16 @@ async def test_an_id_that_the_clusters_own_records_may_have_gets_no_other_schema
     await check_refused(restore, target, options, "id 1 of topic orders may be another schema")
     await restore(target, replace(options, ignores_schema_ids=True, forces_access=False))
     assert not target.world.image.schemas.schemas
-    await restore(Target(target.world), options)
+    target = Target(registry("x"))
+    purge(target.world, "x")
+    await restore(target, options)
     assert live(target.world) == {"a": [(1, 1)]}
 
 
 @pytest.mark.parametrize("options", [SOME, NO_METADATA], ids=["some", "bare"])
 @pytest.mark.parametrize("is_deployed", [False, True])
 async def test_the_application_and_the_other_topics_can_follow_the_urgent_ones(backup, options, is_deployed):
-    source, target = deploy(World.with_nodes()), Target()
+    source, target = deploy(cluster()), Target()
     restore = await backup(source, head_of(2))
     await restore(target, options)
     assert live(target.world) == (live(source) if options is SOME else {})
@@ -234,12 +245,13 @@ async def test_the_application_and_the_other_topics_can_follow_the_urgent_ones(b
     assert live(target.world) == live(source)
 
 
-async def test_an_id_that_a_foreign_topic_may_have_gets_its_schema_back_only_by_force(backup):
+@pytest.mark.parametrize("earlier", [NO_LINEAGE, NO_LINEAGE.continued(ORDERS_ID, [1])], ids=["stranger", "clone"])
+async def test_an_id_that_a_foreign_topic_may_have_gets_its_schema_back_only_by_force(backup, earlier):
     target = Target(registry(["orders-value"]), {"orders": ORDERS_ID, **OWN_TOPIC})
     restore = await backup(target.world, head_of(1))
     target.delete_topic("orders")
     purge(target.world, "orders-value")
-    target.lineages["fees"] = NO_LINEAGE.continued(b"x" * 16, [1])
+    target.lineages["fees"] = earlier.continued(b"x" * 16, [1])
     await check_refused(restore, target, WHOLE, "may be another schema")
     await restore(target, replace(WHOLE, forces_access=True, ignores_schema_ids=True))
     assert live(target.world) == {"orders-value": [(1, 1)]}
@@ -265,7 +277,7 @@ async def test_a_restore_that_is_interrupted_between_two_schemas_has_skipped_no_
 )
 @pytest.mark.parametrize("value", [b"text", head_of(2)], ids=["unused", "used"])
 async def test_a_version_that_was_deleted_for_good_does_not_become_the_latest_again(backup, options, value):
-    target = Target(deploy(World.with_nodes()), {"orders": ORDERS_ID, **OWN_TOPIC})
+    target = Target(deploy(cluster()), {"orders": ORDERS_ID, **OWN_TOPIC})
     restore = await backup(target.world, value)
     purge(target.world, "orders-value", 2)
     target.delete_topic("orders")
@@ -277,7 +289,7 @@ async def test_a_version_that_was_deleted_for_good_does_not_become_the_latest_ag
 
 
 async def test_a_deleted_version_that_a_needed_schema_refers_to_stays_deleted(backup):
-    target = Target(deploy(World.with_nodes()), {"orders": ORDERS_ID})
+    target = Target(deploy(cluster()), {"orders": ORDERS_ID})
     register(target.world, "c", "c", ("orders-value", 2))
     restore = await backup(target.world, head_of(4))
     purge(target.world, "c")
@@ -323,13 +335,18 @@ def source():
     return world
 
 
-@pytest.mark.parametrize("past", ["urgent topics", "a topic", "a deleted topic"])
+@pytest.mark.parametrize("past", ["urgent topics", "a topic", "a deleted topic", "a namesake", "a revoked token"])
 async def test_a_new_cluster_gets_the_users_once_whatever_topics_it_has_had(backup, source, past):
     restore, target = await backup(source, b"x"), Target(topics=() if past == "urgent topics" else OWN_TOPIC)
     if past == "urgent topics":
         await restore(target, SOME)
     elif past == "a deleted topic":
         target.delete_topic("fees")
+    elif past == "a namesake":
+        target = Target(topics={"orders": b"c" * 16})
+    elif past == "a revoked token":
+        users(target.world, user("eve", tokens=["t", "first"]))
+        target.world.do(alter_users={"changes": [{"name": "eve", "removed_tokens": ["first"]}]})
     target.world.do(allocate_producer_ids={"count": 1000})
     await restore(target, REST)
     assert content(target.world.image) == content(source.image)
@@ -340,22 +357,88 @@ async def test_a_new_cluster_gets_the_users_once_whatever_topics_it_has_had(back
         target.delete_topic("orders")
 
 
-async def test_a_cluster_that_an_earlier_version_has_restored_is_known_by_its_credentials(backup, source):
-    users(source, user("bob"))
-    restore, target = await backup(source, b"x"), Target(source, OWN_TOPIC)
-    source.do(alter_users={"changes": [{"name": "bob", "delete": True}]})
-    assert (await restore(target)).left_out == {"users": ["bob"]}
+def without_eve(world):
+    world.do(alter_users={"changes": [{"name": "eve", "delete": True}]})
+    return world
 
 
-@pytest.mark.parametrize("past", ["a promotion", "a restore by an earlier version"])
-async def test_a_cluster_that_has_taken_the_topics_over_gets_rights_only_on_request(backup, source, past):
-    restore, target = await backup(source, b"x"), Target(topics={"orders": b"c" * 16})
-    if past == "a promotion":
-        target.lineages["orders"], target.mirrored = NO_LINEAGE.continued(ORDERS_ID, [1]), [b"c" * 16]
-    else:
-        target.world.do(allocate_producer_ids={"count": 10})
-    assert (await restore(target, REST)).left_out["users"] == ["eve"]
+def before_0_19(world):
+    """Return the entries as older nodes give them."""
+    return list(commands_of(replace(world.image, cluster_uuid="")))
+
+
+@pytest.mark.parametrize("past", ["a topic", "a deleted topic", "a producer"])
+async def test_a_cluster_of_an_earlier_version_gets_rights_only_on_request_once_it_is_used(backup, source, past):
+    target = Target(cluster(HISTORY_LEVEL - 1), () if past == "a producer" else OWN_TOPIC)
+    if past == "a deleted topic":
+        target.delete_topic("fees")
+    elif past == "a producer":
+        target.world.do(allocate_producer_ids={"count": 1})
+    assert (await (await backup(source, b"x"))(target)).left_out["users"] == ["eve"]
+
+
+async def test_a_cluster_of_an_earlier_version_that_was_never_used_gets_the_users(backup, source):
+    target = Target(cluster(HISTORY_LEVEL - 1))
+    await (await backup(source, b"x"))(target)
+    assert content(target.world.image) == content(source.image)
+
+
+async def test_a_second_site_gets_rights_only_on_request_also_when_its_copies_are_gone(backup, source):
+    restore, target = await backup(source, b"x"), Target()
+    copy = {"topic_id": id16("copy"), "name": "orders", "config": {"min_insync_replicas": 1, "mirror": "main"}}
+    assert not target.world.do(create_topic={**copy, "partitions": [placement((1,))]}).refusal
+    assert not target.world.do(delete_topic={"topic_id": id16("copy")}).refusal
+    assert (await restore(target)).left_out["users"] == ["eve"]
     assert not target.world.image.access.acls
+
+
+@pytest.mark.parametrize("is_first_old", [False, True])
+@pytest.mark.parametrize("is_second_old", [False, True])
+@pytest.mark.parametrize("generations", [1, 2])
+async def test_an_older_backup_revives_nobody_whom_an_origin_has_deleted(
+    backup, source, is_first_old, is_second_old, generations
+):
+    older = before_0_19(source) if is_second_old else list(commands_of(source.image))
+    world = without_eve(source)
+    for _ in range(generations):
+        target = Target()
+        await (await backup(world, b"x", commands=is_first_old and before_0_19(world)))(target)
+        world = target.world
+    assert (await (await backup(None, b"x", commands=older))(Target(world))).left_out == {"users": ["eve"]}
+
+
+async def test_a_user_who_is_deleted_after_an_interrupted_restore_stays_deleted(backup, source):
+    restore, target = await backup(source, b"x"), Target()
+    target.requests = 4
+    with pytest.raises(ConnectionError):
+        await restore(target)
+    without_eve(target.world)
+    target.requests = 1000
+    assert (await restore(target)).left_out == {"users": ["eve"]}
+
+
+async def test_the_backups_of_two_unrelated_clusters_both_bring_their_users(backup, source):
+    other, target = cluster(), Target()
+    users(other, user("bob"))
+    for world in (source, other):
+        await (await backup(world, b"x"))(target)
+        target.delete_topic("orders")
+    assert sorted(target.world.image.access.users) == ["bob", "eve"]
+
+
+@pytest.mark.parametrize(("subject", "name"), [("a", "subject 'a'"), ("", "all subjects")])
+async def test_a_rule_for_schemas_that_was_removed_comes_back_only_on_request(backup, source, subject, name):
+    configure(source, subject, compatibility=1)
+    restore, before = await backup(source, b"x"), content(source.image)
+    new = Target()
+    await restore(new)
+    for target in (Target(source), new):
+        assert content(target.world.image) == before
+        configure(target.world, subject, compatibility=0)
+        assert (await restore(target, REST)).left_out == {"schemas": [f"the rules of {name}"]}
+        assert content(target.world.image) != before
+        await restore(target, replace(REST, forces_access=True))
+        assert content(target.world.image) == before
 
 
 async def test_a_topic_gets_the_acls_that_deny_it_or_a_warning(backup, source):

@@ -35,8 +35,8 @@ class CountingNode(SchemaNode):
     async def allocate_producer_ids(self, count, timeout_s):
         self._commit(count=count)
 
-    async def skip_producer_ids(self, at_least, timeout_s):
-        self._commit(at_least=at_least)
+    async def skip_producer_ids(self, at_least, origins, timeout_s):
+        self._commit(at_least=at_least, origins=origins)
 
     def _commit(self, **fields):
         assert not self.world.do(allocate_producer_ids=fields).refusal
@@ -49,7 +49,7 @@ class CountingNode(SchemaNode):
         return self.world.index - before
 
 
-RECOVERED = replace(World.with_nodes().image, next_producer_id=200_000_000)
+RECOVERED = replace(World.with_nodes().image, cluster_uuid="lost", next_producer_id=200_000_000)
 
 
 async def test_the_count_of_producer_ids_takes_one_commit_and_its_repetition_none():

@@ -68,7 +68,7 @@ def test_another_schema_with_the_same_id_is_refused_by_the_other_cluster() -> No
     source, target = World.with_nodes(), World.with_nodes()
     register(source, "a", "one")
     register(target, "b", "another")
-    (command,) = commands_of(source.image)
+    _counter, command = commands_of(source.image)
     fit = fitted(command, target.image)
     assert fit is not None
     assert fit.command is not None

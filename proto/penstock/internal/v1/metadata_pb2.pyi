@@ -1494,18 +1494,26 @@ class AllocateProducerIds(_message.Message):
 
     COUNT_FIELD_NUMBER: _builtins.int
     AT_LEAST_FIELD_NUMBER: _builtins.int
+    ORIGINS_FIELD_NUMBER: _builtins.int
     count: _builtins.int
     at_least: _builtins.int
-    """instead of count: raises next_producer_id to this, and sets is_restored; feature level 19"""
+    """instead of count: raises next_producer_id to this; feature level 19"""
+    @_builtins.property
+    def origins(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """With at_least: the UUID of the backup's cluster, and then that cluster's origins. They become origins of this one.
+        If there are none, the backup's cluster is unknown.
+        """
+
     def __init__(
         self,
         *,
         count: _builtins.int = ...,
         at_least: _builtins.int = ...,
+        origins: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_least", b"at_least", "count", b"count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_least", b"at_least", "count", b"count", "origins", b"origins"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2804,7 +2812,8 @@ class MetadataSnapshot(_message.Message):
     RESTART_FIELD_NUMBER: _builtins.int
     COPY_BYTES_PER_SECOND_FIELD_NUMBER: _builtins.int
     TIERS_FIELD_NUMBER: _builtins.int
-    IS_RESTORED_FIELD_NUMBER: _builtins.int
+    HAS_REMOVED_RIGHTS_FIELD_NUMBER: _builtins.int
+    ORIGINS_FIELD_NUMBER: _builtins.int
     format: _builtins.int
     """1"""
     version: _builtins.int
@@ -2815,8 +2824,8 @@ class MetadataSnapshot(_message.Message):
     """empty: it has none yet"""
     copy_bytes_per_second: _builtins.int
     """absent: not set"""
-    is_restored: _builtins.bool
-    """feature level 19"""
+    has_removed_rights: _builtins.bool
+    """feature level 19; absent: unknown"""
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeRecord]:
         """by node_id"""
@@ -2861,6 +2870,10 @@ class MetadataSnapshot(_message.Message):
     def tiers(self) -> _containers.RepeatedCompositeFieldContainer[_backup_service_pb2.TierPointer]:
         """by topic_id and partition"""
 
+    @_builtins.property
+    def origins(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """feature level 19; sorted"""
+
     def __init__(
         self,
         *,
@@ -2882,15 +2895,21 @@ class MetadataSnapshot(_message.Message):
         restart: Global___RestartRecord | None = ...,
         copy_bytes_per_second: _builtins.int | None = ...,
         tiers: _abc.Iterable[_backup_service_pb2.TierPointer] | None = ...,
-        is_restored: _builtins.bool = ...,
+        has_removed_rights: _builtins.bool | None = ...,
+        origins: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second", "access", b"access", "copy_bytes_per_second", b"copy_bytes_per_second", "quotas", b"quotas", "restart", b"restart", "schemas", b"schemas", "voter_change", b"voter_change"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second", "_has_removed_rights", b"_has_removed_rights", "access", b"access", "copy_bytes_per_second", b"copy_bytes_per_second", "has_removed_rights", b"has_removed_rights", "quotas", b"quotas", "restart", b"restart", "schemas", b"schemas", "voter_change", b"voter_change"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second", "access", b"access", "cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "copy_bytes_per_second", b"copy_bytes_per_second", "feature_level", b"feature_level", "format", b"format", "groups", b"groups", "is_restored", b"is_restored", "next_producer_id", b"next_producer_id", "nodes", b"nodes", "queues", b"queues", "quotas", b"quotas", "requests", b"requests", "restart", b"restart", "schemas", b"schemas", "tiers", b"tiers", "topics", b"topics", "version", b"version", "voter_change", b"voter_change"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second", "_has_removed_rights", b"_has_removed_rights", "access", b"access", "cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "copy_bytes_per_second", b"copy_bytes_per_second", "feature_level", b"feature_level", "format", b"format", "groups", b"groups", "has_removed_rights", b"has_removed_rights", "next_producer_id", b"next_producer_id", "nodes", b"nodes", "origins", b"origins", "queues", b"queues", "quotas", b"quotas", "requests", b"requests", "restart", b"restart", "schemas", b"schemas", "tiers", b"tiers", "topics", b"topics", "version", b"version", "voter_change", b"voter_change"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__copy_bytes_per_second: _TypeAlias = _typing.Literal["copy_bytes_per_second"]  # noqa: Y015
     _WhichOneofArgType__copy_bytes_per_second: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second"]  # noqa: Y015
+    _WhichOneofReturnType__has_removed_rights: _TypeAlias = _typing.Literal["has_removed_rights"]  # noqa: Y015
+    _WhichOneofArgType__has_removed_rights: _TypeAlias = _typing.Literal["_has_removed_rights", b"_has_removed_rights"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__copy_bytes_per_second) -> _WhichOneofReturnType__copy_bytes_per_second | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__has_removed_rights) -> _WhichOneofReturnType__has_removed_rights | None: ...
 
 Global___MetadataSnapshot: _TypeAlias = MetadataSnapshot  # noqa: Y015
 
