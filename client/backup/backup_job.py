@@ -573,11 +573,18 @@ class BackupJob:
             with suppress(BackupError, PenstockError):  # the cluster's health report shows the failure
                 await self.save_tier(TopicPartition(target[0].name, target[1]), target[0].topic_id, None)
 
+        async def save_schemas() -> None:
+            with suppress(BackupError, PenstockError):  # a take-over then uses up the ids in the records
+                await self._save_metadata()
+
         tiered = [topic for topic in topics if topic.topic_id in self._tiered]
         if tiered:
             await self.repository.owner()  # if the location itself fails, this ends the attempt
         with_leader = [(topic, one.partition) for topic in tiered for one in topic.partitions if one.leader is not None]
-        await for_each(with_leader, save, PARTITIONS_AT_ONCE)
+        if with_leader:
+            await save_schemas()  # before, since this run may be killed
+            await for_each(with_leader, save, PARTITIONS_AT_ONCE)
+            await save_schemas()
 
     async def _report_outcome(self, topics: Sequence[TopicDescription], *, has_failed: bool) -> None:
         """Tell the leaders of tiers when backups start or stop failing, so that they can report it as a problem."""

@@ -32,8 +32,9 @@ class _Column:
 class SchemaIdFinder:
     """A collector of one topic's schema ids. It keeps those in `wanted` and the highest, so its memory is limited."""
 
-    def __init__(self, topic: str, saved: MetadataEntries, wanted: Collection[int]) -> None:
-        self._last_id = saved.last_schema_id
+    def __init__(self, topic: str, saved: MetadataEntries, wanted: Collection[int], later_ids: int = 0) -> None:
+        """`later_ids` is how many more ids the registry may have given out than `saved` knows."""
+        self._last_id = saved.last_schema_id + later_ids
         self._wanted = wanted
         subjects = {subject for subject, _ in saved.versions}
         self._keys, self._values = _Column(f"{topic}-key" in subjects), _Column(f"{topic}-value" in subjects)

@@ -6,12 +6,16 @@ then be decoded, a program that registers it gets its id, and the subject NAME s
 
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
+from hashlib import sha256
 from math import inf
 
-from penstock.client.backup.metadata_plan import MetadataEntries, SubjectVersion, is_same_schema, version_name
+from penstock.client.backup.metadata_plan import RESERVED, MetadataEntries, SubjectVersion, is_same_schema, version_name
 from penstock.client.backup.state_kinds import SCHEMAS
 from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.protocol.compression import compress
 from penstock.protocol.limits import MAX_SUBJECT_NAME
+from penstock.v1.record_pb2 import COMPRESSION_ZSTD
+from penstock.v1.schema_service_pb2 import SCHEMA_TYPE_AVRO
 
 _ARCHIVE = ".replaced"
 
@@ -108,6 +112,22 @@ class SchemaPlanner:
         return found
 
 
+def later_schemas(saved: MetadataEntries, later: MetadataEntries) -> list[pb.MetadataCommand]:
+    """Return the commands that add to `saved` what the same registry has registered since. They take nothing away."""
+    ids = {one for one in later.schemas if one > saved.last_schema_id}
+    subjects = {subject for (subject, _), one in later.versions.items() if one in ids}
+    return SchemaPlanner(later, saved, (), ()).plan(subjects, ids).commands
+
+
+def reservation(last_id: int) -> list[pb.MetadataCommand]:
+    """Return the commands that use up the ids up to this one, in the form that ReadMetadata gives them."""
+    text, fingerprint = b'"null"', sha256(RESERVED.encode()).digest()
+    schema = pb.StoredSchema(schema_id=last_id, type=SCHEMA_TYPE_AVRO, fingerprint=fingerprint, text_bytes=len(text))
+    schema.text = compress(text, COMPRESSION_ZSTD)
+    version = pb.RegisterSchema(subject=RESERVED, schema=schema, schema_id=last_id, version=1)
+    return [pb.MetadataCommand(register_schema=version), _deletion(version), _deletion(version, permanent=True)]
+
+
 def archive_of(subject: str) -> str:
     """Return the subject in which a subject's schemas are archived."""
     return subject[: MAX_SUBJECT_NAME - len(_ARCHIVE)] + _ARCHIVE
@@ -125,8 +145,9 @@ def deleted_versions(
     return {(name, number) for name, number in lacking if name not in returning or number > latest.get(name, inf)}
 
 
-def _deletion(version: pb.RegisterSchema) -> pb.MetadataCommand:
+def _deletion(version: pb.RegisterSchema, *, permanent: bool = False) -> pb.MetadataCommand:
     deletion = pb.DeleteSchemas(subject=version.subject, versions=[version.version], schema_ids=[version.schema_id])
+    deletion.permanent = permanent
     return pb.MetadataCommand(delete_schemas=deletion)
 
 

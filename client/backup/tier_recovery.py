@@ -2,14 +2,19 @@
 
 They may have been deleted from its disks, so the object store (the "location") has their only copy. No backup's
 manifest names them, and the next cluster's pruning would delete them (rule 105 in docs/replication-rules/tiers.md).
+
+A schema id in those records keeps its meaning: its schema is rescued too, or else the id is used up.
 """
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+from google.protobuf.message import DecodeError
+
 from penstock.client.backup.backup_format import (
+    FOLDER,
     METADATA,
     TIER,
     BackupManifest,
@@ -20,22 +25,30 @@ from penstock.client.backup.backup_format import (
     name_of,
     path_of,
 )
-from penstock.client.backup.errors import DamagedObjectError
-from penstock.client.backup.repository import BackupRepository
+from penstock.client.backup.backup_plan import is_own_object
+from penstock.client.backup.concurrency import for_each
+from penstock.client.backup.errors import DamagedObjectError, some
+from penstock.client.backup.metadata_plan import MetadataEntries
+from penstock.client.backup.repository import OBJECTS_AT_ONCE, BackupRepository
+from penstock.client.backup.schema_ids import SchemaIdFinder
+from penstock.client.backup.schema_plan import later_schemas, reservation
 from penstock.client.backup.tier_format import parse_name, sequence_of
 from penstock.client.backup.tier_job import read_index
+from penstock.v1.backup_service_pb2 import RestoreMetadataRequest
 
 _EMPTY = PartitionBackup(0, 0, ())
 _UNKNOWN_CONFIG = {"cleanup_policy": "delete", "min_insync_replicas": 2, "remote_storage": True}
 """The settings of a topic that no manifest has. Its name is lost too."""
+MAX_LATER_IDS = 2**21
+"""A record that names an id further above the last known one is binary data. A promotion skips a million ids."""
 
 
 async def save_later_records(repository: BackupRepository, cluster_uuid: str, now_ms: int) -> list[str]:
     """Before a new cluster takes over a location, write a backup that includes those records, if there are any.
 
-    Everything else in the new backup is copied from the last one. Return messages for the operator.
+    But for their schemas, all else in it is copied from the last one. Return messages for the operator.
     """
-    if await repository.owner() in {None, cluster_uuid}:
+    if (owner := await repository.owner()) is None or owner == cluster_uuid:
         return []
     manifests, _ = await repository.manifests()
     last = manifests[-1] if manifests else BackupManifest("", now_ms, "", name_of(b""), (), ())
@@ -54,8 +67,77 @@ async def save_later_records(repository: BackupRepository, cluster_uuid: str, no
         )
     if not manifests:
         await repository.store.write(METADATA + last.metadata, b"")
-    await repository.write_checked(path_of(manifest.name), encode_manifest(manifest))
-    return [f"topic {name} has records that no complete backup had: {manifest.name} has them now" for name in changed]
+    metadata, notes = await _save_later_schemas(repository, owner, last, topics)
+    await repository.write_checked(path_of(manifest.name), encode_manifest(replace(manifest, metadata=metadata)))
+    text = f"has records that no complete backup had: {manifest.name} has them now"
+    return [f"topic {name} {text}" for name in changed] + notes
+
+
+async def _save_later_schemas(
+    repository: BackupRepository, owner: str, last: BackupManifest, topics: Sequence[TopicBackup]
+) -> tuple[str, list[str]]:
+    """Write the last backup's metadata with the later schemas. Return the object's name, and messages."""
+    try:
+        request = RestoreMetadataRequest.FromString(await repository.read(METADATA + last.metadata))
+    except DamagedObjectError:  # the restore reports that
+        return last.metadata, []
+    saved = first = MetadataEntries(request.entries)
+    registries = await _later_registries(repository, owner, last, first.last_schema_id)
+    for later in registries:
+        request.entries.extend(one.SerializeToString() for one in later_schemas(saved, later))
+        saved = MetadataEntries(request.entries)
+    known_id = max(one.last_schema_id for one in (first, *registries))
+    wanted = range(first.last_schema_id + 1, known_id + MAX_LATER_IDS + 1)
+    used = await _later_ids(repository, last, topics, saved, wanted)
+    if (last_id := max([known_id, *used])) > saved.last_schema_id:
+        request.entries.extend(one.SerializeToString() for one in reservation(last_id))
+    content = request.SerializeToString()
+    if name_of(content) != last.metadata:
+        await repository.store.write(METADATA + name_of(content), content)
+    lost = [f"id {one} of topic {used[one]}" for one in sorted(used.keys() - saved.schemas.keys())]
+    text = f"warning: no backup has the schemas that later records name: {some(lost)}. No other schema gets these ids"
+    return name_of(content), [text] if lost else []
+
+
+async def _later_registries(
+    repository: BackupRepository, owner: str, last: BackupManifest, last_id: int
+) -> list[MetadataEntries]:
+    """Return the metadata with ids above `last_id` that the owner's unfinished backups have written, oldest first."""
+    manifest = (await repository.store.list(FOLDER)).get(path_of(last.name))
+    since_ms, found = manifest.modified_ms if manifest else 0, dict[str, MetadataEntries]()
+
+    async def read(path: str) -> None:
+        with suppress(DamagedObjectError, DecodeError):  # the states of queues are in the same folder
+            later = MetadataEntries(RestoreMetadataRequest.FromString(await repository.read(path)).entries)
+            if later.last_schema_id > last_id and later.clusters[:1] in ([], [owner]):
+                found[path] = later
+
+    listed = await repository.store.list(METADATA)
+    paths = [path for path, one in listed.items() if one.modified_ms >= since_ms and is_own_object(path)]
+    await for_each(paths, read, OBJECTS_AT_ONCE)
+    return [found[path] for path in sorted(found, key=lambda one: (found[one].last_schema_id, one))]
+
+
+async def _later_ids(
+    repository: BackupRepository,
+    last: BackupManifest,
+    topics: Sequence[TopicBackup],
+    saved: MetadataEntries,
+    wanted: range,
+) -> dict[int, str]:
+    """Read the records that `last` lacks. Return their schema ids among `wanted`, each with a topic that has it."""
+    ends = {(topic.topic_id, at): one.end for topic in last.topics for at, one in enumerate(topic.partitions)}
+    finders = {one.name: SchemaIdFinder(one.name, saved, wanted, wanted[-1] - saved.last_schema_id) for one in topics}
+
+    async def search(log: tuple[TopicBackup, int]) -> None:
+        topic, partition = log[0], log[0].partitions[log[1]]
+        start = max(partition.log_start, ends.get((topic.topic_id, log[1]), 0))
+        for segment in partition.segments:
+            if segment.end > start:
+                finders[topic.name].add(await repository.whole_batches(segment), start)
+
+    await for_each([(topic, at) for topic in topics for at in range(len(topic.partitions))], search, OBJECTS_AT_ONCE)
+    return {one: name for name, finder in finders.items() for one in finder.ids if one in wanted}
 
 
 def _has_own_records(topic: TopicBackup) -> bool:

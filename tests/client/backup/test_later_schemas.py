@@ -1,0 +1,118 @@
+"""A take-over brings the records that failed backups have added to a tier. Their schema ids keep their meaning."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from penstock.client.backup.backup_format import (
+    METADATA,
+    BackupManifest,
+    TopicBackup,
+    encode_manifest,
+    name_at,
+    name_of,
+    path_of,
+)
+from penstock.client.backup.backup_job import BackupJob
+from penstock.client.backup.rate_limiter import ByteRateLimiter
+from penstock.client.backup.restore_job import RestoreJob
+from penstock.client.backup.tier_recovery import save_later_records
+from penstock.client.schemas.codec import head_of
+from penstock.raft.metadata.command import encode
+from penstock.raft.metadata.recreation import commands_of
+from penstock.v1.backup_service_pb2 import ListTiersResponse, RestoreMetadataRequest
+from tests.client.backup.test_restoring_metadata import SOME, WHOLE, Target, live, purge, registry
+from tests.node.partitions.tier.world import KEY, World
+from tests.raft.metadata.access_world import user, users
+from tests.raft.metadata.schema_world import configure, register
+
+
+class NewCluster(Target):
+    async def list_tiers(self):
+        return ListTiersResponse(cluster_uuid="new")
+
+
+class LostCluster:
+    """A cluster with the tiered topic `orders`."""
+
+    def __init__(self, folder, subjects):
+        self.tier, self.world = World(folder), registry(subjects)
+        self.repository = self.tier.repository
+
+    async def read_metadata(self):
+        return list(map(encode, commands_of(self.world.image)))
+
+    async def save_metadata(self):
+        content = RestoreMetadataRequest(entries=await self.read_metadata()).SerializeToString()
+        await self.repository.store.write(METADATA + name_of(content), content)
+        return name_of(content)
+
+    async def back_up(self):
+        topic = TopicBackup("orders", KEY.topic_id.hex(), 1, {"cleanup_policy": "delete", "min_insync_replicas": 1}, ())
+        manifest = BackupManifest(name_at(1000), 1000, "c", await self.save_metadata(), (topic,), ())
+        await self.repository.write_checked(path_of(manifest.name), encode_manifest(manifest))
+
+    async def take_over(self, *ids, options=WHOLE):
+        """Add records with these ids to the tier, and restore. Return the new cluster and the warnings."""
+        self.tier.write(*(head_of(one).decode() + "x" for one in ids))
+        await self.tier.save()
+        await self.repository.claim(self.world.image.cluster_uuid)
+        notes, target = await save_later_records(self.repository, "new", 2000), NewCluster()
+        job = RestoreJob(target, self.repository, ByteRateLimiter(None), float)
+        await job.run(await self.repository.find(None), options, validate_only=False)
+        return target.world, [one for one in notes if one.startswith("warning")]
+
+
+@pytest.mark.parametrize("has_backup", [True, False])
+async def test_later_records_bring_their_schemas_and_nothing_else(tmp_path, has_backup):
+    lost = LostCluster(tmp_path, "a")
+    if has_backup:
+        await lost.back_up()
+    register(lost.world, "b", "b", ("a", 1))
+    users(lost.world, user("eve"))
+    configure(lost.world, "b", compatibility=1)
+    await lost.save_metadata()
+    await lost.repository.store.write(METADATA + name_of(b"\xff"), b"\xff")
+    new, warnings = await lost.take_over(2)
+    assert (live(new), warnings) == (live(lost.world), [])
+    assert (new.image.access.users, new.image.schemas.subjects["b"].compatibility) == ({}, 0)
+
+
+async def test_schemas_that_were_deleted_between_two_failed_backups_stay_readable(tmp_path):
+    lost = LostCluster(tmp_path, "a")
+    await lost.back_up()
+    for text in ("second", "third"):
+        purge(lost.world, "a")
+        register(lost.world, "a", text)
+        await lost.save_metadata()
+    new, warnings = await lost.take_over(1, 2, 3)
+    assert (sorted(new.image.schemas.schemas), warnings) == ([1, 2, 3], [])
+
+
+@pytest.mark.parametrize("options", [WHOLE, SOME], ids=["whole", "some"])
+@pytest.mark.parametrize("subjects", ["", "a", "ab"])
+async def test_an_id_whose_schema_is_lost_is_named_and_never_given_out(tmp_path, subjects, options):
+    lost = LostCluster(tmp_path, subjects)
+    purge(lost.world, "b")
+    await lost.back_up()
+    stranger = LostCluster(tmp_path, "vwxyz")
+    await stranger.save_metadata()
+    new, (warning,) = await lost.take_over(3, 5, options=options)
+    assert all(f"id {one} of topic orders" in warning for one in (3, 5))
+    assert register(new, "fees", "fee").schema_id == 6
+    assert sorted(new.image.schemas.schemas) == [1] * bool(subjects) + [6]
+
+
+async def test_a_backup_that_saves_only_tiers_saves_their_schemas(tmp_path):
+    lost = LostCluster(tmp_path, "")
+    await lost.back_up()
+    job = BackupJob(lost, lost.repository, ByteRateLimiter(None), float)
+
+    async def save_tier(*_):
+        register(lost.world, "a", "a")
+
+    job.save_tier, job._tiered = save_tier, {KEY.topic_id}
+    partitions = [SimpleNamespace(partition=0, leader=1)]
+    await job._save_tiers_alone([SimpleNamespace(name="orders", topic_id=KEY.topic_id, partitions=partitions)])
+    new, warnings = await lost.take_over(1)
+    assert (live(new), warnings) == ({"a": [(1, 1)]}, [])
