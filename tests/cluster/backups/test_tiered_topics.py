@@ -15,6 +15,7 @@ import pytest
 from penstock.client import Admin, Consumer, Producer, Timestamp, TopicPartition
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
+from penstock.protocol.lineage import TopicAncestor
 from tests.client.backup.seaweed import BUCKET, needs_seaweed, seaweed
 from tests.cluster.conftest import CALM
 from tests.nodes import formatted, running
@@ -154,7 +155,7 @@ async def test_rule_94_records_leave_the_disks_and_stay_at_their_offsets(tmp_pat
         async with Admin(cluster.bootstrap) as admin:
             assert sum(log.size_bytes for log in (await admin.list_logs(topics=["t"]))[0].logs) < 1_000
             attached = await admin.describe_topic(f"recovered-{young_id.hex()}")
-            assert attached.lineage.ancestors == ((young_id, (len(young),)),)
+            assert attached.lineage.ancestors == (TopicAncestor(young_id, (len(young),)),)
             await admin.delete_topic("t")
             await admin.delete_topic(f"recovered-{young_id.hex()}")
         await backup(cluster, "create", location, "--keep", 1)
