@@ -1,8 +1,13 @@
-"""Exactly-once applications are backed up while they count. From each backup they go on to exact totals."""
+"""Exactly-once applications are backed up while they count, nodes are killed, and compaction works.
 
+Each restore point comes back with the sums right, and the application goes on from it to exact totals.
+"""
+
+import asyncio
 import itertools
 import json
 import shutil
+import subprocess
 import sys
 import threading
 from collections import Counter
@@ -14,23 +19,30 @@ import pytest
 
 from examples.totals.instance import PROCESSOR
 from penstock.chaos.mirror_options import PENSTOCK
-from penstock.client import blocking
+from penstock.client import TopicPartition, blocking
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
+from tests.cluster.reading import healthy
 from tests.kafka.clients import programs
 from tests.nodes import formatted, running
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1500)]
 
-BACKUPS, PARTITIONS, KEYS = 2, 2, 7
+RESTORE_POINTS, NODES, PARTITIONS, KEYS = 5, 3, 2, 7
+MOST_KILLS = 3 * RESTORE_POINTS
+"""A kill may cost the backup that it meets its restore point, or make it fail."""
 PACE_S = 0.02
-LIMITS = {"compaction_interval_ms": 500, "offsets_topic_partitions": 2, "transactions_topic_partitions": 2}
+DIRTY_RATIO = 0.05
+"""The markers of transactions stay, so at the usual ratio each compaction would come later than the one before."""
+LIMITS = {"compaction_interval_ms": 2000, "offsets_topic_partitions": 2, "transactions_topic_partitions": 2}
 
 
 class Totals:
     """Two instances of `examples/totals`. Each order is of the amount 1."""
 
-    source, sink, config = "orders", "totals", (("cleanup_policy", "compact"),)
+    source, sink, config = "orders", "totals", (("cleanup_policy", "compact"), ("min_dirty_ratio", DIRTY_RATIO))
+    group, state = "totals", "totals"
     total_of = int
 
     def value_for(self, key):
@@ -44,6 +56,7 @@ class WordCount:
     """The example of Kafka Streams. Its local state is lost with the cluster."""
 
     source, sink, config = "streams-plaintext-input", "streams-wordcount-output", ()
+    group, state = "streams-wordcount", "streams-wordcount-KSTREAM-AGGREGATE-STATE-STORE-0000000003-changelog"
     total_of = int.from_bytes
 
     def value_for(self, key):
@@ -53,15 +66,17 @@ class WordCount:
         file = programs.settings(
             cluster.home / "streams.properties", bootstrap_servers=cluster.bootstrap,
             processing_guarantee="exactly_once_v2", state_dir=cluster.home / "state",
+            topic_min_cleanable_dirty_ratio=DIRTY_RATIO,
         )  # fmt: skip
         return [[*programs.java(), "org.apache.kafka.streams.examples.wordcount.WordCountDemo", file]]
 
 
 @contextmanager
-def new_cluster(home):
-    *ports, kafka_port = free_ports(3)
-    plan = make_plan(ports, limits=LIMITS)
-    with running(formatted(home, replace(plan, nodes=(replace(plan.nodes[0], kafka_port=kafka_port),)))) as cluster:
+def new_cluster(home, size):
+    ports = free_ports(3 * size)
+    plan = make_plan(ports[size:], limits=LIMITS)
+    nodes = tuple(replace(node, kafka_port=port) for node, port in zip(plan.nodes, ports[:size], strict=True))
+    with running(formatted(home, replace(plan, nodes=nodes))) as cluster:
         yield cluster
     shutil.rmtree(home)
 
@@ -93,13 +108,57 @@ def totals(application, cluster):
 
 
 def backup(command, place, cluster, *options):
-    arguments = ["backup", command, str(place), *options, "-b", cluster.bootstrap, "--format", "json"]
-    document = json.loads(programs.run([*PENSTOCK, *arguments]))
-    assert document["restore_point"], document
-    return document["backup"]
+    return [*PENSTOCK, "backup", command, str(place), *options, "-b", cluster.bootstrap, "--format", "json"]
 
 
-def backups_under_load(application, cluster, place):
+def create(place, cluster):
+    """Return the name of a new backup, if it is made and is a restore point."""
+    done = subprocess.run(
+        backup("create", place, cluster), capture_output=True, text=True, timeout=programs.RUN_TIMEOUT_S, check=False
+    )
+    print(done.stdout, done.stderr)
+    assert done.returncode in (0, 1)
+    assert "Traceback" not in done.stderr
+    if done.returncode:
+        return None
+    document = json.loads(done.stdout)
+    assert document["restore_point"] != bool(document["inexact"])
+    return document["backup"] if document["restore_point"] else None
+
+
+def until_it_counts_on(application, cluster):
+    former = totals(application, cluster)
+    programs.until(
+        lambda: totals(application, cluster),
+        lambda now: all(now.get(key, 0) > total for key, total in former.items()),
+        what="each total has grown",
+    )
+
+
+def places_of_state(application, cluster):
+    return {(record.partition, record.offset) for record in read(cluster, application.state)}
+
+
+def restore_points_under_kills(application, cluster, place, pool):
+    """Kill one node for each backup: in turn when its command starts, and when it has written its first file."""
+    names = []
+    for kill in range(MOST_KILLS):
+        asyncio.run(healthy(cluster))
+        node_id, files = cluster.node_ids[kill % NODES], set(place.rglob("*"))
+        creating = pool.submit(create, place, cluster)
+        if kill % 2:
+            wait_until(lambda: creating.done() or set(place.rglob("*")) != files)  # noqa: B023  it is called at once
+        cluster.kill(node_id)
+        until_it_counts_on(application, cluster)
+        cluster.start([node_id])
+        cluster.wait_serving()
+        names += filter(None, [creating.result()])
+        if len(names) == RESTORE_POINTS:
+            return names
+    pytest.fail(f"only {len(names)} of {MOST_KILLS} backups are restore points")
+
+
+def restore_points_under_load(application, cluster, place):
     with blocking.Admin(cluster.bootstrap) as admin:
         admin.create_topic(application.source, PARTITIONS)
         admin.create_topic(application.sink, PARTITIONS, config=dict(application.config))
@@ -109,10 +168,27 @@ def backups_under_load(application, cluster, place):
         writing = pool.submit(write, application, cluster, keys)
         try:
             programs.until(lambda: len(totals(application, cluster)) == KEYS, what="each key is counted")
-            return [backup("create", place, cluster) for _ in range(BACKUPS)]
+            first = programs.until(lambda: places_of_state(application, cluster), what="there is a state")
+            names = restore_points_under_kills(application, cluster, place, pool)
+            programs.until(lambda: first.isdisjoint(places_of_state(application, cluster)), what="compaction works")
+            return names
         finally:
             stopping.set()
             writing.result()
+
+
+def check_sums(application, cluster):
+    """Each record below the group's offsets is in its key's total, or waits in a topic between two steps."""
+    with blocking.Admin(cluster.bootstrap) as admin:
+        offsets = {partition: one.offset for partition, one in admin.group_offsets(application.group).items()}
+        between = [topic.name for topic in admin.list_topics() if topic.name.endswith("-repartition")]
+
+    def is_done(record):
+        return record.offset < offsets.get(TopicPartition(record.topic, record.partition), 0)
+
+    done = Counter(record.key for record in read(cluster, application.source) if is_done(record))
+    waiting = Counter(record.key for topic in between for record in read(cluster, topic) if not is_done(record))
+    assert Counter(totals(application, cluster)) + waiting == done
 
 
 def go_on(application, cluster):
@@ -131,9 +207,10 @@ def go_on(application, cluster):
 @pytest.mark.parametrize("application", [Totals(), WordCount()], ids=["totals", "streams"])
 def test_it_goes_on_to_exact_totals(application, tmp_path):
     place = tmp_path / "backups"
-    with new_cluster(tmp_path / "lost") as cluster:
-        names = backups_under_load(application, cluster, place)
+    with new_cluster(tmp_path / "lost", NODES) as cluster:
+        names = restore_points_under_load(application, cluster, place)
     for name in names:
-        with new_cluster(tmp_path / name) as cluster:
-            backup("restore", place, cluster, "--backup", name)
+        with new_cluster(tmp_path / name, 1) as cluster:
+            assert json.loads(programs.run(backup("restore", place, cluster, "--backup", name)))["restore_point"]
+            check_sums(application, cluster)
             go_on(application, cluster)
