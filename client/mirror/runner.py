@@ -176,7 +176,7 @@ class MirrorRunner:
         await self._target.check_support()
         await self._target.check_own_addresses()
         if self._schemas is not None or self._options.with_acls:  # these are written before the topics
-            await self._check_topic_names()
+            await self._check_topics()
         async with background_tasks() as tasks:
             copier = RecordCopier(self._source, self._target, self._schemas, self._options.records, tasks)
             self._copier, copier.on_doubt, copier.outlasts_refusals = copier, tasks.wake, True
@@ -188,21 +188,39 @@ class MirrorRunner:
                 await self._pause(tasks, TOPICS_MS if self._can_wait_long else TOPICS_SOON_MS)
                 self._can_wait_long = await self._look_again(copier)
 
-    async def _check_topic_names(self) -> None:
-        """Raise MirrorError if a named topic is missing, or if a name is taken and no other topic can be copied."""
-        plans = await self._plan_start()
-        taken = [plan.note for plan in plans if plan.action is TopicAction.TAKEN]
-        if taken and not any(plan.action in {TopicAction.CREATE, TopicAction.CONTINUE} for plan in plans):
+    async def _check_topics(self) -> None:
+        """Raise MirrorError or PenstockError if a named topic is missing, or if no topic can be copied."""
+        cluster, plans = await self._plan_start()
+        if any(plan.action is TopicAction.CONTINUE for plan in plans):
+            return
+        errors: list[Exception] = []
+        for plan in plans:
+            if plan.action is TopicAction.CREATE and plan.source is not None:
+                if (refusal := await self._refusal_of(plan.name, plan.source, cluster.cluster_id)) is None:
+                    return
+                errors.append(refusal)
+        errors += [MirrorError(plan.note) for plan in plans if plan.action is TopicAction.TAKEN]
+        if errors:
             self._tell_of_others(plans)
-            raise MirrorError(taken[0])
+            raise errors[0]
 
-    async def _plan_start(self) -> list[TopicPlan]:
+    async def _refusal_of(self, name: str, source: SourceTopic, cluster_id: str) -> PenstockError | None:
+        """Return the error with which the target refuses to create a copy, unless another attempt may succeed."""
+        request = self._creation(name, source, await self._target.machine_count())
+        request.validate_only, origin = True, MirrorOrigin(cluster_id, source.name, source.topic_id)
+        try:
+            await self._target.create_copy(request, MirrorSetting(origin, self._target.unique()))
+        except PenstockError as error:
+            return None if _may_pass(error) else error
+        return None
+
+    async def _plan_start(self) -> tuple[SourceCluster, list[TopicPlan]]:
         """Plan the topics, and change nothing. Raises MirrorError if a named topic is missing."""
         selection, present = self._options.topics, await self._target.topics()
         cluster = await self._source.describe(selection.wants)
         plans = plan_topics(cluster, present, selection)
         check_names(selection, plans, cluster)
-        return plans
+        return cluster, plans
 
     def _steps(
         self, copier: RecordCopier, tasks: BackgroundTasks
@@ -238,7 +256,7 @@ class MirrorRunner:
         """Copy the ACLs. This comes before the topics, so that nobody reads here what the source denies them."""
         if not self._options.with_acls:
             return
-        plans, left_out = await self._plan_start(), {TopicAction.SKIP, TopicAction.TAKEN}
+        (_, plans), left_out = await self._plan_start(), {TopicAction.SKIP, TopicAction.TAKEN}
         names = {one.source.name: one.name for one in plans if one.source and one.action not in left_out}
         copied = await copy_acls(self._source, self._target, names, validate_only=False)
         self._tell(f"ACLs: {copied.added:,} added, {copied.present:,} here already, {copied.left_out:,} left out")
@@ -297,9 +315,7 @@ class MirrorRunner:
                 self._messages.say("failed", plan.name, "")
 
         await for_each(own, follow, TOPICS_AT_ONCE)
-        is_retry_due = any(
-            is_retriable(one) or is_unknown(one) or one.reason in _OVERTAKEN for one in failures.values()
-        )
+        is_retry_due = any(map(_may_pass, failures.values()))
         taken = [plan.note for plan in plans if plan.action is TopicAction.TAKEN]
         if not self.has_started and (failures or taken) and not is_retry_due and not copier.topics:
             raise next(iter(failures.values())) if failures else MirrorError(taken[0])
@@ -409,15 +425,19 @@ class MirrorRunner:
             return topic
         return await self._target.set_mirror(topic, MirrorSetting(setting.origin, next(self._tokens)))
 
-    async def _create(self, name: str, source: SourceTopic, cluster_id: str, machines: int) -> TargetTopic:
+    def _creation(self, name: str, source: SourceTopic, machines: int) -> topic_service_pb2.CreateTopicRequest:
         factor = replication_factor_of(source, self._options.topics, machines)
         config = config_of(source, self._options.topics, factor)
-        request = topic_service_pb2.CreateTopicRequest(
+        return topic_service_pb2.CreateTopicRequest(
             name=name, partitions=source.partitions, replication_factor=factor, config=config
         )
+
+    async def _create(self, name: str, source: SourceTopic, cluster_id: str, machines: int) -> TargetTopic:
+        request = self._creation(name, source, machines)
+        factor = request.replication_factor
         origin = MirrorOrigin(cluster_id, source.name, source.topic_id)
         topic = await self._target.create_copy(request, MirrorSetting(origin, next(self._tokens)))
-        self._configs[topic.topic_id] = config
+        self._configs[topic.topic_id] = config_of(source, self._options.topics, factor)
         if factor < source.replication_factor and self._options.topics.replication_factor is None:
             self._messages.say(
                 "replicas",
@@ -487,3 +507,8 @@ class MirrorRunner:
         has_lasted = now_ms - self._troubled_ms.setdefault(name, now_ms) >= TOLD_TROUBLE_MS
         if has_lasted and not self._messages.was_told("trouble", name):
             self._messages.say("trouble", name, f"topic {name}, partition {troubled.index}: {troubled.core.trouble}")
+
+
+def _may_pass(error: PenstockError) -> bool:
+    """Return whether another attempt to create or change a topic may succeed."""
+    return is_retriable(error) or is_unknown(error) or error.reason in _OVERTAKEN

@@ -168,11 +168,15 @@ async def test_a_conflict_is_refused(sites, conflict, capsys, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("words", "ending"),
-    [("another topic has its name here", ""), ("the source has no topic", "-missing")],
-    ids=["taken", "missing"],
+    ("words", "options"),
+    [
+        ("another topic has its name here", "--topics {}"),
+        ("the source has no topic", "--topics {}-missing"),
+        ("replication factor", "--topics {0} --rename {0}=free --replication-factor 3"),
+    ],
+    ids=["taken", "missing", "refused"],
 )
-async def test_a_mirror_that_ends_for_a_topics_name_has_copied_no_schemas_and_no_acls(sites, capsys, words, ending):
+async def test_a_mirror_that_ends_for_its_topics_has_copied_no_schemas_and_no_acls(sites, capsys, words, options):
     async with AsyncExitStack() as stack:
         await taken_topic(sites, stack)
         await register(stack, sites.admin, f"{sites.name}-value", '"double"')
@@ -181,7 +185,7 @@ async def test_a_mirror_that_ends_for_a_topics_name_has_copied_no_schemas_and_no
         await sites.admin.add_acls(acls)
         stack.push_async_callback(sites.admin.remove_acls, acls)
         before = await contents(sites.target)
-        command = "mirror", "run", "--topics", sites.name + ending, "--from", sites.there, "--acls"
+        command = "mirror", "run", *options.format(sites.name).split(), "--from", sites.there, "--acls"
         answer = await asyncio.to_thread(Shell(capsys, sites.here), *command, code=1)
         assert words in answer["error"]["message"]
         assert await contents(sites.target) == before
