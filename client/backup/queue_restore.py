@@ -143,7 +143,7 @@ class QueueRestore:
         """Return the settings, with the new name of the dead-letter topic (`dlq`)."""
         dlq, renames = saved.settings["dead_letter_topic"], self._options.renames
         # An earlier run may have restored it under its new name, and this one skips it.
-        new_names = {old: new for old, new in renames.items() if new in self._present and old not in self._present}
+        new_names = {old: new for old, new in renames.items() if new in self._present}
         new_names |= {target.topic.name: target.name for target in self._found}
         return {**saved.settings, "dead_letter_topic": new_names.get(dlq, dlq)}
 

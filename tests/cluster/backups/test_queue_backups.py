@@ -288,6 +288,15 @@ def test_a_topic_that_could_take_no_dead_letters_is_refused_first(shell, admin, 
     assert admin.retry_jobs(jobs.queue).retried == 0
 
 
+def test_a_dead_letter_topic_that_an_earlier_run_has_renamed_is_the_queues(shell, admin, jobs, saved):
+    admin.delete_queue(jobs.queue, force=True)
+    admin.delete_topic(jobs.topic)
+    restore = "backup", "restore", saved, "--rename", f"{jobs.dead}=letters"
+    shell(*restore, "--no-queues")
+    shell(*restore, "--topics", jobs.topic, "--skip-existing")
+    assert admin.describe_queue(jobs.queue).summary.settings.dead_letter_topic == "letters"
+
+
 def test_settings_for_an_interrupted_restore_are_checked_first(bootstrap, shell, admin, jobs, saved):
     async def tap(method, request, call):
         if method.endswith("CreateQueue") and not request.validate_only:
