@@ -38,6 +38,45 @@ class ObjectStore(Protocol):
         ...
 
 
+class DryRunStore:
+    """A view of a store that keeps all writes in memory, and deletes nothing."""
+
+    def __init__(self, store: ObjectStore, now_ms: int) -> None:
+        """`now_ms` is the modification time of what is written."""
+        self._store = store
+        self._now_ms = now_ms
+        self._written: dict[str, bytes] = {}
+
+    async def list(self, prefix: str) -> dict[str, StoredObjectInfo]:
+        """Return the store's objects, and those that were written."""
+        written = {name: content for name, content in self._written.items() if name.startswith(prefix)}
+        added = {name: StoredObjectInfo(len(content), self._now_ms) for name, content in written.items()}
+        return await self._store.list(prefix) | added
+
+    async def read(self, name: str) -> bytes:
+        """Return the content of an object."""
+        return self._written[name] if name in self._written else await self._store.read(name)
+
+    async def read_range(self, name: str, position: int, length: int) -> bytes:
+        """Return a part of an object."""
+        if name in self._written:
+            return self._written[name][position : position + length]
+        return await self._store.read_range(name, position, length)
+
+    async def is_archived(self, name: str) -> bool:
+        """Return whether the store has archived an object."""
+        return name not in self._written and await self._store.is_archived(name)
+
+    async def write(self, name: str, content: bytes) -> None:
+        """Keep an object in memory."""
+        self._written[name] = content
+
+    async def delete(self, names: Collection[str]) -> None:
+        """Forget what was written under these names."""
+        for name in names:
+            self._written.pop(name, None)
+
+
 def is_same_location(address: str, other: str) -> bool:
     """Return whether two addresses are written alike, apart from slashes at the end and the working directory."""
 

@@ -10,6 +10,7 @@ cluster then reads them from the backup's location. Rules are numbered as in doc
 
 import asyncio
 import contextlib
+import copy
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -39,7 +40,7 @@ from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import NAMED, ArchivedObjectError, BackupError, DamagedObjectError, some
 from penstock.client.backup.metadata_plan import MetadataEntries
 from penstock.client.backup.metadata_restore import MetadataRestore
-from penstock.client.backup.object_store import is_same_location
+from penstock.client.backup.object_store import DryRunStore, is_same_location
 from penstock.client.backup.queue_plan import state_at_start
 from penstock.client.backup.queue_restore import QueueRestore, queue_names
 from penstock.client.backup.rate_limiter import ByteRateLimiter
@@ -226,8 +227,11 @@ class RestoreJob:
 
     async def find_backup(self, name: str | None, wishes: RestoreOptions, *, validate_only: bool) -> BackupManifest:
         """Return the backup to restore, by the beginning of its name if there is one. Raises BackupError."""
-        if wishes.takes_over and not validate_only:
+        if wishes.takes_over:
             cluster_uuid = await self._check_location(wishes)
+            if validate_only:  # the dry run plans with the backup that a take-over would write
+                self._repository = copy.copy(self._repository)
+                self._repository.store = DryRunStore(self._repository.store, self._cluster.now_ms())
             self.result.notes += await save_later_records(self._repository, cluster_uuid, self._cluster.now_ms())
         return await (self._repository.find(name) if name else self._default_backup(wishes))
 

@@ -61,22 +61,21 @@ async def save_later_records(repository: BackupRepository, cluster_uuid: str, no
     if not changed:
         return []
     manifest = replace(last, name=name_at(last.created_ms + 1), created_ms=last.created_ms + 1, topics=tuple(topics))
-    if last.inexact is not None:
-        manifest = replace(
-            manifest, inexact=(*last.inexact, f"topic {changed[0]!r} has later records than {last.name}")
-        )
     if not manifests:
         await repository.store.write(METADATA + last.metadata, b"")
-    metadata, notes = await _save_later_schemas(repository, owner, last, topics)
-    await repository.write_checked(path_of(manifest.name), encode_manifest(replace(manifest, metadata=metadata)))
+    metadata, losses = await _save_later_schemas(repository, owner, last, topics)
+    later = f"topic {changed[0]!r} has later records than {last.name}"
+    inexact = None if last.inexact is None else (*last.inexact, later, *losses)  # each restore tells these again
+    manifest = replace(manifest, metadata=metadata, inexact=inexact)
+    await repository.write_checked(path_of(manifest.name), encode_manifest(manifest))
     text = f"has records that no complete backup had: {manifest.name} has them now"
-    return [f"topic {name} {text}" for name in changed] + notes
+    return [f"topic {name} {text}" for name in changed] + [f"warning: {one}" for one in losses]
 
 
 async def _save_later_schemas(
     repository: BackupRepository, owner: str, last: BackupManifest, topics: Sequence[TopicBackup]
 ) -> tuple[str, list[str]]:
-    """Write the last backup's metadata with the later schemas. Return the object's name, and messages."""
+    """Write the last backup's metadata with the later schemas. Return the object's name, and what is lost."""
     try:
         request = RestoreMetadataRequest.FromString(await repository.read(METADATA + last.metadata))
     except DamagedObjectError:  # the restore reports that
@@ -95,7 +94,7 @@ async def _save_later_schemas(
     if name_of(content) != last.metadata:
         await repository.store.write(METADATA + name_of(content), content)
     lost = [f"id {one} of topic {used[one]}" for one in sorted(used.keys() - saved.schemas.keys())]
-    text = f"warning: no backup has the schemas that later records name: {some(lost)}. No other schema gets these ids"
+    text = f"no backup has the schemas that later records seem to name: {some(lost)}. No other schema gets these ids"
     return name_of(content), [text] if lost else []
 
 

@@ -15,7 +15,7 @@ from penstock.client.backup.backup_format import (
 )
 from penstock.client.backup.backup_job import BackupJob
 from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.restore_job import RestoreJob
+from penstock.client.backup.restore_job import RestoreJob, RestoreOptions
 from penstock.client.backup.tier_recovery import save_later_records
 from penstock.client.schemas.codec import head_of
 from penstock.raft.metadata.command import encode
@@ -28,8 +28,13 @@ from tests.raft.metadata.schema_world import configure, register
 
 
 class NewCluster(Target):
+    location = ""
+
     async def list_tiers(self):
-        return ListTiersResponse(cluster_uuid="new")
+        return ListTiersResponse(cluster_uuid="new", location=self.location)
+
+    def now_ms(self):
+        return 2000
 
 
 class LostCluster:
@@ -49,7 +54,7 @@ class LostCluster:
 
     async def back_up(self):
         topic = TopicBackup("orders", KEY.topic_id.hex(), 1, {"cleanup_policy": "delete", "min_insync_replicas": 1}, ())
-        manifest = BackupManifest(name_at(1000), 1000, "c", await self.save_metadata(), (topic,), ())
+        manifest = BackupManifest(name_at(1000), 1000, "c", await self.save_metadata(), (topic,), (), inexact=())
         await self.repository.write_checked(path_of(manifest.name), encode_manifest(manifest))
 
     async def take_over(self, *ids, options=WHOLE):
@@ -101,6 +106,28 @@ async def test_an_id_whose_schema_is_lost_is_named_and_never_given_out(tmp_path,
     assert all(f"id {one} of topic orders" in warning for one in (3, 5))
     assert register(new, "fees", "fee").schema_id == 6
     assert sorted(new.image.schemas.schemas) == [1] * bool(subjects) + [6]
+
+
+async def test_a_repeated_take_over_still_names_a_lost_schema(tmp_path):
+    lost = LostCluster(tmp_path, "a")
+    await lost.back_up()
+    await lost.take_over(3)
+    assert "id 3 of topic orders" in (await lost.repository.find(None)).inexact[-1]
+
+
+async def test_the_dry_run_of_a_take_over_plans_the_later_records_and_writes_nothing(tmp_path):
+    lost, target = LostCluster(tmp_path, "a"), NewCluster()
+    await lost.back_up()
+    register(lost.world, "b", "b")
+    await lost.save_metadata()
+    lost.tier.write(head_of(2).decode() + "x")
+    await lost.tier.save()
+    await lost.repository.claim(lost.world.image.cluster_uuid)
+    target.location, files = lost.repository.address, sorted(tmp_path.rglob("*"))
+    job, options = RestoreJob(target, lost.repository, ByteRateLimiter(None), float), RestoreOptions(takes_over=True)
+    await job.run(await job.find_backup(None, options, validate_only=True), options, validate_only=True)
+    assert (job.result.total_records, len(job.result.added["schemas"])) == (1, 2)
+    assert sorted(tmp_path.rglob("*")) == files
 
 
 async def test_a_backup_that_saves_only_tiers_saves_their_schemas(tmp_path):
