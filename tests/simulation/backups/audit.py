@@ -87,7 +87,7 @@ class BackupAudit:
             key = contents.key_of(tuple(place))
             account = queues.accounts.get((int.from_bytes(source[:8]), *key))
             for offset in contents.finished(name, tuple(place)) if account is not None else ():
-                if not (account.closings[offset] or queues.may_go(account, offset)):
+                if not queues.may_be_closed(account, offset):
                     raise Violation(f"NoWorkSkipped: in {what}, {name} has finished {offset} of {place}")
                 if offset in account.buried:
                     self._check_letter(what, contents, account.letters[offset])

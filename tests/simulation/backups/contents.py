@@ -33,14 +33,16 @@ class Contents:
     sources: dict = field(default_factory=dict)
     """By the same, for queues: what dead letters call the topic."""
     open_jobs: dict = field(default_factory=dict)
-    """By queue, topic, partition and offset, each unfinished job below a position: whether it is given up."""
+    """By queue, topic, partition and offset, each unfinished job below a position: whether it is given up or
+    purged, and so ends without a worker."""
 
     def add_queue(self, name, page):
         for one in page.partitions:
             if one.cursor > 0 and one.topic_id == self.ids.get(one.topic):
                 at = name, one.topic, one.partition
                 self.positions[at], self.sources[at] = one.cursor, one.source
-                self.open_jobs |= {(*at, job.offset): job.HasField("give_up_reason") for job in one.jobs}
+                for job in one.jobs:
+                    self.open_jobs[*at, job.offset] = job.HasField("give_up_reason") or job.offset < one.floor
 
     def key_of(self, place):
         return PartitionKey(self.ids[place[0]], place[1])

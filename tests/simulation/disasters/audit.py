@@ -127,7 +127,7 @@ def _live(log):
 
 
 def check_positions(what, former, contents, names=None):
-    """Groups and queues have finished the same records as in `former`. A job that was given up may have its letter."""
+    """Groups and queues have finished the same records as in `former`. A job that needs no worker may be over."""
     for name in names or sorted({name for name, *_ in (*former.positions, *contents.positions)}):
         for place, log in former.logs.items():
             both = log.keys() & contents.logs[place].keys()

@@ -263,7 +263,7 @@ class Audit:
         if cursor < min(former, account.cut_at):
             self.breach("CursorGoesOn", f"{account}: the cursor goes from {former} to {cursor}")
         for offset in range(max(0, former), min(cursor, account.cut_at)):
-            if offset in changed or self.may_go(account, offset):
+            if offset in changed or self._may_go(account, offset):
                 continue
             if offset >= account.records.stable_end:
                 self.breach("OnlyCommitted", f"{account}: the cursor passes {offset}, which is not decided")
@@ -278,7 +278,7 @@ class Audit:
         if old is not None and (new is None or is_retried):
             self._close(account, offset, old, settings)
             old, is_new = None, False
-        elif old is None and new is None and is_new and not self.may_go(account, offset):
+        elif old is None and new is None and is_new and not self._may_go(account, offset):
             self.breach("NoJobLost", f"{account}: {offset} goes as it is opened")
         if new is None:
             return
@@ -335,7 +335,7 @@ class Audit:
         else:
             is_done = self._has_said(account, offset, old, DONE)
             is_dropped = not settings.dead_letter_topic and self._is_given_up(account, offset, old, settings)
-            has_cause = is_done or is_dropped or self.may_go(account, offset)
+            has_cause = is_done or is_dropped or self._may_go(account, offset)
             self.facts["done" if is_done else "dropped" if is_dropped else "purged or vanished"] += 1
         if not has_cause:
             self.breach("NoJobLost", f"{account}: {offset} goes without a cause, after {old}")
@@ -346,9 +346,18 @@ class Audit:
         for delivery in account.deliveries[offset].values():
             delivery.is_closed = True
 
-    def may_go(self, account, offset):
+    def _may_go(self, account, offset):
         is_dropped = offset < account.records.purged_below or (offset, "drop") in account.changed
         return is_dropped or self._is_no_job(account, offset)
+
+    def may_be_closed(self, account, offset):
+        """Whether a job has a cause to be over. A coordinator shows that before its step is committed."""
+        deliveries = account.deliveries[offset].values()
+        words, count = {one.word for one in deliveries}, max((one.deliveries for one in deliveries), default=0)
+        queues = (one for image in self.images for one in image.queues.values() if one.queue_id == account.queue_id)
+        dropping = (one.settings for one in queues if not one.settings.dead_letter_topic)
+        is_over = account.closings[offset] or account.letters[offset] or DONE in words or self._may_go(account, offset)
+        return is_over or any(GIVE_UP in words or count >= one.max_deliveries for one in dropping)
 
     def _has_said(self, account, offset, old, action):
         if old is None or not old.lease:
