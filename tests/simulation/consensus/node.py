@@ -12,7 +12,7 @@ from heapq import heappush
 from typing import TYPE_CHECKING, Any
 
 from penstock.raft import messages
-from penstock.raft.cluster import FAREWELL_S
+from penstock.raft.cluster import FAREWELL_S, RaftConfig
 from penstock.raft.errors import JournalWriteError, OutdatedJournalError
 from penstock.raft.machine import LEADER, Event, PeerConnected, PeerDisconnected
 from penstock.raft.membership import VoterSet
@@ -218,8 +218,10 @@ class Node:
         now = world.now
         if leads:
             self.expect(machine._SyncObj__newAppendEntriesTime + 1e-6)
-        else:
-            self.expect(max(machine._SyncObj__raftElectionDeadline, now) + 1e-6)
+        elif (due := machine._SyncObj__raftElectionDeadline) >= now:
+            self.expect(due + 1e-6)
+        else:  # It is connected to nobody, and so does not stand. The real thread pauses then.
+            self.expect(now + RaftConfig.tick_s)
 
     def see_commit(self) -> None:
         """The commit index may have moved."""
