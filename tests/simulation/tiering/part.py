@@ -32,11 +32,10 @@ class Tiers(Part):
             self.checks._on_extended.remove(self.checks.invariant(ElectableHoldAllCommitted).on_extended)
         self.demands, self.nodes, self.topics = Demands(self), self.machines, TOPICS
         self.workload._draw_cleanup, self.workload.slowness = draw_config, 1.0
-        self._workers = ()
         if (queues := self.part(Queues)) is not None:
             config = queues.operator.topic_configs[JOBS]
             config |= {} if config else draw_config(self.scheduler.rng("jobs"), tiered_share=1.0)
-            self.topics, self._workers = (*TOPICS, JOBS), queues.workers
+            self.topics = *TOPICS, JOBS
         site = self.workload._site
         self.reader, self.oracle = HistoryReader(site("history"), self), TierOracle(site("watcher"), self)
         self.programs, self._later_programs = (self.reader, self.oracle), []
@@ -82,8 +81,8 @@ class Tiers(Part):
 
     def come_to_rest(self):
         self._recover()
-        for worker in self._workers:  # a channel without keepalive would call a node's former address for ever
-            worker.loop.run(worker.connect)
+        if (queues := self.part(Queues)) is not None:
+            queues.reconnect()
         for action in self.plan:
             if action.kind.startswith(STAYS):
                 LastingTierFault(self, action.kind.removeprefix(STAYS), action.value).run()

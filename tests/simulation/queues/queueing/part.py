@@ -185,7 +185,13 @@ class Queues(Part):
         self._finish()
         self._check_trimmed()
 
+    def reconnect(self):
+        """A worker's channels have no keepalive, and would call a node's former address for ever."""
+        for worker in self.workers:
+            worker.loop.run(worker.connect)
+
     def _finish(self):
+        self.reconnect()
         await_finish(self.audit, lambda name: QUEUES.get(name, ()), self.pass_time)
 
     def _check_trimmed(self):
