@@ -80,6 +80,7 @@ class Tiers(Part):
         return applied((PartitionTier, "read", counted), (exporter, "page_listener", listener))
 
     def come_to_rest(self):
+        self._await(self._open_transaction, "a transaction stays open")
         self._recover()
         if (queues := self.part(Queues)) is not None:
             queues.reconnect()
@@ -90,6 +91,11 @@ class Tiers(Part):
         self.reader.finish()
         self._await(lambda: None if self.reader.done else str(self.reader.positions), "not all is read")
         self.backups[0].halt()
+
+    def _open_transaction(self):
+        """No tier gets what follows one. Its timeout is about as long as health waits for a backup in these worlds."""
+        logs = ((key, self.backup_audit.records[key]) for key in self.checks.partitions(internal=False))
+        return next((f"in {key}" for key, log in logs if log.stable_end < log.end), None)
 
     def _recover(self):
         """Without anybody's help, a backup must succeed, and health must become green."""
