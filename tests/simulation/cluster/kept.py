@@ -51,11 +51,15 @@ class NothingOwedIsGone(Invariant):
         held, truth = machine.durable(key), self.checks.truths.get(key)
         if held is None:
             return
-        problem = _misplaced(held)
+        problem = self._misplaced(machine, key, held)
         if not problem and truth is not None and not self._compacts_transactions(truth):
             problem = self._missing(held, truth)
         if problem:
             self.breach(f"{key}: node {machine.node_id}: {problem}")
+
+    def _misplaced(self, machine: "Machine", key: PartitionKey, held: "Held") -> str:
+        """Worlds with damage replace this."""
+        return _misplaced(held)
 
     def _compacts_transactions(self, truth: Truth) -> bool:
         """An aborted record supersedes none. The audit of backups and the worlds `transactions` judge such logs."""

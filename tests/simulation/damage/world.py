@@ -70,7 +70,7 @@ class DamageWorld(World):
                 (Repairer, "until_repaired", self._until_repaired),
                 (RangeCopier, "_write", self._write),
                 (LogCompactor, "_compact", self._compact),
-                (kept, "_misplaced", self._misplaced),
+                (kept.NothingOwedIsGone, "_misplaced", self._misplaced),
             ):
                 stack.enter_context(mock.patch.object(owner, name, _around(around, getattr(owner, name))))
             return super().run()
@@ -103,9 +103,15 @@ class DamageWorld(World):
         finally:
             self._compactions.remove(entry)
 
-    def _misplaced(self, real, held):
-        """The first batch and the sums of a damaged log may be behind until it is repaired."""
-        return real(held) if self._is_whole else ""
+    def _misplaced(self, real, invariant, machine, key, held):
+        """The first batch and the sums of a damaged log may be behind until it is repaired.
+
+        A node that keeps the log of a partition that has moved away does not repair it.
+        """
+        info = self.checks.partition(key)
+        is_left = info is not None and machine.node_id not in info.replicas
+        is_whole = self._is_whole and not (is_left and machine.disk.survey(key).damaged)
+        return real(invariant, machine, key, held) if is_whole else ""
 
     def _on_commit(self, machine, outcomes):
         for write, log, error in (outcome[:3] for outcome in outcomes):
