@@ -211,6 +211,7 @@ class PartitionCursor:
         self.last_epoch = NO_EPOCH
         if not self.has_data:
             self._stand_at(offset)
+            self._given_epoch = NO_EPOCH
 
 
 # Former names, which programs may still import.
