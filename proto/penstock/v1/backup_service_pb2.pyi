@@ -209,7 +209,7 @@ class TierPointer(_message.Message):
     """the leader epoch of the record before start_offset; -1: there is none, or no disk has it any more"""
     index: _builtins.str
     """The following fields describe the index. They are 0 or empty until the first one is attached.
-    the name of its object
+    the name of its object, which may be a catalog with the indexes of many partitions
     """
     index_size_bytes: _builtins.int
     sequence: _builtins.int
@@ -252,6 +252,136 @@ class TierPointer(_message.Message):
 Global___TierPointer: _TypeAlias = TierPointer  # noqa: Y015
 
 @_typing.final
+class TierLocationState(_message.Message):
+    """What the cluster remembers of the backups to its tier.location. Times are in ms since the Unix epoch, by the clock of
+    the backup; 0 means never.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CATALOG_FIELD_NUMBER: _builtins.int
+    SEQUENCE_FIELD_NUMBER: _builtins.int
+    CREATED_MS_FIELD_NUMBER: _builtins.int
+    REPORT_FIELD_NUMBER: _builtins.int
+    catalog: _builtins.str
+    """The last catalog that was committed: the object that says where the records of one backup are."""
+    sequence: _builtins.int
+    """rises with each catalog"""
+    created_ms: _builtins.int
+    """the time in the name of that backup"""
+    @_builtins.property
+    def report(self) -> Global___TierServiceReport: ...
+    def __init__(
+        self,
+        *,
+        catalog: _builtins.str = ...,
+        sequence: _builtins.int = ...,
+        created_ms: _builtins.int = ...,
+        report: Global___TierServiceReport | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["report", b"report"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["catalog", b"catalog", "created_ms", b"created_ms", "report", b"report", "sequence", b"sequence"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TierLocationState: _TypeAlias = TierLocationState  # noqa: Y015
+
+@_typing.final
+class TierServiceReport(_message.Message):
+    """How the last run of `penstock backup create` has ended, and where the next one goes on."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REPORTED_MS_FIELD_NUMBER: _builtins.int
+    FAILURE_FIELD_NUMBER: _builtins.int
+    PRUNE_FAILURE_FIELD_NUMBER: _builtins.int
+    PRUNED_MS_FIELD_NUMBER: _builtins.int
+    VERIFIED_MS_FIELD_NUMBER: _builtins.int
+    VERIFY_BEGAN_MS_FIELD_NUMBER: _builtins.int
+    VERIFY_CURSOR_FIELD_NUMBER: _builtins.int
+    LIST_CURSOR_FIELD_NUMBER: _builtins.int
+    DAMAGED_FIELD_NUMBER: _builtins.int
+    reported_ms: _builtins.int
+    failure: _builtins.str
+    """why the run has made no complete backup; empty: it has"""
+    prune_failure: _builtins.str
+    """why it could not delete what --keep does not keep; empty: it could, or was not asked to"""
+    pruned_ms: _builtins.int
+    """when old backups were last deleted, or none was due"""
+    verified_ms: _builtins.int
+    """all that the latest backup needs has been read, or written and read back, since this time"""
+    verify_began_ms: _builtins.int
+    """when the present pass through all objects began"""
+    verify_cursor: _builtins.bytes
+    """where that pass goes on"""
+    list_cursor: _builtins.str
+    """where the listing of the location goes on"""
+    @_builtins.property
+    def damaged(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """some needed objects that are damaged, archived or missing"""
+
+    def __init__(
+        self,
+        *,
+        reported_ms: _builtins.int = ...,
+        failure: _builtins.str = ...,
+        prune_failure: _builtins.str = ...,
+        pruned_ms: _builtins.int = ...,
+        verified_ms: _builtins.int = ...,
+        verify_began_ms: _builtins.int = ...,
+        verify_cursor: _builtins.bytes = ...,
+        list_cursor: _builtins.str = ...,
+        damaged: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["damaged", b"damaged", "failure", b"failure", "list_cursor", b"list_cursor", "prune_failure", b"prune_failure", "pruned_ms", b"pruned_ms", "reported_ms", b"reported_ms", "verified_ms", b"verified_ms", "verify_began_ms", b"verify_began_ms", "verify_cursor", b"verify_cursor"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TierServiceReport: _TypeAlias = TierServiceReport  # noqa: Y015
+
+@_typing.final
+class UpdateTierLocationRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FORMER_SEQUENCE_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    former_sequence: _builtins.int
+    """of the state that is replaced"""
+    @_builtins.property
+    def state(self) -> Global___TierLocationState: ...
+    def __init__(
+        self,
+        *,
+        former_sequence: _builtins.int = ...,
+        state: Global___TierLocationState | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["state", b"state"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["former_sequence", b"former_sequence", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpdateTierLocationRequest: _TypeAlias = UpdateTierLocationRequest  # noqa: Y015
+
+@_typing.final
+class UpdateTierLocationResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpdateTierLocationResponse: _TypeAlias = UpdateTierLocationResponse  # noqa: Y015
+
+@_typing.final
 class ListTiersRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -283,16 +413,24 @@ class ListTiersResponse(_message.Message):
     TIERS_FIELD_NUMBER: _builtins.int
     TOPIC_IDS_FIELD_NUMBER: _builtins.int
     IS_RESTORING_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    IS_ATTACHING_FIELD_NUMBER: _builtins.int
     cluster_uuid: _builtins.str
     location: _builtins.str
     """the setting tier.location of the node that answers"""
     is_restoring: _builtins.bool
     """a topic is being restored"""
+    is_attaching: _builtins.bool
+    """a topic is being restored, and gets the tier of a backup"""
     @_builtins.property
     def tiers(self) -> _containers.RepeatedCompositeFieldContainer[Global___TierPointer]: ...
     @_builtins.property
     def topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """of all topics"""
+
+    @_builtins.property
+    def state(self) -> Global___TierLocationState:
+        """Absent while a node runs a version that cannot read catalogs. It is empty until the first one is committed."""
 
     def __init__(
         self,
@@ -302,10 +440,12 @@ class ListTiersResponse(_message.Message):
         tiers: _abc.Iterable[Global___TierPointer] | None = ...,
         topic_ids: _abc.Iterable[_builtins.bytes] | None = ...,
         is_restoring: _builtins.bool = ...,
+        state: Global___TierLocationState | None = ...,
+        is_attaching: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["state", b"state"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_uuid", b"cluster_uuid", "is_restoring", b"is_restoring", "location", b"location", "tiers", b"tiers", "topic_ids", b"topic_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_uuid", b"cluster_uuid", "is_attaching", b"is_attaching", "is_restoring", b"is_restoring", "location", b"location", "state", b"state", "tiers", b"tiers", "topic_ids", b"topic_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -345,6 +485,7 @@ class DescribeTierResponse(_message.Message):
     LAST_STABLE_OFFSET_FIELD_NUMBER: _builtins.int
     LOG_END_OFFSET_FIELD_NUMBER: _builtins.int
     EPOCHS_FIELD_NUMBER: _builtins.int
+    IS_UNREADABLE_FIELD_NUMBER: _builtins.int
     location: _builtins.str
     """the setting tier.location of the leader"""
     start_offset: _builtins.int
@@ -355,6 +496,8 @@ class DescribeTierResponse(_message.Message):
     """the base offset of the batch that has it"""
     last_stable_offset: _builtins.int
     log_end_offset: _builtins.int
+    is_unreadable: _builtins.bool
+    """the leader cannot read a part of the tier"""
     @_builtins.property
     def tier(self) -> Global___TierPointer:
         """absent: the partition has none yet"""
@@ -374,10 +517,11 @@ class DescribeTierResponse(_message.Message):
         last_stable_offset: _builtins.int = ...,
         log_end_offset: _builtins.int = ...,
         epochs: _abc.Iterable[Global___LeaderEpochStart] | None = ...,
+        is_unreadable: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["tier", b"tier"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["epochs", b"epochs", "last_stable_offset", b"last_stable_offset", "local_base_offset", b"local_base_offset", "local_start_offset", b"local_start_offset", "location", b"location", "log_end_offset", b"log_end_offset", "start_offset", b"start_offset", "tier", b"tier"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epochs", b"epochs", "is_unreadable", b"is_unreadable", "last_stable_offset", b"last_stable_offset", "local_base_offset", b"local_base_offset", "local_start_offset", b"local_start_offset", "location", b"location", "log_end_offset", b"log_end_offset", "start_offset", b"start_offset", "tier", b"tier"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

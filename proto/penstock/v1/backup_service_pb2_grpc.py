@@ -66,6 +66,11 @@ class BackupServiceStub(object):
                 request_serializer=penstock_dot_v1_dot_backup__service__pb2.AttachTierRequest.SerializeToString,
                 response_deserializer=penstock_dot_v1_dot_backup__service__pb2.AttachTierResponse.FromString,
                 _registered_method=True)
+        self.UpdateTierLocation = channel.unary_unary(
+                '/penstock.v1.BackupService/UpdateTierLocation',
+                request_serializer=penstock_dot_v1_dot_backup__service__pb2.UpdateTierLocationRequest.SerializeToString,
+                response_deserializer=penstock_dot_v1_dot_backup__service__pb2.UpdateTierLocationResponse.FromString,
+                _registered_method=True)
 
 
 class BackupServiceServicer(object):
@@ -120,6 +125,14 @@ class BackupServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def UpdateTierLocation(self, request, context):
+        """Commits a catalog, or replaces the report. It fails with EXPECTED_OFFSET_MISMATCH if another catalog has been
+        committed since `former_sequence`. Any node answers, which needs a controller. It may be repeated.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_BackupServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -152,6 +165,11 @@ def add_BackupServiceServicer_to_server(servicer, server):
                     servicer.AttachTier,
                     request_deserializer=penstock_dot_v1_dot_backup__service__pb2.AttachTierRequest.FromString,
                     response_serializer=penstock_dot_v1_dot_backup__service__pb2.AttachTierResponse.SerializeToString,
+            ),
+            'UpdateTierLocation': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateTierLocation,
+                    request_deserializer=penstock_dot_v1_dot_backup__service__pb2.UpdateTierLocationRequest.FromString,
+                    response_serializer=penstock_dot_v1_dot_backup__service__pb2.UpdateTierLocationResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -318,6 +336,33 @@ class BackupService(object):
             '/penstock.v1.BackupService/AttachTier',
             penstock_dot_v1_dot_backup__service__pb2.AttachTierRequest.SerializeToString,
             penstock_dot_v1_dot_backup__service__pb2.AttachTierResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UpdateTierLocation(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.v1.BackupService/UpdateTierLocation',
+            penstock_dot_v1_dot_backup__service__pb2.UpdateTierLocationRequest.SerializeToString,
+            penstock_dot_v1_dot_backup__service__pb2.UpdateTierLocationResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -56,6 +56,10 @@ class BackupServiceStub:
     location. It fails with EXPECTED_OFFSET_MISMATCH if the tier or the log has changed since DescribeTier. It may be
     repeated.
     """
+    UpdateTierLocation: _grpc.UnaryUnaryMultiCallable[_backup_service_pb2.UpdateTierLocationRequest, _backup_service_pb2.UpdateTierLocationResponse]
+    """Commits a catalog, or replaces the report. It fails with EXPECTED_OFFSET_MISMATCH if another catalog has been
+    committed since `former_sequence`. Any node answers, which needs a controller. It may be repeated.
+    """
 
 @_typing.type_check_only
 class BackupServiceAsyncStub(BackupServiceStub):
@@ -84,6 +88,10 @@ class BackupServiceAsyncStub(BackupServiceStub):
     """Makes an index the tier of a partition. The partition's leader answers, after reading the index from its own
     location. It fails with EXPECTED_OFFSET_MISMATCH if the tier or the log has changed since DescribeTier. It may be
     repeated.
+    """
+    UpdateTierLocation: _aio.UnaryUnaryMultiCallable[_backup_service_pb2.UpdateTierLocationRequest, _backup_service_pb2.UpdateTierLocationResponse]  # type: ignore[assignment]
+    """Commits a catalog, or replaces the report. It fails with EXPECTED_OFFSET_MISMATCH if another catalog has been
+    committed since `former_sequence`. Any node answers, which needs a controller. It may be repeated.
     """
 
 class BackupServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -146,6 +154,16 @@ class BackupServiceServicer(metaclass=_abc_1.ABCMeta):
         """Makes an index the tier of a partition. The partition's leader answers, after reading the index from its own
         location. It fails with EXPECTED_OFFSET_MISMATCH if the tier or the log has changed since DescribeTier. It may be
         repeated.
+        """
+
+    @_abc_1.abstractmethod
+    def UpdateTierLocation(
+        self,
+        request: _backup_service_pb2.UpdateTierLocationRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_backup_service_pb2.UpdateTierLocationResponse, _abc.Awaitable[_backup_service_pb2.UpdateTierLocationResponse]]:
+        """Commits a catalog, or replaces the report. It fails with EXPECTED_OFFSET_MISMATCH if another catalog has been
+        committed since `former_sequence`. Any node answers, which needs a controller. It may be repeated.
         """
 
 def add_BackupServiceServicer_to_server(servicer: BackupServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
