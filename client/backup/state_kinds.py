@@ -78,7 +78,10 @@ STATE_KINDS = (
     StateKind("progress of mirrors", ("__offsets.mirror",)),
     # These describe the cluster itself.
     StateKind("nodes", ("nodes", "voter_change", "restart", "copy_bytes_per_second")),
-    StateKind("cluster identity", ("version", "cluster_id", "cluster_uuid", "feature_level", "has_removed_rights")),
+    StateKind(
+        "cluster identity",
+        ("version", "cluster_id", "cluster_uuid", "feature_level", "has_removed_rights", "tier_location"),
+    ),
 )
 """Each kind comes after those that it refers to."""
 IN_ENTRIES = (SCHEMAS, QUOTAS, ACLS, USERS, PRODUCER_IDS)

@@ -175,7 +175,9 @@ class GrpcServers:
         topic_service_pb2_grpc.add_TopicServiceServicer_to_server(topics, server)
         cluster_service_pb2_grpc.add_ClusterServiceServicer_to_server(self.cluster_service, server)
         restorer = MetadataRestorer(parts.view, parts.controller_client)
-        backup = BackupService(parts.locator, reader, restorer, parts.node_health.restores, parts.tiers)
+        backup = BackupService(
+            parts.locator, reader, restorer, parts.node_health.restores, parts.tiers, parts.controller_client
+        )
         server.add_generic_rpc_handlers((producer.handler(), parts.consumer.handler(), backup.handler(), groups))
         pause = CommitPause(parts.transactions.coordinators.all)
         restore_points = RestorePointService(parts.locator, reader, pause, parts.groups.coordinators)

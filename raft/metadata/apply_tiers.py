@@ -1,7 +1,8 @@
 """The part of the metadata state machine that applies committed changes for tiered storage. Pure.
 
 A partition's tier is the part of its log that is kept in remote storage. The metadata has a `TierPointer` for each,
-with the tier's offsets and the name of its index. Topic settings that contradict a tier are refused here too.
+with the tier's offsets and the name of its index. It also has one `TierLocationState`, which names the last catalog.
+Topic settings that contradict a tier are refused here too.
 
 The numbered rules are those of docs/replication-rules.md.
 """
@@ -9,14 +10,16 @@ The numbered rules are those of docs/replication-rules.md.
 from copy import copy
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.raft.metadata.command import CommandRefused
+from penstock.raft.metadata.command import CommandRefused, stale
 from penstock.raft.metadata.draft import MetadataImageBuilder
 from penstock.raft.metadata.image import TopicConfig, TopicInfo
-from penstock.v1.backup_service_pb2 import TierPointer
+from penstock.v1.backup_service_pb2 import TierPointer, UpdateTierLocationRequest
 
 
 def set_tiers(draft: MetadataImageBuilder, command: pb.SetTiers, index: int) -> pb.MetadataResult:
     """Replace tier pointers. Each change must name the current leader epoch, settings and pointer (rule 96)."""
+    if command.HasField("location"):
+        _update_location(draft, command.location)
     result = pb.MetadataResult()
     changed: dict[bytes, dict[int, TierPointer]] = {}
     for change in command.changes:
@@ -30,8 +33,22 @@ def set_tiers(draft: MetadataImageBuilder, command: pb.SetTiers, index: int) -> 
         tier.version = index
         changed[tier.topic_id][tier.partition] = tier
         result.changes.add()
-    draft.tiers = {**draft.tiers, **changed}
+    if changed:
+        draft.tiers = {**draft.tiers, **changed}
     return result
+
+
+def _update_location(draft: MetadataImageBuilder, update: UpdateTierLocationRequest) -> None:
+    """Replace the location's state by compare-and-set on its sequence. A repeated commit changes nothing."""
+    current, new, former = draft.tier_location, update.state, update.former_sequence
+    is_same_catalog = (new.sequence, new.catalog) == (current.sequence, current.catalog)
+    if is_same_catalog and former < current.sequence:
+        return
+    if former != current.sequence:
+        raise stale(f"the last catalog of the tiers' location has sequence {current.sequence}, not {former}")
+    if new.sequence <= former and not (is_same_catalog and new.created_ms == current.created_ms):
+        raise stale(f"another catalog of the tiers' location needs a sequence above {former}, not {new.sequence}")
+    draft.tier_location = copy(new)
 
 
 def _stale_part(draft: MetadataImageBuilder, change: pb.TierChange, current: TierPointer | None) -> str:

@@ -16,7 +16,7 @@ from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import common_pb2 as common
 
-SUPPORTED_LEVEL = 19
+SUPPORTED_LEVEL = 20
 """Highest feature level that this version supports. A command with a new meaning needs a higher one."""
 
 REASSIGNMENT_LEVEL = 2
@@ -98,6 +98,10 @@ COUNTER_LEVEL = 19
 HISTORY_LEVEL = 19
 """First feature level at which a cluster records its origins, and that it has removed rights. It has no command."""
 
+CATALOG_LEVEL = 20
+"""First feature level with tiers in catalogs, with the state of their location, and with tiers of mirrored topics and
+of topics that are being restored."""
+
 _LEVELS = {
     "genesis": 0,
     "reassign_partitions": REASSIGNMENT_LEVEL,
@@ -166,6 +170,8 @@ def level_of(command: pb.MetadataCommand) -> int:
         needed_level = MIRROR_LEVEL
     if command.allocate_producer_ids.at_least:
         needed_level = COUNTER_LEVEL
+    if command.set_tiers.HasField("location"):
+        needed_level = CATALOG_LEVEL
     return max(needed_level, command.feature_level)
 
 

@@ -44,6 +44,7 @@ class MetadataImageBuilder:
         self.restart = image.restart
         self.copy_bytes_per_second = image.copy_bytes_per_second
         self.tiers = image.tiers
+        self.tier_location = image.tier_location
         self._partitions: dict[bytes, dict[int, PartitionInfo]] = {}
         self._groups: dict[str, ConsumerGroupMetadata] | None = None
 
@@ -141,4 +142,5 @@ class MetadataImageBuilder:
             restart=self.restart,
             copy_bytes_per_second=self.copy_bytes_per_second,
             tiers=self.tiers,
+            tier_location=self.tier_location,
         )

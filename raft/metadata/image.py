@@ -22,7 +22,7 @@ from penstock.raft.metadata.queues import QueueInfo
 from penstock.raft.metadata.quotas import QuotaTable
 from penstock.raft.metadata.schemas import EMPTY_REGISTRY, SchemaRegistryImage
 from penstock.raft.metadata.topic_config import TopicConfig
-from penstock.v1.backup_service_pb2 import TierPointer
+from penstock.v1.backup_service_pb2 import TierLocationState, TierPointer
 
 __all__ = [
     "EMPTY_IMAGE",
@@ -292,6 +292,8 @@ class MetadataImage:
     """Whether a user, ACL, quota or schema rule was ever removed. None if the cluster began below level 19."""
     origins: frozenset[str] = frozenset()
     """The UUIDs of the clusters that this one has taken over from. See `raft.metadata.history`."""
+    tier_location: TierLocationState = field(default_factory=TierLocationState)
+    """The last catalog that a backup has committed to the location of the tiers, and the report of the last run."""
 
     @property
     def known_uuid(self) -> str:

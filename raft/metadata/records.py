@@ -122,6 +122,7 @@ def encode_image(
         tiers=[tiers[index] for _, tiers in sorted(image.tiers.items()) for index in sorted(tiers)],
         has_removed_rights=image.has_removed_rights,
         origins=sorted(image.origins),
+        tier_location=image.tier_location if image.tier_location.ByteSize() else None,
     )
     # The parts are in the order of their field numbers, so this equals a serialization of the complete message.
     return b"".join(
@@ -179,6 +180,7 @@ def decode_image(data: bytes) -> MetadataImage:
             topic_id: {tier.partition: copy(tier) for tier in tiers}  # the original would keep the snapshot in memory
             for topic_id, tiers in groupby(snapshot.tiers, lambda tier: tier.topic_id)
         },
+        tier_location=copy(snapshot.tier_location),
     )
 
 

@@ -176,6 +176,9 @@ REQUESTS: dict[str, Callable[[World], Requests]] = {
     "BackupService/ListTiers": lambda w: w.has_tier() and backup.ListTiersRequest(is_latest=True),
     "BackupService/DescribeTier": lambda w: w.has_tier() and backup.DescribeTierRequest(topic_id=w.topic_id),
     "BackupService/AttachTier": attach_tier,
+    "BackupService/UpdateTierLocation": lambda w: (
+        w.has_tier() and backup.UpdateTierLocationRequest(state={"report": {"list_cursor": w.mark}})
+    ),
     "MirrorService/CopyBatches": lambda w: mirror.CopyBatchesRequest(
         partitions=[{**w.has_mirror(), "batches": [stored(0)]}]
     ),

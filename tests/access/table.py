@@ -42,6 +42,7 @@ BackupService/RestoreBatches              | ALTER cluster, WRITE topic | refused
 BackupService/ListTiers                   | ALTER cluster             | refused | refused | denied  | answers
 BackupService/DescribeTier                | ALTER cluster             | refused | refused | denied  | answers
 BackupService/AttachTier                  | ALTER cluster, WRITE topic | refused | refused | denied | changes
+BackupService/UpdateTierLocation          | ALTER cluster             | refused | refused | denied  | changes
 MirrorService/CopyBatches                 | ALTER cluster, WRITE new topic | refused | refused | denied | changes
 MirrorService/CopyOffsets            | ALTER cluster, READ group, READ new topic | refused | refused | denied | changes
 MirrorService/UpdateMirrorState           | ALTER cluster, WRITE new topic | refused | refused | denied | changes

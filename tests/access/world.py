@@ -216,7 +216,8 @@ class World:
         if not self._is_tiered:
             return []
         listed = self._root.call(self._backups.ListTiers, backup_service_pb2.ListTiersRequest(is_latest=True))
-        return [str(tier) for tier in listed.tiers if tier.topic_id == self.topic_id]
+        reported = [self.mark] if listed.state.report.list_cursor == self.mark else []
+        return [str(tier) for tier in listed.tiers if tier.topic_id == self.topic_id] + reported
 
     def _mirror(self) -> list[str]:
         if self._mirrored is None:

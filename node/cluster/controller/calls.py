@@ -20,7 +20,7 @@ from google.protobuf.message import Message
 
 from penstock.internal.v1 import controller_pb2 as pb
 from penstock.internal.v1 import controller_pb2_grpc as services
-from penstock.internal.v1.metadata_pb2 import REFUSAL_STALE, REFUSAL_UNSPECIFIED
+from penstock.internal.v1.metadata_pb2 import REFUSAL_STALE, REFUSAL_UNSPECIFIED, SetTiers
 from penstock.node.cluster.controller.shell import Controller
 from penstock.node.cluster.controller.topics import requested_settings
 from penstock.node.cluster.forwarding import Effect, Forwarder, Owner
@@ -28,8 +28,9 @@ from penstock.node.guard.access.audit import note_settings
 from penstock.node.process.clock import loop_s
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import RESTART_LEVEL, THROTTLE_LEVEL
+from penstock.raft.metadata.command import CATALOG_LEVEL, RESTART_LEVEL, THROTTLE_LEVEL
 from penstock.v1 import topic_service_pb2 as v1
+from penstock.v1.backup_service_pb2 import UpdateTierLocationRequest
 
 DEFAULT_TIMEOUT_S = 30.0
 """The longest that the service works on a call, also on one without a deadline."""
@@ -227,6 +228,18 @@ class ControllerClient:
         """
         request = pb.RequireLevelRequest(feature_level=feature_level)
         return (await self._require_level(request, timeout_s)).metadata_version
+
+    async def update_tier_location(self, update: UpdateTierLocationRequest, timeout_s: float) -> int:
+        """Replace the state of the tiers' location, and return a metadata version that has the change.
+
+        The first such call in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
+        """
+        deadline_s = loop_s() + timeout_s
+        # The level comes first, in a call of its own, because an older controller would ignore the update.
+        if self._local.view.image.feature_level < CATALOG_LEVEL:
+            await self.require_level(CATALOG_LEVEL, timeout_s)
+        request = pb.ChangeTiersRequest(change=SetTiers(location=update))
+        return (await self.change_tiers(request, deadline_s - loop_s())).metadata_version
 
     async def allocate_producer_ids(self, count: int, timeout_s: float) -> range:
         """Return a block of unused producer ids. If the answer is lost, the block is never used."""

@@ -767,9 +767,14 @@ class Controller:
         return pb.ChangeQueueResponse(result=outcome.result, metadata_version=outcome.index)
 
     async def change_tiers(self, request: pb.ChangeTiersRequest, timeout_s: float) -> pb.ChangeTiersResponse:
-        """Update the metadata's pointers to tiered storage, on request of the partitions' leader. It is tried once."""
+        """Update the pointers to tiered storage, or the state of its location. It is tried once.
+
+        Each stale pointer has its own result. A stale state raises EXPECTED_OFFSET_MISMATCH.
+        """
         self.active_core()
         outcome = await self.submit(metadata.MetadataCommand(set_tiers=request.change), timeout_s)
+        if outcome.result.refusal == metadata.REFUSAL_STALE:
+            raise PenstockError(Reason.EXPECTED_OFFSET_MISMATCH, outcome.result.detail)
         raise_refusal(outcome)
         return pb.ChangeTiersResponse(result=outcome.result, metadata_version=outcome.index)
 

@@ -196,6 +196,7 @@ _SERVICES: dict[str, dict[str, MethodAccessRule]] = {
         "ListTiers": MethodAccessRule(_cluster(ALTER)),
         "DescribeTier": MethodAccessRule(_cluster(ALTER)),
         "AttachTier": MethodAccessRule(_restored),  # the audit log would get each partition every few minutes
+        "UpdateTierLocation": MethodAccessRule(_cluster(ALTER)),  # each backup calls it, every few minutes
     },
     "penstock.v1.RestorePointService": {
         "PauseCommits": MethodAccessRule(_cluster(ALTER)),

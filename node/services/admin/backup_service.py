@@ -14,6 +14,7 @@ import grpc
 from google.protobuf.message import Message
 
 from penstock.internal.v1 import data_pb2 as twin
+from penstock.node.cluster.controller.calls import ControllerClient
 from penstock.node.cluster.forwarding import after_write
 from penstock.node.cluster.metadata_restore import MetadataRestorer
 from penstock.node.partitions import AppendResult, Partition
@@ -25,15 +26,22 @@ from penstock.node.services.health.restore_activity import RestoreActivityTracke
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.services.rpc.status import Context
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.health_advice import ATTACHING
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import encode
+from penstock.raft.metadata.command import CATALOG_LEVEL, all_support, encode
 from penstock.raft.metadata.recreation import commands_of
 from penstock.storage import LogBatch
 from penstock.v1 import backup_service_pb2 as pb
 
 SERVICE = "penstock.v1.BackupService"
 DEFAULT_TIMEOUT_S = 30.0
+MAX_REPORT_CHARACTERS = 2_000
+"""The limit for each text in the report of a backup."""
+MAX_NAME_BYTES = 300
+"""The limit for each name and each cursor in the state of the tiers' location."""
+MAX_DAMAGED_NAMES = 64
+MAX_CATALOG_SEQUENCE = 10**9 - 1
 
 
 class BackupService:
@@ -46,7 +54,9 @@ class BackupService:
         restorer: MetadataRestorer,
         activity: RestoreActivityTracker,
         tiers: TierManager,
+        controller: ControllerClient,
     ) -> None:
+        self._controller = controller
         self._tiers = tiers
         self._locator = locator
         self._reader = reader
@@ -100,12 +110,15 @@ class BackupService:
         image = await self._reader.at_least(request.min_metadata_version, context)
         if request.is_latest:
             image = await self._reader.latest(context)
+        has_catalogs = image.feature_level >= CATALOG_LEVEL or all_support(image, CATALOG_LEVEL)
         return pb.ListTiersResponse(
             cluster_uuid=image.cluster_uuid,
             location=self._tiers.location,
             tiers=[tier for tiers in image.tiers.values() for tier in tiers.values()],
             topic_ids=image.topics,
             is_restoring=any(topic.config.restoring for topic in image.topics.values()),
+            state=image.tier_location if has_catalogs else None,
+            is_attaching=any(ATTACHING in topic.config.restoring for topic in image.topics.values()),
         )
 
     async def describe_tier(self, request: pb.DescribeTierRequest, context: Context) -> pb.DescribeTierResponse:
@@ -122,6 +135,17 @@ class BackupService:
             raise self._locator.explain(error, request.topic_id, request.partition) from error
         return pb.AttachTierResponse()
 
+    async def update_tier_location(
+        self, request: pb.UpdateTierLocationRequest, context: Context
+    ) -> pb.UpdateTierLocationResponse:
+        """Commit a catalog or replace the report, and answer once this node's metadata shows it."""
+        request.DiscardUnknownFields()  # no limit would apply to them
+        _check_sizes(request)
+        await self._reader.at_least(0, context)
+        version = await self._controller.update_tier_location(request, _timeout(context))
+        await self._reader.shows(version, context)
+        return pb.UpdateTierLocationResponse()
+
     def handler(self) -> grpc.GenericRpcHandler:
         """Return the service for a server. RestoreBatches uses `twin`: the public messages, with batches as bytes."""
         respond: Callable[[Message], bytes] = lambda message: message.SerializeToString()  # noqa: E731
@@ -135,8 +159,33 @@ class BackupService:
                 "ListTiers": unary(self.list_tiers, pb.ListTiersRequest.FromString, respond),
                 "DescribeTier": unary(self.describe_tier, pb.DescribeTierRequest.FromString, respond),
                 "AttachTier": unary(self.attach_tier, pb.AttachTierRequest.FromString, respond),
+                "UpdateTierLocation": unary(
+                    self.update_tier_location, pb.UpdateTierLocationRequest.FromString, respond
+                ),
             },
         )
+
+
+def _check_sizes(request: pb.UpdateTierLocationRequest) -> None:
+    """Raise INVALID_ARGUMENT if a part is above its limit. Every node keeps the state in memory and in snapshots."""
+    state, report = request.state, request.state.report
+    sizes = (
+        ("former_sequence", request.former_sequence, MAX_CATALOG_SEQUENCE),
+        ("sequence", state.sequence, MAX_CATALOG_SEQUENCE),
+        ("the size of catalog", len(state.catalog.encode()), MAX_NAME_BYTES),
+        ("the length of failure", len(report.failure), MAX_REPORT_CHARACTERS),
+        ("the length of prune_failure", len(report.prune_failure), MAX_REPORT_CHARACTERS),
+        ("the size of verify_cursor", len(report.verify_cursor), MAX_NAME_BYTES),
+        ("the size of list_cursor", len(report.list_cursor.encode()), MAX_NAME_BYTES),
+        ("the number of names in damaged", len(report.damaged), MAX_DAMAGED_NAMES),
+        *(
+            ("the size of a name in damaged", len(one.encode()), MAX_NAME_BYTES)
+            for one in report.damaged[:MAX_DAMAGED_NAMES]
+        ),
+    )
+    for what, size, limit in sizes:
+        if size > limit:
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"{what} is {size}, the limit is {limit}")
 
 
 async def _append(partition: Partition, batches: Sequence[LogBatch], timeout_s: float) -> None:

@@ -54,7 +54,9 @@ async def restore_metadata():
         MetadataCache(IMAGE),
         SimpleNamespace(alter_access=lost_after(controller_pb2.AlterAccessResponse())),
     )
-    service = BackupService(None, MetadataReader(view, lambda: True), MetadataRestorer(view, controller), None, None)
+    service = BackupService(
+        None, MetadataReader(view, lambda: True), MetadataRestorer(view, controller), None, None, None
+    )
     users = [metadata_pb2.MetadataCommand(alter_users={"changes": [{"name": name}]}) for name in "ab"]
     request = RestoreMetadataRequest(entries=[user.SerializeToString() for user in users])
     await service.restore_metadata(request, SimpleNamespace(time_remaining=lambda: None))

@@ -43,12 +43,14 @@ from penstock.raft.metadata.recreation import commands_of
 from penstock.raft.snapshot import SnapshotFrame
 from penstock.storage import Committer, LogBatch, PartitionKey, Store
 from penstock.storage.writes import Append, CreateLog, Flush
+from penstock.v1.backup_service_pb2 import TierLocationState
 from tests.node.test_main import Node
 from tests.storage.support import done, settle
 
 UUID = "c70d2d20-6fa9-4d7e-9cae-933f184b3eb0"
 ORDERS, TRANSACTIONS, LATE = (bytes([number]) * 16 for number in (1, 2, 3))
 LOST = ("--lost", "2", "--lost", "3")
+LOCATION = TierLocationState(catalog="catalog", sequence=7, report={"pruned_ms": 5})
 CONFIG = TopicConfig(min_insync_replicas=2)
 STATES = {
     "idle": TransactionMetadata(1, 5),
@@ -78,7 +80,7 @@ def former_image() -> MetadataImage:
     }
     groups = {"g": ConsumerGroupMetadata("g", 7, generation=3, members={"m": GroupMemberInfo("m")})}
     image = MetadataImage(10, "c", command.SUPPORTED_LEVEL, nodes, topics, groups=groups)
-    return replace(image, cluster_uuid=UUID, next_producer_id=1000)
+    return replace(image, cluster_uuid=UUID, next_producer_id=1000, tier_location=LOCATION)
 
 
 @pytest.fixture
@@ -126,6 +128,7 @@ def check_recovered(node: Node) -> None:
         image = read_metadata(journal)
         assert journal.cluster_uuid == image.cluster_uuid
         assert not may_be_same(image.cluster_uuid, UUID)
+        assert image.tier_location == LOCATION
         assert journal.snapshot is not None
         assert list(SnapshotFrame.decode(journal.snapshot).membership.addresses) == [1]
         assert journal.may_vote

@@ -15,7 +15,7 @@ from penstock.raft.metadata.queues import QueueSettings, settings_record
 from penstock.raft.metadata.records import config_record, encode_image
 from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.v1 import common_pb2 as common
-from penstock.v1.backup_service_pb2 import TierPointer
+from penstock.v1.backup_service_pb2 import TierLocationState, TierPointer
 from tests.raft.metadata.access_world import acl, acls, user, users
 from tests.raft.metadata.group_world import alter, change, elect_coordinator, make_offsets, member, part
 from tests.raft.metadata.metadata_world import UUID, World, id16, placement
@@ -544,6 +544,31 @@ def history_19() -> World:
     return world
 
 
+def history_20() -> World:
+    """The state of the tiers' location: too early; committed, reported on, repeated, and refused as stale."""
+    world = World.with_nodes(3, level=19)
+    update_location(world, 0, TierLocationState(catalog="early", sequence=9))
+    world.supported_level = 20
+    for node_id in (1, 2, 3):
+        world.register(node_id)
+        world.do(raise_feature_level=pb.RaiseFeatureLevel(feature_level=20))
+    update_location(world, 0, TierLocationState(catalog="first", sequence=1, created_ms=10))
+    second = {"catalog": "second", "sequence": 3, "created_ms": 20}
+    update_location(world, 1, TierLocationState(**second))
+    times = {"reported_ms": 24, "pruned_ms": 23, "verified_ms": 21, "verify_began_ms": 22}
+    texts = {"failure": "f", "prune_failure": "p", "verify_cursor": b"v", "list_cursor": "l", "damaged": ["a", "b"]}
+    update_location(world, 3, TierLocationState(**second, report=times | texts))
+    update_location(world, 1, TierLocationState(**second))
+    for former, sequence in ((1, 3), (1, 4), (3, 3), (3, 2), (4, 5)):
+        update_location(world, former, TierLocationState(catalog="stale", sequence=sequence, created_ms=20))
+    return world
+
+
+def update_location(world: World, former_sequence: int, state: TierLocationState) -> pb.MetadataResult:
+    """Apply what UpdateTierLocation submits."""
+    return world.do(set_tiers=pb.SetTiers(location={"former_sequence": former_sequence, "state": state}))
+
+
 def _change_tiers(world: World) -> None:
     """Stale changes, which all have sequence 9, are refused. The other change of the same command is applied."""
     _set_tiers(world, _tier_change(world, "t", 2), _tier_change(world, "t", 0, sequence=1))
@@ -606,6 +631,7 @@ HISTORIES = {
     17: history_17,
     18: history_18,
     19: history_19,
+    20: history_20,
 }
 
 

@@ -148,6 +148,12 @@ async def restore_batches(caller):
     return Write(request, caller.has_record(topic, b"copy"), caller.leader(topic))
 
 
+@plays()
+async def update_tier_location(caller):
+    request = backups.UpdateTierLocationRequest(state={"catalog": caller.name(), "sequence": 1})
+    return Write(request, caller.ever(lambda image: image.tier_location == request.state))
+
+
 # ---- nodes
 
 

@@ -314,7 +314,7 @@ class ControllerServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ChangeTiers(self, request, context):
-        """Replaces the pointers of tiers; asked by the leader of their partitions.
+        """Replaces the pointers of tiers; asked by the leader of their partitions. Any node may replace their location's state.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

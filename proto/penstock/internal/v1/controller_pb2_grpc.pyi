@@ -71,7 +71,7 @@ class ControllerServiceStub:
     ChangeQueue: _grpc.UnaryUnaryMultiCallable[_controller_pb2.ChangeQueueRequest, _controller_pb2.ChangeQueueResponse]
     """Creates, changes or deletes a queue; asked by the node that has checked the change."""
     ChangeTiers: _grpc.UnaryUnaryMultiCallable[_controller_pb2.ChangeTiersRequest, _controller_pb2.ChangeTiersResponse]
-    """Replaces the pointers of tiers; asked by the leader of their partitions."""
+    """Replaces the pointers of tiers; asked by the leader of their partitions. Any node may replace their location's state."""
 
 @_typing.type_check_only
 class ControllerServiceAsyncStub(ControllerServiceStub):
@@ -116,7 +116,7 @@ class ControllerServiceAsyncStub(ControllerServiceStub):
     ChangeQueue: _aio.UnaryUnaryMultiCallable[_controller_pb2.ChangeQueueRequest, _controller_pb2.ChangeQueueResponse]  # type: ignore[assignment]
     """Creates, changes or deletes a queue; asked by the node that has checked the change."""
     ChangeTiers: _aio.UnaryUnaryMultiCallable[_controller_pb2.ChangeTiersRequest, _controller_pb2.ChangeTiersResponse]  # type: ignore[assignment]
-    """Replaces the pointers of tiers; asked by the leader of their partitions."""
+    """Replaces the pointers of tiers; asked by the leader of their partitions. Any node may replace their location's state."""
 
 class ControllerServiceServicer(metaclass=_abc_1.ABCMeta):
     """The calls from nodes to the controller, on its peer listener. A node that is not the controller refuses with
@@ -302,6 +302,6 @@ class ControllerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _controller_pb2.ChangeTiersRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_controller_pb2.ChangeTiersResponse, _abc.Awaitable[_controller_pb2.ChangeTiersResponse]]:
-        """Replaces the pointers of tiers; asked by the leader of their partitions."""
+        """Replaces the pointers of tiers; asked by the leader of their partitions. Any node may replace their location's state."""
 
 def add_ControllerServiceServicer_to_server(servicer: ControllerServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

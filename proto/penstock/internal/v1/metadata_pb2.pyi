@@ -1146,16 +1146,22 @@ class SetTiers(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     CHANGES_FIELD_NUMBER: _builtins.int
+    LOCATION_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___TierChange]: ...
+    @_builtins.property
+    def location(self) -> _backup_service_pb2.UpdateTierLocationRequest:
+        """Feature level 20. Replaces the state of the tiers' location. If that is stale, the whole command is refused."""
+
     def __init__(
         self,
         *,
         changes: _abc.Iterable[Global___TierChange] | None = ...,
+        location: _backup_service_pb2.UpdateTierLocationRequest | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["location", b"location"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "location", b"location"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2814,6 +2820,7 @@ class MetadataSnapshot(_message.Message):
     TIERS_FIELD_NUMBER: _builtins.int
     HAS_REMOVED_RIGHTS_FIELD_NUMBER: _builtins.int
     ORIGINS_FIELD_NUMBER: _builtins.int
+    TIER_LOCATION_FIELD_NUMBER: _builtins.int
     format: _builtins.int
     """1"""
     version: _builtins.int
@@ -2874,6 +2881,10 @@ class MetadataSnapshot(_message.Message):
     def origins(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """feature level 19; sorted"""
 
+    @_builtins.property
+    def tier_location(self) -> _backup_service_pb2.TierLocationState:
+        """feature level 20; absent: empty"""
+
     def __init__(
         self,
         *,
@@ -2897,10 +2908,11 @@ class MetadataSnapshot(_message.Message):
         tiers: _abc.Iterable[_backup_service_pb2.TierPointer] | None = ...,
         has_removed_rights: _builtins.bool | None = ...,
         origins: _abc.Iterable[_builtins.str] | None = ...,
+        tier_location: _backup_service_pb2.TierLocationState | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second", "_has_removed_rights", b"_has_removed_rights", "access", b"access", "copy_bytes_per_second", b"copy_bytes_per_second", "has_removed_rights", b"has_removed_rights", "quotas", b"quotas", "restart", b"restart", "schemas", b"schemas", "voter_change", b"voter_change"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second", "_has_removed_rights", b"_has_removed_rights", "access", b"access", "copy_bytes_per_second", b"copy_bytes_per_second", "has_removed_rights", b"has_removed_rights", "quotas", b"quotas", "restart", b"restart", "schemas", b"schemas", "tier_location", b"tier_location", "voter_change", b"voter_change"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second", "_has_removed_rights", b"_has_removed_rights", "access", b"access", "cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "copy_bytes_per_second", b"copy_bytes_per_second", "feature_level", b"feature_level", "format", b"format", "groups", b"groups", "has_removed_rights", b"has_removed_rights", "next_producer_id", b"next_producer_id", "nodes", b"nodes", "origins", b"origins", "queues", b"queues", "quotas", b"quotas", "requests", b"requests", "restart", b"restart", "schemas", b"schemas", "tiers", b"tiers", "topics", b"topics", "version", b"version", "voter_change", b"voter_change"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second", "_has_removed_rights", b"_has_removed_rights", "access", b"access", "cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "copy_bytes_per_second", b"copy_bytes_per_second", "feature_level", b"feature_level", "format", b"format", "groups", b"groups", "has_removed_rights", b"has_removed_rights", "next_producer_id", b"next_producer_id", "nodes", b"nodes", "origins", b"origins", "queues", b"queues", "quotas", b"quotas", "requests", b"requests", "restart", b"restart", "schemas", b"schemas", "tier_location", b"tier_location", "tiers", b"tiers", "topics", b"topics", "version", b"version", "voter_change", b"voter_change"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__copy_bytes_per_second: _TypeAlias = _typing.Literal["copy_bytes_per_second"]  # noqa: Y015
     _WhichOneofArgType__copy_bytes_per_second: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second"]  # noqa: Y015
