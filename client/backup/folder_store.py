@@ -6,7 +6,7 @@ import os
 import secrets
 import stat
 import threading
-from collections.abc import Collection, Iterator
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager
 from pathlib import Path
@@ -17,6 +17,12 @@ from penstock.client.backup.backup_plan import StoredObjectInfo
 from penstock.client.backup.errors import BackupError, DamagedObjectError
 
 RANGE_READERS = 64
+FIRST_PASS_NAMES, MOST_PASS_NAMES = 20_000, 100_000
+"""A folder has no order, so a scan reads it in passes. Each takes twice as many names as the last, up to the limit."""
+PAGE_NAMES = 1_000
+"""A scan asks for the sizes of so many files at a time."""
+_NO_HARD_LINKS = {errno.EPERM, errno.EACCES, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL, errno.EMLINK}
+"""The errors with which file systems such as FAT, SMB and mounted buckets refuse a hard link."""
 _NOTHING_THERE = {errno.ENOENT, errno.ENOTDIR, errno.ELOOP}
 """The errors for a path that does not exist, was deleted meanwhile, or is a link that leads nowhere."""
 
@@ -36,19 +42,52 @@ class FolderObjectStore:
         objects = {}
         # `glob` would take a folder that cannot be read for an empty one, and pruning would then find nothing needed.
         with _named(self._root), _if_present(), os.scandir(self._root / prefix) as entries:
-            for entry in entries:
-                with _if_present():
-                    status = entry.stat()
-                    if stat.S_ISREG(status.st_mode):
-                        objects[prefix + entry.name] = StoredObjectInfo(status.st_size, int(status.st_mtime * 1000))
+            objects = self._files(prefix + entry.name for entry in entries)
         return objects
+
+    def _files(self, names: Iterable[str]) -> dict[str, StoredObjectInfo]:
+        """Return those of the names that are files."""
+        objects = {}
+        with _named(self._root):
+            for name in names:
+                with _if_present():
+                    status = os.stat(f"{self._root}/{name}")
+                    if stat.S_ISREG(status.st_mode):
+                        objects[name] = StoredObjectInfo(status.st_size, int(status.st_mtime * 1000))
+        return objects
+
+    async def scan(self, start: str, end: str) -> AsyncGenerator[tuple[str, StoredObjectInfo]]:
+        """See ObjectStore."""
+        prefix, count = start[: start.rfind("/") + 1], FIRST_PASS_NAMES
+        while True:
+            names = await asyncio.to_thread(self._first_names, prefix, start, end, count)
+            for at in range(0, len(names), PAGE_NAMES):
+                for item in (await asyncio.to_thread(self._files, names[at : at + PAGE_NAMES])).items():
+                    yield item
+            if len(names) < count:
+                return
+            start, count, names = names[-1], min(2 * count, MOST_PASS_NAMES), ()
+
+    def _first_names(self, prefix: str, start: str, end: str, count: int) -> Sequence[str]:
+        """Return the first `count` names between the bounds, in order."""
+        names = []
+        with _named(self._root), _if_present(), os.scandir(self._root / prefix) as entries:
+            for entry in entries:
+                if start < (name := prefix + entry.name) < end:
+                    names.append(name)
+                    if len(names) > count + count // 2:
+                        names.sort()
+                        end, names[count:] = names[count], ()
+        return sorted(names)[:count]
 
     async def read(self, name: str) -> bytes:
         """See ObjectStore."""
         return await asyncio.to_thread(self._read, name)
 
-    async def read_range(self, name: str, position: int, length: int) -> bytes:
-        """See ObjectStore. Each read has its own thread, so a hung mount blocks neither other reads nor the exit."""
+    async def read_range(self, name: str, position: int, length: int, *, retries: bool = False) -> bytes:
+        """See ObjectStore. Without `retries` it has its own thread, so a hung mount blocks no other read or exit."""
+        if retries:
+            return await asyncio.to_thread(self._read, name, position, length)
         if not self._readers.acquire(blocking=False):
             raise BackupError(f"folder {self._root}: {RANGE_READERS} earlier reads have not ended")
         result: Future[bytes] = Future()
@@ -86,9 +125,14 @@ class FolderObjectStore:
 
     async def write(self, name: str, content: bytes) -> None:
         """See ObjectStore."""
-        await asyncio.to_thread(self._write, name, content)
+        await asyncio.to_thread(self._write, name, content, _replace)
 
-    def _write(self, name: str, content: bytes) -> None:
+    async def create(self, name: str, content: bytes) -> bool:
+        """See ObjectStore."""
+        return await asyncio.to_thread(self._write, name, content, _link)
+
+    def _write(self, name: str, content: bytes, publish: Callable[[Path, Path], bool]) -> bool:
+        """Write a file under another name, and return whether `publish` has given it its own."""
         path = self._root / name
         unfinished = path.with_name(f"{path.name}-{secrets.token_hex(4)}{UNFINISHED}")
         with _named(self._root):
@@ -100,11 +144,12 @@ class FolderObjectStore:
                     file.write(content)
                     file.flush()
                     _system.sync_file(descriptor)
-                unfinished.replace(path)
+                is_written = publish(unfinished, path)
             except BaseException:
                 unfinished.unlink(missing_ok=True)
                 raise
             _sync_folder(path.parent)
+        return is_written
 
     async def delete(self, names: Collection[str]) -> None:
         """See ObjectStore."""
@@ -114,6 +159,28 @@ class FolderObjectStore:
         with _named(self._root):
             for name in names:
                 (self._root / name).unlink(missing_ok=True)
+
+
+def _replace(unfinished: Path, path: Path) -> bool:
+    unfinished.replace(path)
+    return True
+
+
+def _link(unfinished: Path, path: Path) -> bool:
+    """Rename a file unless the new name is taken. That is atomic if the file system has hard links."""
+    is_free = False
+    try:
+        os.link(unfinished, path)
+        is_free = True
+    except FileExistsError:
+        pass
+    except OSError as error:
+        if error.errno not in _NO_HARD_LINKS:
+            raise
+        if not os.path.lexists(path):
+            return _replace(unfinished, path)
+    unfinished.unlink()
+    return is_free
 
 
 def _sync_folder(folder: Path) -> None:

@@ -1,7 +1,8 @@
 """Stores backups in an S3-compatible bucket, using the library obstore. The usual AWS_* variables configure it.
 
 This module retries requests itself, because the library looks only at HTTP statuses, and S3 reports a timeout as `400
-RequestTimeout`. Each request can be repeated safely. Checksums and bulk deletes are used until a store refuses them.
+RequestTimeout`. Each request can be repeated safely. Checksums, bulk deletes, conditional writes and listings from a
+name on are used unless a store refuses them.
 """
 
 import asyncio
@@ -11,9 +12,11 @@ import os
 import random
 import re
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import aclosing
 from datetime import timedelta
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import urlsplit
@@ -141,6 +144,7 @@ _TRANSIENT_STATUSES = {408, 429, *range(500, 600)} - {501, 505, 507}
 _TRANSIENT_CODES = {
     *("RequestTimeout", "RequestTimeoutException", "IncompleteBody", "BadDigest", "OperationAborted", "InternalError"),
     *("SlowDown", "ServiceUnavailable", "Throttling", "ThrottlingException", "IDPCommunicationError"),
+    "ConditionalRequestConflict",
 }
 _REGION = "set AWS_REGION to the bucket's region"
 _ADVICE = {
@@ -241,8 +245,14 @@ def _shown(text: str) -> str:
 
 # ---- The store and its requests.
 
-REQUEST_TIMEOUT = timedelta(minutes=5)
-"""The timeout of one request. It must suffice for an object of the largest size on a slow connection."""
+CONNECT_TIMEOUT = timedelta(seconds=10)
+SILENCE_TIMEOUT = timedelta(seconds=30)
+"""A request fails if the store sends nothing for so long."""
+REQUEST_TIMEOUT = timedelta(minutes=10)
+"""The timeout of a request that keeps moving. It must suffice for the largest object on a slow connection."""
+FAST_UPLOAD_BYTES_S, SLOW_UPLOAD_BYTES_S = 1_000_000, 40_000
+"""The library does not tell whether an upload moves. So an upload has SILENCE_TIMEOUT and the time that its size takes
+at the fast rate. The slow rate applies after a timeout, and for as long as uploads need it."""
 RETRY_TIMEOUT = timedelta(minutes=1)
 """For how long a request is repeated, from its first failure on."""
 FIRST_CONTACT_S = 2.0
@@ -257,6 +267,11 @@ _MISSING = {"NoSuchKey", "NotFound", ""}
 """The codes with which a 404 is about the object."""
 _INVALID_KEY = "Encountered object with invalid path"
 """The library fails a whole listing with these words if a key has `//`, `/./`, `/../` or a control character."""
+_NOT_SUPPORTED = {400, 405, 501}
+"""The statuses with which stores refuse a header or a parameter that they do not know."""
+_EXISTS, _BEYOND_END = 412, 416
+_PLAIN_NAME = re.compile(r"[\w./-]*", re.ASCII)
+"""The library escapes some other characters, which moves a name to another place in the order."""
 
 _LOG = logging.getLogger("penstock.client")
 _T = TypeVar("_T")
@@ -270,6 +285,10 @@ class _S3RequestError(BackupError):
         self.failure = failure
         self.is_missing = is_missing
         """The bucket exists as far as is known, but the object does not."""
+
+
+class _UnsortedError(Exception):
+    """A store lists its objects in another order than that of their names."""
 
 
 class S3ObjectStore:
@@ -288,10 +307,13 @@ class S3ObjectStore:
         self._address = address
         self._now_s, self._sleep = now_s, sleep
         self._has_answered = self._has_succeeded = self._has_warned = False
-        self._deletes_in_bulk = True
+        self._deletes_in_bulk = self._lists_from_name = True
+        self._uploads_slowly = False
         self._bucket = self._open(checksum_algorithm="sha256")  # Object Lock demands a checksum
+        self._uploads: Any = None
+        """The client for uploads, which the first one opens."""
 
-    def _open(self, **config: str) -> Any:
+    def _open(self, *, for_uploads: bool = False, **config: str) -> Any:
         try:
             from obstore.exceptions import BaseError  # noqa: PLC0415  an extra
             from obstore.store import S3Store as Bucket  # noqa: PLC0415  an extra
@@ -299,6 +321,11 @@ class S3ObjectStore:
             text = f"s3:// needs the library obstore: {install_command('s3')}"
             raise BackupError(text) from error
         options = {"timeout": REQUEST_TIMEOUT, "allow_http": self._endpoint.lower().startswith("http://")}
+        options["connect_timeout"] = CONNECT_TIMEOUT
+        if for_uploads:
+            config["conditional_put"] = "etag"
+        else:  # The library counts the time in which it sends as silence.
+            options["read_timeout"] = SILENCE_TIMEOUT
         settings: Any = {"config": config, "client_options": options | _ca_bundle_option()}
         try:
             return Bucket.from_url(self._address, retry_config={"max_retries": 0}, **settings)
@@ -329,22 +356,88 @@ class S3ObjectStore:
     async def _list_all_levels(self, prefix: str) -> dict[str, StoredObjectInfo]:
         """After a failure the listing resumes at the last name, unless the store lists unsorted."""
         objects: dict[str, StoredObjectInfo] = {}
+
+        def last() -> str:
+            return max(objects) if self._lists_from_name and objects and [*objects] == sorted(objects) else prefix
+
+        async for portion in self._portions(prefix, last):
+            objects |= portion
+        return objects
+
+    async def _portions(self, prefix: str, last: Callable[[], str]) -> AsyncGenerator[dict[str, StoredObjectInfo]]:
+        """List all levels from `last()` on, which is asked again after each failure. Earlier names may be included."""
         stream = None
 
         async def portion() -> Any:
             nonlocal stream
             listing, stream = stream, None
             if listing is None:
-                last = max(objects) if objects and [*objects] == sorted(objects) else None
-                listing = self._bucket.list(prefix.rstrip("/"), offset=last)
+                offset = plain[0] if (plain := _PLAIN_NAME.match(last())) else ""
+                listing = self._bucket.list(prefix.rstrip("/"), offset=offset if len(offset) > len(prefix) else None)
             async for items in listing:  # `anext` with a default fails with the library's iterator
                 stream = listing
                 return items
             return ()
 
         while items := await self._repeated(portion):
-            objects |= _by_name(items)
-        return objects
+            yield _by_name(items)
+
+    async def scan(self, start: str, end: str) -> AsyncGenerator[tuple[str, StoredObjectInfo]]:
+        """See ObjectStore. It leaves out deeper objects, because stores disagree about their place in the order."""
+        prefix, last, count = start[: start.rfind("/") + 1], start, 0
+        lists_from_name = self._lists_from_name
+        if lists_from_name:
+            try:
+                async with aclosing(self._scan_by_pages(prefix, start, end)) as objects:
+                    async for last, info in objects:
+                        count += 1
+                        yield last, info
+            except _UnsortedError:
+                lists_from_name = False
+            except _S3RequestError as error:
+                lists_from_name = error.failure.may_pass or error.failure.status not in _NOT_SUPPORTED
+                if lists_from_name and _INVALID_KEY not in error.failure.text:
+                    raise
+            else:
+                return
+        whole = await self._list_instead(prefix, lists_from_name=lists_from_name)
+        names = sorted(name for name in whole if start < name < end and "/" not in name[len(prefix) :])
+        if not lists_from_name and sum(name <= last for name in names) > count:
+            raise BackupError(f"{self._address}: the store has listed {prefix} out of order; try again")
+        for name in names:
+            if name > last:
+                yield name, whole[name]
+
+    async def _list_instead(self, prefix: str, *, lists_from_name: bool) -> dict[str, StoredObjectInfo]:
+        """List a whole folder, and keep what a scan has learnt about the store only if that succeeds."""
+        known, self._lists_from_name = self._lists_from_name, lists_from_name
+        try:
+            return await self.list(prefix)
+        except BackupError:
+            self._lists_from_name = known
+            raise
+
+    async def _scan_by_pages(self, prefix: str, start: str, end: str) -> AsyncGenerator[tuple[str, StoredObjectInfo]]:
+        """Raises _UnsortedError before it yields anything of a portion that is out of order."""
+        last, previous = start, ""
+
+        def resume() -> str:
+            nonlocal previous
+            previous = ""
+            return last
+
+        async with aclosing(self._portions(prefix, resume)) as portions:
+            async for portion in portions:
+                names = [name for name in portion if "/" not in name[len(prefix) :]]
+                if any(one >= following for one, following in pairwise([previous, *names])):
+                    raise _UnsortedError
+                for name in names:
+                    previous = name
+                    if last < name < end:
+                        last = name
+                        yield name, portion[name]
+                if any(prefix + name[len(prefix) :].partition("/")[0] >= end for name in portion):
+                    return
 
     async def read(self, name: str) -> bytes:
         """See ObjectStore."""
@@ -354,12 +447,17 @@ class S3ObjectStore:
 
         return await self._get(name, self._repeated(get))
 
-    async def read_range(self, name: str, position: int, length: int) -> bytes:
+    async def read_range(self, name: str, position: int, length: int, *, retries: bool = False) -> bytes:
         """See ObjectStore."""
         request = partial(self._bucket.get_range_async, name, start=position, length=length)
-        return bytes(await self._get(name, self._repeated(request, once=True)))
+        try:
+            return bytes(await self._get(name, self._repeated(request, once=not retries)))
+        except _S3RequestError as error:
+            if error.failure.status != _BEYOND_END:
+                raise
+            return b""
 
-    async def _get(self, name: str, request: Awaitable[bytes]) -> bytes:
+    async def _get(self, name: str, request: Awaitable[_T]) -> _T:
         try:
             return await request
         except _S3RequestError as error:
@@ -381,19 +479,62 @@ class S3ObjectStore:
 
     async def write(self, name: str, content: bytes) -> None:
         """See ObjectStore."""
+        await self._put(name, content, "overwrite")
+
+    async def create(self, name: str, content: bytes) -> bool:
+        """See ObjectStore. It always looks first, because some stores ignore the condition without a word."""
+        if await self._exists(name):
+            return False
         try:
-            await self._repeated(partial(self._bucket.put_async, name, content, use_multipart=False))
+            await self._put(name, content, "create")
         except _S3RequestError as error:
-            if error.failure.may_pass or not error.failure.status:
+            if error.failure.status == _EXISTS:
+                return False
+            if error.failure.may_pass or error.failure.status not in _NOT_SUPPORTED:
                 raise
-            without_checksums = self._open()  # stores have no common way to say that they know no checksums
+            await self.write(name, content)
+        return True
+
+    async def _exists(self, name: str) -> bool:
+        """It begins to read the object, because the answer to HEAD would not say why it has failed."""
+        try:
+            await self._repeated(partial(self._bucket.get_async, name))
+        except _S3RequestError as error:
+            if not error.is_missing and error.failure.code != _ARCHIVED:
+                raise
+            return not error.is_missing
+        return True
+
+    async def _put(self, name: str, content: bytes, mode: str) -> None:
+        if self._uploads is None:
+            self._uploads = self._open(for_uploads=True, checksum_algorithm="sha256")
+        try:
+            await self._repeated(partial(self._upload, self._uploads, name, content, mode))
+        except _S3RequestError as error:
+            if error.failure.may_pass or error.failure.status in {0, _EXISTS}:
+                raise
+            without_checksums = self._open(for_uploads=True)  # stores have no common way to say that they know none
             try:
-                await self._repeated(partial(without_checksums.put_async, name, content, use_multipart=False))
-            except _S3RequestError as second_error:
-                if second_error.failure.text != error.failure.text:
-                    raise BackupError(f"{error}. Without a checksum: {second_error.failure.text}") from second_error
+                await self._repeated(partial(self._upload, without_checksums, name, content, mode))
+            except _S3RequestError as second:
+                if second.failure.text != error.failure.text:
+                    text = f"{error.failure.text}. Without a checksum: {second.failure.text}"
+                    raise _S3RequestError(self._address, second.failure._replace(text=text)) from second
                 raise
-            self._bucket = without_checksums
+            self._uploads = without_checksums
+
+    async def _upload(self, bucket: Any, name: str, content: bytes, mode: str) -> None:
+        """Make one attempt. Raises TimeoutError, or what the library raises."""
+        silence_s, began_s = SILENCE_TIMEOUT.total_seconds(), self._now_s()
+        rate = SLOW_UPLOAD_BYTES_S if self._uploads_slowly else FAST_UPLOAD_BYTES_S
+        try:
+            async with asyncio.timeout(silence_s + len(content) / rate):
+                await bucket.put_async(name, content, mode=mode, use_multipart=False)
+        except TimeoutError:
+            self._uploads_slowly = True
+            raise
+        if len(content) > silence_s * SLOW_UPLOAD_BYTES_S:  # a smaller object says nothing about the rate
+            self._uploads_slowly = self._now_s() - began_s > silence_s
 
     async def delete(self, names: Collection[str]) -> None:
         """See ObjectStore."""
@@ -460,7 +601,10 @@ class S3ObjectStore:
         return f"it has never answered: check {setting}" if failing_s >= FIRST_CONTACT_S else ""
 
     def _failure(self, error: Exception) -> S3Failure:
-        return failure_of(str(error), self._endpoint or "Amazon's S3", secrets_in(os.environ))
+        server = self._endpoint or "Amazon's S3"
+        if isinstance(error, TimeoutError):
+            return S3Failure(f"the connection to {server} failed: the request timed out", may_pass=True)
+        return failure_of(str(error), server, secrets_in(os.environ))
 
 
 def _by_name(items: Iterable[Any]) -> dict[str, StoredObjectInfo]:

@@ -22,7 +22,7 @@ class Request(NamedTuple):
 
 
 Answer = tuple[int, bytes]
-Fault = Answer | Literal["hang", "close", "cut"] | None
+Fault = Answer | Literal["hang", "close", "cut", "stall"] | None
 
 
 def error(status: int, code: str, message: str = "No.") -> Answer:
@@ -38,6 +38,13 @@ class Bucket:
     objects: dict[str, bytes] = field(default_factory=dict)
     requests: list[Request] = field(default_factory=list)
     fault: Callable[[Request], Fault] = lambda _: None
+    page: int = PAGE
+    order: Callable[[str], object] = str
+    """The key by which it sorts its listings."""
+    ignored: tuple[str, ...] = ()
+    """The headers and parameters that it does not know."""
+    pace: Callable[[], object] | None = None
+    """It is called before each tenth of a body, in either direction."""
 
     def fail(self, *faults: Fault) -> None:
         """Answer the next requests so."""
@@ -46,6 +53,8 @@ class Bucket:
 
     def answer(self, request: Request) -> Answer:
         if request.method == "PUT":
+            if "if-none-match" in request.headers.keys() - self.ignored and request.key in self.objects:
+                return error(412, "PreconditionFailed")
             self.objects[request.key] = request.body
             return 200, b""
         if request.method == "POST":
@@ -59,19 +68,25 @@ class Bucket:
         if request.method == "DELETE":
             del self.objects[request.key]
             return 204, b""
-        return (206, self.objects[request.key][:1]) if "range" in request.headers else (200, self.objects[request.key])
+        content = self.objects[request.key]
+        if "range" not in request.headers:
+            return 200, content
+        first, last = map(int, re.findall(r"\d+", request.headers["range"]))
+        return (206, content[first : last + 1]) if first < len(content) else error(416, "InvalidRange")
 
     def _page(self, query: dict[str, str]) -> str:
-        after = query.get("continuation-token") or query.get("start-after", "")
-        keys = sorted(key for key in self.objects if key.startswith(query["prefix"]) and key > after)
+        after = "" if "start-after" in self.ignored else query.get("start-after", "")
+        keys = sorted((key for key in self.objects if key.startswith(query["prefix"]) and key > after), key=self.order)
+        if token := query.get("continuation-token"):
+            keys = [key for key in keys if self.order(key) > self.order(token)]
         folders = set()
         if "delimiter" in query:
             folders = {key[: at + 1] for key in keys if (at := key.find("/", len(query["prefix"]))) >= 0}
             keys = [key for key in keys if not key.startswith(tuple(folders))]
         form = "<Contents><Key>{}</Key><Size>{}</Size><LastModified>2020-01-01T00:00:00Z</LastModified></Contents>"
-        items = "".join(form.format(key, len(self.objects[key])) for key in keys[:PAGE])
+        items = "".join(form.format(key, len(self.objects[key])) for key in keys[: self.page])
         items += "".join(f"<CommonPrefixes><Prefix>{folder}</Prefix></CommonPrefixes>" for folder in sorted(folders))
-        more = f"<NextContinuationToken>{keys[PAGE - 1]}</NextContinuationToken>" if len(keys) > PAGE else ""
+        more = f"<NextContinuationToken>{keys[self.page - 1]}</NextContinuationToken>" if keys[self.page :] else ""
         return f"<ListBucketResult>{items}{more}</ListBucketResult>"
 
 
@@ -79,11 +94,20 @@ class Bucket:
 def serving(context: ssl.SSLContext | None = None) -> Iterator[Bucket]:
     bucket = Bucket()
 
+    def paced(content: bytes) -> Iterator[bytes]:
+        size = len(content) // (10 if bucket.pace else 1) + 1
+        for at in range(0, len(content), size):
+            if bucket.pace:
+                bucket.pace()
+            yield content[at : at + size]
+
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             url = urlsplit(self.path)
             headers = {name.lower(): value for name, value in self.headers.items()}
-            body = self.rfile.read(int(headers.get("content-length", 0)))
+            body = b"".join(self.rfile.read(len(part)) for part in paced(bytes(int(headers.get("content-length", 0)))))
+            if len(body) < int(headers.get("content-length", 0)):  # the client has given up
+                return
             request = Request(self.command, url.path[1:].partition("/")[2], dict(parse_qsl(url.query)), headers, body)
             bucket.requests.append(request)
             fault = bucket.fault(request)
@@ -92,12 +116,16 @@ def serving(context: ssl.SSLContext | None = None) -> Iterator[Bucket]:
             elif fault != "close":
                 status, content = fault if isinstance(fault, tuple) else bucket.answer(request)
                 self.send_response(status)
-                self.send_header("content-length", str(len(content) + (fault == "cut")))
+                self.send_header("content-length", str(len(content) + (fault in {"cut", "stall"})))
                 self.send_header("etag", '"1"')
                 if status == 206:
-                    self.send_header("content-range", f"bytes 0-0/{len(bucket.objects[request.key])}")
+                    first, size = int(re.findall(r"\d+", headers["range"])[0]), len(bucket.objects[request.key])
+                    self.send_header("content-range", f"bytes {first}-{first + len(content) - 1}/{size}")
                 self.end_headers()
-                self.wfile.write(content)
+                for part in paced(content):
+                    self.wfile.write(part)
+                if fault == "stall":
+                    self.rfile.read()
 
         do_PUT = do_POST = do_DELETE = do_GET  # noqa: N815  the names that the base class calls
 

@@ -3,12 +3,14 @@
 import os
 import urllib.request
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from penstock.client.backup.errors import BackupError
 from penstock.client.backup.object_store import open_store
-from tests.client.backup.steps import keeps_objects
+from tests.client.backup.seaweed import BUCKET, needs_seaweed, seaweed
+from tests.client.backup.steps import creates, keeps_objects, reads_ranges, scans
 
 pytestmark = pytest.mark.long
 
@@ -42,6 +44,26 @@ async def test_a_bucket_keeps_objects(server: str) -> None:
     create_bucket(f"{server}/backups")
     await keeps_objects(open_store("s3://backups/some/prefix"))
     assert await open_store("s3://backups/some").list("segments/") == {}
+
+
+async def test_a_bucket_scans_creates_and_reads_ranges(server: str) -> None:
+    create_bucket(f"{server}/backups")
+    await scans(open_store("s3://backups/some/prefix"))
+    await creates(open_store("s3://backups"), rivals=1)  # moto's conditional write is not atomic
+    await reads_ranges(open_store("s3://backups"))
+
+
+@needs_seaweed
+async def test_so_does_seaweed(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    for name in [name for name in os.environ if name.startswith("AWS_") or "proxy" in name.lower()]:
+        monkeypatch.delenv(name)
+    with seaweed(tmp_path / "seaweed") as (_, environment):
+        for name, value in environment.items():
+            monkeypatch.setenv(name, value)
+        await scans(open_store(f"s3://{BUCKET}/some/prefix"), count=1_100)
+        await scans(open_store(f"s3://{BUCKET}"))
+        await creates(open_store(f"s3://{BUCKET}"))
+        await reads_ranges(open_store(f"s3://{BUCKET}"))
 
 
 async def test_a_missing_bucket_and_wrong_credentials_are_named(server: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,6 +6,7 @@ import hashlib
 import os
 import ssl
 import sys
+import time
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
@@ -24,6 +25,7 @@ from penstock.client.backup.s3_store import LONGEST_PAUSE_S, MAX_SHOWN, S3Object
 from penstock.client.cli import run
 from penstock.client.local.ports import free_ports
 from tests.client.backup.bucket import Answer, Bucket, Fault, Request, error, serving
+from tests.client.backup.steps import creates, reads_ranges, scanned, scans
 from tests.client.backup.test_restoring import FIRST, NEW, SECOND, MemoryCluster, restored
 from tests.client.backup.world import write_backup
 
@@ -91,6 +93,15 @@ async def test_each_kind_of_request_is_repeated(bucket: Bucket, clock: Clock, fa
     bucket.fail(fault)
     assert [*await store.list("d/")] == ["d/a"]
     bucket.fail(fault)
+    assert await scanned(store, "d/", "d/z") == ["d/a"]
+    bucket.fail(fault)
+    assert await store.read_range("d/a", 1, 2, retries=True) == b"ho"
+    bucket.fail(fault)
+    with pytest.raises(BackupError):
+        await store.read_range("d/a", 1, 2)
+    bucket.fail(fault)
+    assert not await store.create("d/a", b"other")
+    bucket.fail(fault)
     await store.delete(["d/a"])
     assert bucket.objects == {}
 
@@ -124,13 +135,100 @@ async def test_a_proxy_that_has_no_route_for_deleting_in_bulk(bucket: Bucket, cl
 async def test_a_request_that_hangs_for_more_than_the_minute_is_repeated(
     bucket: Bucket, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("penstock.client.backup.s3_store.REQUEST_TIMEOUT", timedelta(seconds=0.5))
+    monkeypatch.setattr("penstock.client.backup.s3_store.SILENCE_TIMEOUT", timedelta(seconds=0.5))
     bucket.fail("hang")
     writing = asyncio.create_task(clock.store().write("a", b"x"))
     await asyncio.sleep(0)  # the first request is under way, and may time out before the store sees it
     clock.now_s += 300
     await writing
     assert bucket.objects == {"p/a": b"x"}
+
+
+@pytest.mark.parametrize("fault", ["hang", "stall"])
+async def test_a_silent_request_is_repeated(
+    bucket: Bucket, clock: Clock, monkeypatch: pytest.MonkeyPatch, fault: Fault
+) -> None:
+    monkeypatch.setattr("penstock.client.backup.s3_store.SILENCE_TIMEOUT", timedelta(seconds=0.2))
+    bucket.objects, store = {"p/d/a": b"x"}, clock.store()
+    bucket.fail(fault)
+    assert await store.read("d/a") == b"x"
+    bucket.fail(fault)
+    assert await scanned(store, "d/", "d/z") == ["d/a"]
+    bucket.fail(fault)
+    await store.delete(["d/a"])
+    bucket.fault = lambda _: "hang"
+    with pytest.raises(BackupError, match="timed out"):
+        await store.read_range("d/a", 0, 1)
+
+
+async def test_a_large_object_passes_a_slow_connection(
+    bucket: Bucket, clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("penstock.client.backup.s3_store.SILENCE_TIMEOUT", timedelta(seconds=0.5))
+    content, store = bytes(300_000), clock.store()
+    bucket.pace = lambda: time.sleep(0.12)  # the library's timers follow only the real clock
+    await store.write("a", content)
+    assert await store.read("a") == content
+
+
+@pytest.mark.parametrize("step", [scans, creates, reads_ranges])
+async def test_scans_creations_and_ranges(clock: Clock, step) -> None:
+    await step(clock.store())
+
+
+NAMES = [f"d/{number:04}" for number in range(3500)]
+
+
+async def test_a_scan_lists_only_the_pages_that_its_caller_sees(bucket: Bucket, clock: Clock) -> None:
+    bucket.objects, bucket.page, store = {f"p/{name}": b"" for name in NAMES}, 1000, clock.store()
+    scan = store.scan("d/0999", "d/z")
+    assert [(await anext(scan))[0] for _ in range(1000)] == NAMES[1000:2000]
+    await scan.aclose()
+    assert [request.query["start-after"] for request in bucket.requests] == ["p/d/0999"]
+    assert await scanned(store, "d/", "d/1500") == NAMES[:1500]
+    assert len(bucket.requests) == 3
+
+
+@pytest.mark.parametrize("kind", ["fails", "unsorted", "ignores the start", "refuses the start", "invalid key"])
+async def test_a_scan_of_a_store_that_lists_badly(bucket: Bucket, clock: Clock, kind: str) -> None:
+    bucket.objects, store = {f"p/{name}": b"" for name in NAMES[:450]}, clock.store()
+    if kind == "fails":
+        bucket.fault = lambda _: SLOW_DOWN if len(bucket.requests) % 2 else None
+    elif kind == "unsorted":
+        bucket.order = lambda key: key[::-1]
+    elif kind == "ignores the start":
+        bucket.ignored = ("start-after",)
+        bucket.fail(None, None, SLOW_DOWN)
+    elif kind == "refuses the start":
+        bucket.fault = lambda request: error(501, "NotImplemented") if "start-after" in request.query else None
+    else:
+        bucket.objects["p/d/0300x/other//a"] = b""
+    for _ in range(2):
+        assert await scanned(store, "d/0010", "d/0440") == NAMES[11:440]
+
+
+async def test_a_scan_that_has_passed_over_a_name_fails_once(bucket: Bucket, clock: Clock) -> None:
+    bucket.objects, store = {f"p/{name}": b"" for name in NAMES[:200]}, clock.store()
+    bucket.order = lambda key: (key == "p/d/0007", key)
+    with pytest.raises(BackupError, match="out of order"):
+        await scanned(store, "d/", "d/z")
+    assert await scanned(store, "d/", "d/z") == NAMES[:200]
+
+
+@pytest.mark.parametrize("answer", [None, error(409, "ConditionalRequestConflict")])
+async def test_an_object_that_appears_after_the_look_is_kept(bucket: Bucket, clock: Clock, answer: Fault) -> None:
+    bucket.objects = {"p/a": b"first"}
+    bucket.fail(error(404, "NoSuchKey"), answer)
+    assert not await clock.store().create("a", b"second")
+    assert bucket.objects == {"p/a": b"first"}
+
+
+@pytest.mark.parametrize("refused", ["nothing", "if-none-match", CHECKSUM])
+async def test_creating_in_a_simpler_store(bucket: Bucket, clock: Clock, refused: str) -> None:
+    bucket.ignored = ("if-none-match",)
+    bucket.fault = lambda request: error(501, "NotImplemented") if refused in request.headers else None
+    await creates(clock.store(), rivals=1)
+    assert ("if-none-match" in bucket.requests[-1].headers) == (refused != "if-none-match")
 
 
 async def test_a_listing_goes_on_where_it_failed(bucket: Bucket, clock: Clock) -> None:
@@ -157,7 +255,8 @@ async def test_the_stores_own_words_reach_the_user_at_once(
     bucket: Bucket, clock: Clock, answer: Answer, told: str
 ) -> None:
     bucket.fault, store = lambda _: answer, clock.store()
-    for request in (store.list("d/"), store.read("a"), store.write("a", b""), store.delete(["a"])):
+    requests = store.list("d/"), scanned(store, "d/a", "d/z"), store.read("a"), store.create("a", b"")
+    for request in (*requests, store.write("a", b""), store.delete(["a"])):
         with pytest.raises(BackupError, match=f"^s3://b/p: .*{told}"):
             await request
     assert clock.now_s == 0

@@ -1,5 +1,6 @@
 """A folder as a store, and what a damaged or full one does to the commands."""
 
+import errno
 import os
 import resource
 from pathlib import Path
@@ -9,10 +10,10 @@ import pytest
 from penstock.client.backup.backup_format import name_of
 from penstock.client.backup.errors import BackupError, DamagedObjectError
 from penstock.client.backup.folder_store import FolderObjectStore
-from penstock.client.backup.object_store import open_store
+from penstock.client.backup.object_store import DryRunStore, open_store
 from penstock.client.backup.repository import BackupRepository
 from penstock.client.cli import run
-from tests.client.backup.steps import keeps_objects
+from tests.client.backup.steps import creates, keeps_objects, reads_ranges, scanned, scans
 
 
 async def test_a_folder_keeps_objects(tmp_path: Path) -> None:
@@ -21,6 +22,41 @@ async def test_a_folder_keeps_objects(tmp_path: Path) -> None:
     modes = {path.stat().st_mode & 0o777 for path in folder.rglob("*") if path.is_file()}
     assert modes == {0o600}
     assert folder.stat().st_mode & 0o777 == 0o700
+
+
+@pytest.mark.parametrize("step", [scans, creates, reads_ranges])
+async def test_a_folder_and_a_dry_run_scan_create_and_read_ranges(step, tmp_path: Path) -> None:
+    await step(DryRunStore(FolderObjectStore(tmp_path), 0))
+    assert os.listdir(tmp_path) == []
+    await step(FolderObjectStore(tmp_path))
+    assert not any(name.endswith(".unfinished") for _, _, names in os.walk(tmp_path) for name in names)
+
+
+async def test_a_folder_is_scanned_in_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in {"FIRST_PASS_NAMES": 2, "MOST_PASS_NAMES": 5, "PAGE_NAMES": 2}.items():
+        monkeypatch.setattr(f"penstock.client.backup.folder_store.{name}", value)
+    await scans(FolderObjectStore(tmp_path))
+
+
+async def test_a_folder_without_hard_links_looks_first(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refused(*_: object) -> None:
+        raise OSError(errno.EPERM, "Operation not permitted")
+
+    monkeypatch.setattr(os, "link", refused)
+    await creates(FolderObjectStore(tmp_path), rivals=1)
+    assert os.listdir(tmp_path / "tier") == ["owner"]
+
+
+async def test_a_dry_run_sees_the_store_and_its_own_writes(tmp_path: Path) -> None:
+    store = FolderObjectStore(tmp_path)
+    dry = DryRunStore(store, 0)
+    for target, names, content in ((store, "bdf", b"1"), (dry, "acdgz", b"22")):
+        for name in names:
+            await target.write(f"t/{name}", content)
+    sizes = [(name[2:], info.size) async for name, info in dry.scan("t/", "t/z")]
+    assert sizes == [("a", 2), ("b", 1), ("c", 2), ("d", 2), ("f", 1), ("g", 2)]
+    assert not await dry.create("t/b", b"")
+    assert await scanned(store, "t/", "t/z") == ["t/b", "t/d", "t/f"]
 
 
 async def test_a_file_that_cannot_be_written_leaves_nothing_behind(tmp_path: Path) -> None:

@@ -17,6 +17,8 @@ HANGS, FAILS, IS_SLOW, TEARS, GARBLES = "hangs", "fails", "is slow", "tears", "g
 USUAL_S, SLOW_S = 0.004, 0.6
 """A request and its answer each take up to so long."""
 TORN_SHARE, GARBLED_SHARE = 0.25, 0.3
+PAGE = 5
+"""A scan gets so many names with each request."""
 
 
 class Location:
@@ -67,6 +69,10 @@ class Location:
             self._world.checks.count(f"location {fault}")
         return meets
 
+    def loses_answer(self, host):
+        """Return whether a request that has had its effect is sent again, as a store's client does."""
+        return self._meets(FAILS, host, 0.5) or self._meets(IS_SLOW, host, 0.25)
+
     # ---- the way of a request
 
     async def request(self, host, effect):
@@ -98,6 +104,10 @@ class Location:
         names = sorted(name for name in self.objects.keys() - self._hidden if name.startswith(prefix))
         return {name: StoredObjectInfo(len(self.objects[name]), self._modified_ms[name]) for name in names}
 
+    def page(self, start, end):
+        names = sorted(name for name in self.objects if start < name < end and name not in self._hidden)
+        return [(name, StoredObjectInfo(len(self.objects[name]), self._modified_ms[name])) for name in names[:PAGE]]
+
     def read(self, host, name, part):
         if name not in self.objects or name in self._hidden:
             raise DamagedObjectError(name, "it is missing")
@@ -115,6 +125,13 @@ class Location:
         self.objects[name], self._modified_ms[name] = content, int(1000 * (EPOCH_S + self._world.scheduler.now))
         self._world.trace(host, "writes", name, len(content))
         self.on_change(name)
+
+    def create(self, host, name, content):
+        """A hidden object is in the way too, so that `heal` can bring it back."""
+        if name in self.objects:
+            return False
+        self.write(host, name, content)
+        return True
 
     def delete(self, host, name):
         self.torn.pop(name, None)
@@ -140,10 +157,19 @@ class LocationClient:
     async def list(self, prefix):
         return await self._request(partial(self._location.list, prefix))
 
+    async def scan(self, start, end):
+        while True:
+            page = await self._request(partial(self._location.page, start, end))
+            for item in page:
+                yield item
+            if len(page) < PAGE:
+                return
+            start = page[-1][0]
+
     async def read(self, name):
         return await self._request(partial(self._location.read, self._host, name, slice(None)))
 
-    async def read_range(self, name, position, length):
+    async def read_range(self, name, position, length, *, retries=False):
         return await self._request(partial(self._location.read, self._host, name, slice(position, position + length)))
 
     async def is_archived(self, name):
@@ -151,6 +177,11 @@ class LocationClient:
 
     async def write(self, name, content):
         await self._request(partial(self._location.write, self._host, name, content))
+
+    async def create(self, name, content):
+        create = partial(self._location.create, self._host, name, content)
+        is_written = await self._request(create)
+        return await self._request(create) if self._location.loses_answer(self._host) else is_written
 
     async def delete(self, names):
         for name in names:
