@@ -39,10 +39,10 @@ class FolderObjectStore:
         return await asyncio.to_thread(self._list, prefix)
 
     def _list(self, prefix: str) -> dict[str, StoredObjectInfo]:
-        objects = {}
+        objects: dict[str, StoredObjectInfo] = {}
         # `glob` would take a folder that cannot be read for an empty one, and pruning would then find nothing needed.
         with _named(self._root), _if_present(), os.scandir(self._root / prefix) as entries:
-            objects = self._files(prefix + entry.name for entry in entries)
+            objects |= self._files(prefix + entry.name for entry in entries)
         return objects
 
     def _files(self, names: Iterable[str]) -> dict[str, StoredObjectInfo]:
