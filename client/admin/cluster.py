@@ -101,7 +101,12 @@ async def health(caller: AdminCaller) -> HealthReport:
         cluster_service_pb2.GetHealthResponse,
     )
     problems, warnings = (tuple(map(HealthProblem.of, found)) for found in (answer.problems, answer.warnings))
-    return HealthReport(answer.healthy, problems, answer.metadata_version, warnings)
+    report = HealthReport(answer.healthy, problems, answer.metadata_version, warnings)
+    if not answer.HasField("tiers_verified_ms"):
+        return report
+    return replace(
+        report, tiers_verified_ms=answer.tiers_verified_ms, tiers_verify_began_ms=answer.tiers_verify_began_ms
+    )
 
 
 async def check_downtime(

@@ -177,6 +177,10 @@ class HealthReport:
     metadata_version: int
     warnings: tuple[HealthProblem, ...] = ()
     """What should be changed, though the cluster is healthy with it."""
+    tiers_verified_ms: int | None = None
+    """Backups have read all objects of the tiers since this Unix time. 0: not yet. None: no backup has reported."""
+    tiers_verify_began_ms: int | None = None
+    """When their present pass through all objects began. 0: none has. None: no backup has reported."""
 
 
 @dataclass(frozen=True, slots=True)

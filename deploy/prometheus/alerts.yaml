@@ -106,7 +106,7 @@ groups:
           summary: "{{ $labels.file }} of {{ $labels.instance }} has ended"
           description: "New connections fail. Replace the file; the node need not start again."
       - alert: PenstockNeedsAttention
-        expr: max by (job, reason) (penstock_health_problems{reason=~"CERTIFICATE_(ENDS|UNUSABLE)|TWO_VOTERS|VOTER_.*|.*_SHARE_MACHINE|MOVES_WAIT|MIXED_VERSIONS|NO_KAFKA_LISTENER|LISTENER_MISSING|DISK_FAILING|STORE_UNCHECKED|TIER_WITHOUT_LOCATION"}) > 0
+        expr: max by (job, reason) (penstock_health_problems{reason=~"CERTIFICATE_(ENDS|UNUSABLE)|TWO_VOTERS|VOTER_.*|.*_SHARE_MACHINE|MOVES_WAIT|MIXED_VERSIONS|NO_KAFKA_LISTENER|LISTENER_MISSING|DISK_FAILING|STORE_UNCHECKED|TIER_WITHOUT_LOCATION|TIER_NOT_PRUNED"}) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -199,15 +199,15 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} cannot read old records from their tier"
-          description: "Their readers wait. `penstock cluster health` names the partition, the error, and what helps."
+          summary: "{{ $labels.instance }} reports old records that cannot be read from their tier"
+          description: "Their readers wait. `penstock cluster health` names the partition or the object, and what helps."
       - alert: PenstockTierBehind
         expr: max by (job, reason) (penstock_health_problems{reason=~"TIER_NOT_SAVED|TIER_BEHIND"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Backups do not keep up with the tiered topics of {{ $labels.job }}: {{ $labels.reason }}"
-          description: "New records stay on the disks until these are full. Check the service that runs `penstock backup create`."
+          description: "New records may stay on the disks until these are full. `penstock cluster health` has the cause."
       - alert: PenstockTransactionStuck
         expr: max by (job) (penstock_transaction_ending_seconds) > 10
         for: 50s

@@ -153,7 +153,13 @@ class HealthSubsystem:
         self.restores = self._conditions.restores
         self.cluster = ClusterHealthReporter(
             ClusterHealthSources(
-                node_id, parts.view, parts.controller, self._conditions, parts.stuck_transactions, parts.links
+                node_id,
+                parts.view,
+                parts.controller,
+                self._conditions,
+                parts.stuck_transactions,
+                parts.links,
+                limits.tier_unsaved_ms,
             )
         )
 

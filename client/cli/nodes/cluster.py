@@ -22,6 +22,7 @@ from penstock.client import (
 from penstock.client.cli.common.arguments import bytes_option, confirm_on_terminal
 from penstock.client.cli.common.output import EXIT_OK, EXIT_UNHEALTHY, OutputTable, ask, say, show
 from penstock.client.cli.common.reassignments import POLL_S, Wait, carry_out, throttle_text
+from penstock.client.cli.common.times import time_text
 from penstock.client.cli.nodes.health import (
     advice_for,
     advice_lines,
@@ -195,7 +196,7 @@ def health(
         count = len(table.rows)
         verdict = "healthy" if report.healthy else f"unhealthy: {count} problem{'s' * (count != 1)}"
         document = _health_document(report)
-        parts: list[OutputTable | str] = [verdict, *([table] if count else [])]
+        parts: list[OutputTable | str] = [verdict, *_verified_lines(report), *([table] if count else [])]
         if report.warnings:
             parts += ["", "warnings:", table_of(report.warnings)]
         if notes := list(shared_address_notes(brokers)):
@@ -425,12 +426,25 @@ def with_listeners(table: OutputTable, brokers: tuple[BrokerDescription, ...]) -
     return OutputTable((*table.columns, *columns), rows)
 
 
+def _verified_lines(report: HealthReport) -> list[str]:
+    """Return the line that says when all objects of the tiers were last read, if a backup has reported."""
+    if report.tiers_verified_ms:
+        return [f"tiers: all objects have been read since {time_text(report.tiers_verified_ms)}"]
+    if report.tiers_verify_began_ms:
+        return [
+            f"tiers: the first pass through all objects is under way since {time_text(report.tiers_verify_began_ms)}"
+        ]
+    return [] if report.tiers_verified_ms is None else ["tiers: no pass through all objects has begun"]
+
+
 def _health_document(report: HealthReport) -> dict[str, Any]:
+    times = {"tiers_verified_ms": report.tiers_verified_ms, "tiers_verify_began_ms": report.tiers_verify_began_ms}
     return {
         "healthy": report.healthy,
         "problems": [_problem_document(one) for one in report.problems],
         "warnings": [_problem_document(one) for one in report.warnings],
         "metadata_version": report.metadata_version,
+        **({} if report.tiers_verified_ms is None else times),
     }
 
 

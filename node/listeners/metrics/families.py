@@ -35,6 +35,7 @@ from penstock.raft.metadata.view import MetadataCache
 from penstock.storage.durations import BOUNDS_S, DurationHistogram
 from penstock.v1 import common_pb2
 from penstock.v1 import group_service_pb2 as pb
+from penstock.v1.backup_service_pb2 import TierLocationState
 from penstock.v1.cluster_service_pb2 import HealthProblem
 from penstock.v1.mirror_service_pb2 import MirroredTopic, MirrorStatus
 
@@ -342,6 +343,21 @@ def tier_metrics(monitor: TierHealthMonitor, cache: TierCache) -> Iterator[Metri
     text = "Failed requests to the tiers' backup location"
     yield CounterMetricFamily("penstock_tier_failed_requests", text, cache.failed_requests)
     yield CounterMetricFamily("penstock_tier_read_bytes", "Bytes read from the tiers", cache.loaded_bytes)
+
+
+def location_metrics(state: TierLocationState | None) -> Iterator[Metric]:
+    """Return when the tiers' location was last written, pruned and verified. Without a state there are no samples."""
+    known = state or TierLocationState()
+    for name, text, time_ms in (
+        ("penstock_tier_backup_time_seconds", "Unix time of the last committed backup", known.created_ms),
+        ("penstock_tier_pruned_time_seconds", "Unix time of the last pruning", known.report.pruned_ms),
+        (
+            "penstock_tier_verified_time_seconds",
+            "Unix time since which all objects were read",
+            known.report.verified_ms,
+        ),
+    ):
+        yield gauge(name, f"{text}; 0: never", (), [] if state is None else [((), time_ms / 1000)])
 
 
 # ---- mirrored topics, at the coordinator of their states

@@ -42,6 +42,8 @@ MAX_NAME_BYTES = 300
 """The limit for each name and each cursor in the state of the tiers' location."""
 MAX_DAMAGED_NAMES = 64
 MAX_CATALOG_SEQUENCE = 10**9 - 1
+MAX_TIME_MS = 253_402_300_799_999
+"""The end of the year 9999. Health shows the times of a report as dates."""
 
 
 class BackupService:
@@ -141,6 +143,7 @@ class BackupService:
         """Commit a catalog or replace the report, and answer once this node's metadata shows it."""
         request.DiscardUnknownFields()  # no limit would apply to them
         _check_sizes(request)
+        _check_times(request.state)
         await self._reader.at_least(0, context)
         version = await self._controller.update_tier_location(request, _timeout(context))
         await self._reader.shows(version, context)
@@ -186,6 +189,13 @@ def _check_sizes(request: pb.UpdateTierLocationRequest) -> None:
     for what, size, limit in sizes:
         if size > limit:
             raise PenstockError(Reason.INVALID_ARGUMENT, f"{what} is {size}, the limit is {limit}")
+
+
+def _check_times(state: pb.TierLocationState) -> None:
+    report = state.report
+    for time_ms in (state.created_ms, report.reported_ms, report.pruned_ms, report.verified_ms, report.verify_began_ms):
+        if not 0 <= time_ms <= MAX_TIME_MS:
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"the time {time_ms} ms is not in the years 1970 to 9999")
 
 
 async def _append(partition: Partition, batches: Sequence[LogBatch], timeout_s: float) -> None:

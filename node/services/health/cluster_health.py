@@ -14,6 +14,7 @@ from penstock.node.process.clock import monotonic_ms
 from penstock.node.process.counters import NodeCounters
 from penstock.node.services.health.flapping import FlappingDetector
 from penstock.node.services.health.links import link_problems, with_links
+from penstock.node.services.health.location_health import LocationHealthMonitor
 from penstock.node.services.health.problem_log import LastingProblemLog
 from penstock.node.services.health.problems import HealthProblemAgeTracker, problems, unfinished, warnings
 from penstock.node.services.health.restore_activity import RestoreActivityTracker, activity
@@ -21,6 +22,7 @@ from penstock.protocol.health_advice import Advice, advice_for_all
 from penstock.protocol.health_lines import health_lines
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import cluster_service_pb2 as pb
+from penstock.v1.backup_service_pb2 import TierLocationState
 
 CONDITIONS_TIMEOUT_S = 4.0
 """The timeout for asking a node. A node that is silent for this long has been fenced, not just busy."""
@@ -141,6 +143,8 @@ class ClusterHealthSources:
     other_problems: Finder
     links: LinkTable
     """Which nodes can connect to each other."""
+    tier_unsaved_ms: int
+    """How long backups may fail before that is a problem."""
 
 
 class ClusterHealthReporter:
@@ -151,6 +155,7 @@ class ClusterHealthReporter:
         self._problem_ages = HealthProblemAgeTracker()
         self._flapping = FlappingDetector()  # finds what fails and recovers again and again
         self._lasting = LastingProblemLog()
+        self._location = LocationHealthMonitor(dependencies.tier_unsaved_ms)
         self._due_ms = 0
 
     def tick(self, now_ms: int, *, has_served: bool) -> None:
@@ -158,13 +163,18 @@ class ClusterHealthReporter:
         if now_ms < self._due_ms:
             return
         self._due_ms, parts = now_ms + LOOK_MS, self._parts
+        location = pb.GetHealthResponse()
         if has_served:
+            location = self._location.observe(parts.view.image, now_ms)
             self._problem_ages.observe(parts.view.image, parts.controller(), now_ms)
             self._flapping.observe(parts.view.image, now_ms)
         stalls = parts.conditions.progress()
         flapping = [*self._flapping.problems(now_ms), *self._flapping.warnings(now_ms)]
         shared = with_links(self._problem_ages.summary, self._of_links())
-        self._lasting.observe([*shared, *flapping, *stalls.problems, *stalls.warnings], now_ms)
+        found = [*shared, *flapping, *stalls.problems, *stalls.warnings]
+        if self._is_controller():
+            found += [*location.problems, *location.warnings]
+        self._lasting.observe(found, now_ms)
 
     async def report(self) -> pb.GetHealthResponse:
         """Ask the other nodes, and return everything."""
@@ -187,10 +197,18 @@ class ClusterHealthReporter:
         """For metrics: return this node's conditions and broken links; on the controller also the metadata's."""
         own = self._parts.conditions.own()
         conditions = [*own.problems, *own.warnings]
-        if is_serving and self._parts.controller() == self._parts.node_id:
+        if is_serving and self._is_controller():
             report = self._of_metadata()
             return [*conditions, *report.problems, *report.warnings]
         return conditions + self._of_links()
+
+    def location_here(self, *, is_serving: bool) -> TierLocationState | None:
+        """For metrics: return the state of the tiers' location on the controller, if a backup has left one."""
+        state = self._parts.view.image.tier_location
+        return state if is_serving and self._is_controller() and state.ByteSize() else None
+
+    def _is_controller(self) -> bool:
+        return self._parts.controller() == self._parts.node_id
 
     def _of_links(self) -> list[pb.HealthProblem]:
         return list(link_problems(self._parts.links, self._parts.view.image, monotonic_ms()))
@@ -202,7 +220,9 @@ class ClusterHealthReporter:
         self._problem_ages.date([*all_problems, *all_warnings], now_ms)
         all_problems = [*with_links(all_problems, self._of_links()), *self._flapping.problems(now_ms)]
         all_warnings += self._flapping.warnings(now_ms)
-        return pb.GetHealthResponse(problems=all_problems, warnings=all_warnings, metadata_version=image.version)
+        report = pb.GetHealthResponse(problems=all_problems, warnings=all_warnings, metadata_version=image.version)
+        report.MergeFrom(self._location.observe(image, now_ms))
+        return report
 
 
 def _lines(found: Iterable[pb.HealthProblem], *, is_warning: bool) -> Iterator[pb.HealthLine]:

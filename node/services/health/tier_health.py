@@ -7,11 +7,13 @@ tier's pointer in the metadata has its end offset, and a sequence number that ri
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from penstock.node.cluster.vitals.conditions import HealthCondition
 from penstock.node.partitions import Partition
 from penstock.node.partitions.tier.partition_tier import PartitionTier
 from penstock.node.services.health.rounds import RoundRunner
+from penstock.protocol.health_advice import ATTACHING
 from penstock.protocol.printable import printable
 from penstock.raft.metadata.image import MetadataImage
 from penstock.storage import PartitionKey
@@ -35,14 +37,23 @@ class TierHealthSources:
     """Returns how many more bytes the store accepts."""
 
 
+class _Wait(NamedTuple):
+    """The wait of a partition's unsaved records."""
+
+    sequence: int
+    """The sequence of the tier's pointer."""
+    since_ms: int
+    is_for_transaction: bool = False
+    """Whether all of them are behind an open transaction, so that no backup can save them. Only a leader knows."""
+
+
 class TierHealthMonitor:
     """The monitor of a node's tiers. Each round replaces its attributes, so a thread may read them."""
 
     def __init__(self, sources: TierHealthSources) -> None:
         self._node = sources
-        self._waiting: dict[PartitionKey, tuple[int, int]] = {}
-        """For partitions with unsaved records: the pointer's sequence, and since when they wait. Followers track this,
-        so that a new leader does not begin to count anew."""
+        self._waiting: dict[PartitionKey, _Wait] = {}
+        """The partitions with unsaved records. Followers track them, so that a new leader does not count anew."""
         self._rounds = RoundRunner(self._look, ROUND_MS)
         self.tick = self._rounds.tick
         self.unsaved_bytes: Mapping[str, int] = {}
@@ -52,7 +63,7 @@ class TierHealthMonitor:
 
     def _look(self) -> Iterator[int]:
         now_ms, waiting, unsaved = self._rounds.now_ms, {}, Counter[str]()
-        late: list[tuple[int, Partition]] = []
+        late: list[tuple[_Wait, Partition]] = []
         failed: list[tuple[Partition, int, str]] = []
         for partition in [one for one in self._node.partitions() if one.tier is not None]:
             tier, topic = partition.tier, self._node.image().topics.get(partition.key.topic_id)
@@ -60,30 +71,25 @@ class TierHealthMonitor:
                 continue
             if partition.is_leader and (unreadable := _unreadable(tier, now_ms)) is not None:
                 failed.append((partition, *unreadable))
-            if topic.config.is_tiered and not topic.config.restoring:
+            if topic.config.is_tiered and ATTACHING not in topic.config.restoring:
                 unsaved[topic.name] += (size := _unsaved_bytes(partition, tier))
                 if size or tier.pointer.is_backup_failing:
-                    sequence, since_ms = self._waiting.get(partition.key, (-1, now_ms))
-                    if sequence != tier.pointer.sequence and not tier.pointer.is_backup_failing:
-                        since_ms = now_ms
-                    waiting[partition.key] = tier.pointer.sequence, since_ms
-                    if partition.is_leader and now_ms - since_ms >= self._node.unsaved_ms:
-                        late.append((now_ms - since_ms, partition))
+                    wait = waiting[partition.key] = _wait(partition, tier, self._waiting.get(partition.key), now_ms)
+                    if partition.is_leader and now_ms - wait.since_ms >= self._node.unsaved_ms:
+                        late.append((wait, partition))
             yield 1
         self._waiting, self.unsaved_bytes = waiting, unsaved
-        self.longest_wait_ms = now_ms - min((since_ms for _, since_ms in waiting.values()), default=now_ms)
+        self.longest_wait_ms = now_ms - min((wait.since_ms for wait in waiting.values()), default=now_ms)
         self.conditions = [*self._of_saving(late), *self._of_reading(failed)]
 
-    def _of_saving(self, late: Sequence[tuple[int, Partition]]) -> Iterator[HealthCondition]:
+    def _of_saving(self, late: Sequence[tuple[_Wait, Partition]]) -> Iterator[HealthCondition]:
         broker, size = f"broker {self._node.node_id}", sum(self.unsaved_bytes.values())
         if self.unsaved_bytes and not self._node.has_location:
             topic = min(self.unsaved_bytes)
             text = f"topic {topic!r} has remote_storage, but {broker} has no tier.location"
             yield HealthCondition("TIER_WITHOUT_LOCATION", text, about=(("topic", topic),))
         elif late:
-            age_ms, partition = max(late, key=lambda one: one[0])
-            text = f"no backup of partition {partition.name} has been completed for {age_ms // 60_000} min"
-            yield HealthCondition("TIER_NOT_SAVED", f"{text}{_more(len(late))} on {broker}", is_problem=True)
+            yield HealthCondition("TIER_NOT_SAVED", _late_text(late, broker, self._rounds.now_ms), is_problem=True)
         elif size and 2 * size > self._node.room_bytes():
             text = f"{broker} has about {size // 10**6:,} MB that wait for a backup, and room for less than twice that"
             yield HealthCondition("TIER_BEHIND", text)
@@ -96,6 +102,29 @@ class TierHealthMonitor:
             yield HealthCondition("TIER_UNREADABLE", text, is_problem=True, unreported_ms=UNREADABLE_MS)
 
 
+def _wait(partition: Partition, tier: PartitionTier, former: _Wait | None, now_ms: int) -> _Wait:
+    """Return a wait one round later. It begins anew with a new index, and when a transaction lets the records go."""
+    pointer = tier.pointer
+    if pointer.is_backup_failing:
+        return _Wait(pointer.sequence, now_ms if former is None else former.since_ms)
+    is_for_transaction = partition.is_leader and partition.last_stable_offset <= _first_unsaved(partition, tier)
+    if former is None or former.sequence != pointer.sequence:
+        return _Wait(pointer.sequence, now_ms, is_for_transaction)
+    is_let_go = former.is_for_transaction and partition.is_leader and not is_for_transaction
+    return _Wait(pointer.sequence, now_ms if is_let_go else former.since_ms, is_for_transaction)
+
+
+def _late_text(late: Sequence[tuple[_Wait, Partition]], broker: str, now_ms: int) -> str:
+    """Describe the longest wait. Those for a backup come before those for a transaction, which has its own warning."""
+    alike = [one for one in late if not one[0].is_for_transaction] or late
+    wait, partition = min(alike, key=lambda one: one[0].since_ms)
+    minutes, more = (now_ms - wait.since_ms) // 60_000, _more(len(alike))
+    if wait.is_for_transaction:
+        where = f"offset {partition.last_stable_offset} of partition {partition.name}{more} on {broker}"
+        return f"an open transaction has kept the records from {where} out of the tier for {minutes} min"
+    return f"no backup of partition {partition.name} has been completed for {minutes} min{more} on {broker}"
+
+
 def _unreadable(tier: PartitionTier, now_ms: int) -> tuple[int, str] | None:
     """Return an offset that cannot be read from a tier, and the cause. A failed read does not hide a loss."""
     missing, finding = tier.pointer.missing_end_offset - 1, "the last backup has found its object missing"
@@ -105,12 +134,18 @@ def _unreadable(tier: PartitionTier, now_ms: int) -> tuple[int, str] | None:
     return (missing, finding) if tier.lacks_segments else None
 
 
-def _unsaved_bytes(partition: Partition, tier: PartitionTier) -> int:
-    """Return about how much of a log's committed records the tier lacks, as if all offsets had the same size."""
-    pointer, log, start = tier.pointer, partition.shell.log, partition.local_start
+def _first_unsaved(partition: Partition, tier: PartitionTier) -> int:
+    """Return the first offset on this disk that the tier lacks."""
+    pointer = tier.pointer
     is_this_log = tier.log_has(pointer.end_offset, pointer.end_epoch)
     is_behind = not partition.is_leader and partition.log_end_offset < pointer.end_offset
-    offsets = partition.high_watermark - max(start, pointer.end_offset if is_this_log or is_behind else 0)
+    return max(partition.local_start, pointer.end_offset if is_this_log or is_behind else 0)
+
+
+def _unsaved_bytes(partition: Partition, tier: PartitionTier) -> int:
+    """Return about how much of a log's committed records the tier lacks, as if all offsets had the same size."""
+    log, start = partition.shell.log, partition.local_start
+    offsets = partition.high_watermark - _first_unsaved(partition, tier)
     if log is None or offsets <= 0:
         return 0
     return max(1, log.state.size_bytes * offsets // max(1, partition.log_end_offset - start))

@@ -209,16 +209,22 @@ ADVICE: Mapping[str, Advice] = {
     "TIER_NOT_SAVED": Advice(
         "no record is lost, but no complete backup has the new ones, and they may fill the disks",
         "start the service that runs `penstock backup create LOCATION --every 5m`, or read its log. If it runs, let it "
-        "run more often, or end the transaction that is open",
+        "run more often, or mend what the message says. `penstock transaction list` shows an open transaction",
     ),
     "TIER_BEHIND": Advice(
-        "nothing yet, but if backups do not keep up with the producers, the disk fills",
+        "nothing yet, but if backups do not keep up, the disk fills, or damage in the location is found late",
         "let `penstock backup create` run more often or without `--rate`, or lower the local retention of topics",
     ),
     "TIER_UNREADABLE": Advice(
-        "readers of these old records wait; new records are written and read as usual, and stay on the disks",
+        "readers of these old records wait; new records are written and read as usual",
         "check the location and the node's credentials. `penstock backup create LOCATION` names the objects that are "
-        "missing, and `penstock backup verify LOCATION` those that are damaged",
+        "missing, and `penstock backup verify LOCATION` those that are damaged. Put them back, for example from the "
+        "bucket's versions",
+    ),
+    "TIER_NOT_PRUNED": Advice(
+        "no record is lost, but the location grows, and deleted records stay in it",
+        "mend what the message says, or read the log of the service that runs `penstock backup create LOCATION`. It "
+        "needs `--keep`, and credentials that may delete",
     ),
     "TIER_WITHOUT_LOCATION": Advice(
         "all records stay on the disks, whatever the local retention says",

@@ -429,8 +429,15 @@ class GetHealthResponse(_message.Message):
     METADATA_VERSION_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     LINES_FIELD_NUMBER: _builtins.int
+    TIERS_VERIFIED_MS_FIELD_NUMBER: _builtins.int
+    TIERS_VERIFY_BEGAN_MS_FIELD_NUMBER: _builtins.int
     healthy: _builtins.bool
     metadata_version: _builtins.int
+    tiers_verified_ms: _builtins.int
+    """TierServiceReport.verified_ms and verify_began_ms: all objects of the tiers have been read since the first time, and
+    the present pass began at the second. 0 means never. Both are absent until a backup has reported to the cluster.
+    """
+    tiers_verify_began_ms: _builtins.int
     @_builtins.property
     def problems(self) -> _containers.RepeatedCompositeFieldContainer[Global___HealthProblem]:
         """Each problem has a message, and names the partition or broker concerned."""
@@ -451,12 +458,21 @@ class GetHealthResponse(_message.Message):
         metadata_version: _builtins.int = ...,
         warnings: _abc.Iterable[Global___HealthProblem] | None = ...,
         lines: _abc.Iterable[Global___HealthLine] | None = ...,
+        tiers_verified_ms: _builtins.int | None = ...,
+        tiers_verify_began_ms: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_tiers_verified_ms", b"_tiers_verified_ms", "_tiers_verify_began_ms", b"_tiers_verify_began_ms", "tiers_verified_ms", b"tiers_verified_ms", "tiers_verify_began_ms", b"tiers_verify_began_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["healthy", b"healthy", "lines", b"lines", "metadata_version", b"metadata_version", "problems", b"problems", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_tiers_verified_ms", b"_tiers_verified_ms", "_tiers_verify_began_ms", b"_tiers_verify_began_ms", "healthy", b"healthy", "lines", b"lines", "metadata_version", b"metadata_version", "problems", b"problems", "tiers_verified_ms", b"tiers_verified_ms", "tiers_verify_began_ms", b"tiers_verify_began_ms", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__tiers_verified_ms: _TypeAlias = _typing.Literal["tiers_verified_ms"]  # noqa: Y015
+    _WhichOneofArgType__tiers_verified_ms: _TypeAlias = _typing.Literal["_tiers_verified_ms", b"_tiers_verified_ms"]  # noqa: Y015
+    _WhichOneofReturnType__tiers_verify_began_ms: _TypeAlias = _typing.Literal["tiers_verify_began_ms"]  # noqa: Y015
+    _WhichOneofArgType__tiers_verify_began_ms: _TypeAlias = _typing.Literal["_tiers_verify_began_ms", b"_tiers_verify_began_ms"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__tiers_verified_ms) -> _WhichOneofReturnType__tiers_verified_ms | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__tiers_verify_began_ms) -> _WhichOneofReturnType__tiers_verify_began_ms | None: ...
 
 Global___GetHealthResponse: _TypeAlias = GetHealthResponse  # noqa: Y015
 

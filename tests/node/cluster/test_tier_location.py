@@ -85,6 +85,8 @@ async def test_any_node_commits_a_catalog_once_the_last_node_is_upgraded(
     [
         {"former_sequence": 10**9},
         {"state": {"sequence": 10**9}},
+        {"state": {"created_ms": -1}},
+        {"state": {"report": {"pruned_ms": 2**62}}},
         {"state": {"catalog": "é" * 151}},
         {"state": {"report": {"failure": "x" * 2001}}},
         {"state": {"report": {"prune_failure": "x" * 2001}}},

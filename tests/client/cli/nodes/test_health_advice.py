@@ -18,6 +18,7 @@ SERVICES = (
     "health/queue_health.py",
     "health/mirror_health.py",
     "health/tier_health.py",
+    "health/location_health.py",
     "health/progress.py",
     "health/flapping.py",
     "health/links.py",
