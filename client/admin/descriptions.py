@@ -260,7 +260,9 @@ class LogDescription:
     kept_for: str = ""
     """Why records are kept that are older than the topic's `finished_retention_ms`. Only the leader sets it."""
     tier_bytes: int = 0
-    """The partition's bytes in tiered storage. The other fields describe the disk alone; a record may be in both."""
+    """The partition's bytes in tiered storage. The fields above describe the disk alone; a record may be in both."""
+    total_bytes: int = 0
+    """About the size of all records that can be read, from the disk or the tier, each counted once."""
 
 
 @dataclass(frozen=True, slots=True)

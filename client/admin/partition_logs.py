@@ -109,6 +109,7 @@ def _described(node_id: int, info: pb.LogInfo, names: Mapping[bytes, str]) -> Lo
         dirty_bytes=info.dirty_bytes,
         kept_for=info.kept_for,
         tier_bytes=info.tier_bytes,
+        total_bytes=info.total_bytes if info.HasField("total_bytes") else info.size_bytes + info.tier_bytes,
     )
 
 

@@ -182,7 +182,7 @@ class MirrorSource(Protocol):
         ...
 
     async def sizes(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, int]:
-        """Return the sizes of the leaders' logs in bytes, as far as the source reports them."""
+        """Return the sizes of the leaders' logs with their tiers in bytes, as far as the source reports them."""
         ...
 
     async def offsets_at(self, partitions: Collection[TopicPartition], time_ms: int) -> dict[TopicPartition, int]:

@@ -9,6 +9,7 @@ from penstock.internal.v1 import figures_pb2 as pb
 from penstock.internal.v1 import figures_pb2_grpc as services
 from penstock.node.cluster.forwarding import Effect, Owner
 from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
+from penstock.node.partitions.sizes import total_bytes
 from penstock.node.parts.node_parts import BrokerComponents
 from penstock.node.process.clock import loop_s, monotonic_ms
 from penstock.node.services.rpc.status import Context
@@ -79,12 +80,11 @@ class FiguresService(services.FiguresServiceServicer):
         return [pb.TrafficStep(missed=True) if step is None else pb.TrafficStep(**step._asdict()) for step in steps]
 
     def _sizes(self, topic_ids: Iterable[bytes]) -> list[pb.LogSizes]:
-        sizes_by_topic: dict[bytes, dict[int, int]] = {topic_id: {} for topic_id in topic_ids}
+        sizes_by_topic = {topic_id: pb.LogSizes(topic_id=topic_id) for topic_id in topic_ids}
         for log in self._parts.store.logs():
             if (sizes := sizes_by_topic.get(log.key.topic_id)) is not None:
-                sizes[log.key.partition] = log.state.size_bytes
-        return [
-            pb.LogSizes(topic_id=topic_id, partitions=sizes.keys(), size_bytes=sizes.values())
-            for topic_id, sizes in sizes_by_topic.items()
-            if sizes
-        ]
+                size, partition = log.state.size_bytes, self._parts.replicas.find(log.key)
+                sizes.partitions.append(log.key.partition)
+                sizes.size_bytes.append(size)
+                sizes.total_bytes.append(size if partition is None else total_bytes(partition, size))
+        return [sizes for sizes in sizes_by_topic.values() if sizes.partitions]

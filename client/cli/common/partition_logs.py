@@ -30,7 +30,13 @@ REPLICA_COLUMNS = ("topic", "partition", "node", "role", "start", "end", "record
 
 def log_document(log: LogDescription) -> dict[str, Any]:
     """Return a log as a JSON object."""
-    return {**{name: getattr(log, name) for name in _SHOWN}, "topic_id": log.topic_id.hex()}
+    return {**{name: getattr(log, name) for name in _SHOWN}, "topic_id": log.topic_id.hex(), **_tier_fields([log])}
+
+
+def _tier_fields(logs: Sequence[LogDescription]) -> dict[str, int]:
+    """Return the JSON fields that only logs with a tier have."""
+    tier_bytes = sum(log.tier_bytes for log in logs)
+    return {"tier_bytes": tier_bytes, "total_bytes": sum(log.total_bytes for log in logs)} if tier_bytes else {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +67,7 @@ class PartitionLogSizes:
             "size_bytes": None if log is None else log.size_bytes,
             "record_count": None if log is None else log.record_count,
             **({"kept_for": log.kept_for} if log and log.kept_for else {}),
-            **({"tier_bytes": log.tier_bytes} if log and log.tier_bytes else {}),
+            **({} if log is None else _tier_fields([log])),
         }
         if replicas:
             fields["logs"] = [
@@ -77,10 +83,16 @@ class PartitionLogSizes:
             return None, None
         return sum(log.record_count for log in logs), sum(log.size_bytes for log in logs)
 
+    def tier_fields(self, topic: TopicDescription) -> dict[str, int]:
+        """Return the topic's sizes with its tier for JSON output, or nothing if it has nothing there."""
+        return _tier_fields([log for one in topic.partitions if (log := self.of_leader(topic, one))])
+
     def tier_lines(self, topic: TopicDescription) -> list[str]:
         """Return a line with the topic's size in tiered storage, or no line if it has nothing there."""
-        size = sum(log.tier_bytes for one in topic.partitions if (log := self.of_leader(topic, one)))
-        return [f"the tier has {size:,} bytes; records and bytes above are those on the disks"] if size else []
+        if not (sizes := self.tier_fields(topic)):
+            return []
+        text = f"the tier has {sizes['tier_bytes']:,} bytes, and the topic about {sizes['total_bytes']:,} in all"
+        return [f"{text}; records and bytes above are those on the disks"]
 
     def replica_table(self, topic: TopicDescription) -> OutputTable:
         """Return a table with a row for each replica of the topic."""
@@ -125,6 +137,8 @@ def show_logs(settings: Settings, found: Sequence[BrokerLogs], compacted: Mappin
     columns = ("node", "topic", "partition", "role", *REPLICA_COLUMNS[4:])
     show(settings, document, OutputTable(columns, rows))
     if not settings.is_json:
+        if any(log.tier_bytes for one in found for log in one.logs):
+            say("these figures are of the disks; `penstock topic describe` also has the size of a topic's tier")
         for node, error in errors.items():
             say(f"penstock: node {node} does not answer: {error}")
     return EXIT_FAILED if errors else EXIT_OK

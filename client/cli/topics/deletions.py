@@ -98,7 +98,7 @@ class DeletionEstimate:
     async def _count_bytes(self, admin: Admin, leaders: dict[int, int], limit: int, *, has_age_limit: bool) -> None:
         nodes = await admin.list_logs(leaders.values(), topics=[self.planned.name])
         logs = [log for one in nodes for log in one.logs if leaders.get(log.partition) == one.node_id]
-        sizes = {log.partition: log.size_bytes + log.tier_bytes for log in logs}
+        sizes = {log.partition: log.total_bytes for log in logs}
         # Sizes tell no offsets, so any record of a partition that is too large may go.
         self._before |= {index: MAX_OFFSET for index, size in sizes.items() if size > limit}
         count = self._figures["bytes"] = sum(max(0, size - limit) for size in sizes.values())

@@ -97,10 +97,13 @@ async def _extents(admin: Admin, topic: TopicDescription) -> tuple[list[Partitio
     for one in topic.partitions:
         at = one.partition
         start, end, log = starts[at], ends[at], logs.of_leader(topic, one)
-        records = end - start if log is None else min(end - start, log.record_count)
+        # The leader counts only the records on its disk. Each offset below them counts as a record of the tier.
+        records = (
+            end - start if log is None else min(end - start, log.record_count + max(0, log.log_start_offset - start))
+        )
         extents.append(PartitionBounds(at, start, end, records))
         if log is not None:
-            sizes[at] = log.size_bytes
+            sizes[at] = log.total_bytes
     return extents, sizes
 
 

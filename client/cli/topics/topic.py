@@ -452,7 +452,7 @@ def _described(
     for fields, partition in zip(document["partitions"], topic.partitions, strict=True):
         fields.update(sizes.fields(topic, partition, replicas=replicas))
     records, size = sizes.totals(topic)
-    return {**document, "size_bytes": size, "record_count": records}
+    return {**document, "size_bytes": size, "record_count": records, **sizes.tier_fields(topic)}
 
 
 async def _offsets(admin: Admin, topic: TopicDescription) -> dict[int, tuple[int, int]]:

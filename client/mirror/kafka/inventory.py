@@ -4,7 +4,7 @@ That is the sizes of logs, offsets by time, ACLs, and a list of what the mirror 
 """
 
 import contextlib
-from collections.abc import Awaitable, Collection, Iterable
+from collections.abc import Awaitable, Collection, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from penstock.client.admin.access import Acl
@@ -17,6 +17,7 @@ from penstock.client.mirror.kafka.messages import (
     DESCRIBE_CLUSTER,
     DESCRIBE_LOG_DIRS,
     DESCRIBE_USER_SCRAM_CREDENTIALS,
+    LIST_LOCAL_OFFSETS,
     LIST_OFFSETS,
     LIST_TRANSACTIONS,
     ErrorCode,
@@ -33,6 +34,7 @@ MAX_SHOWN_NAMES = 5
 _T = TypeVar("_T")
 
 # Kafka's numbers
+_LATEST, _EARLIEST, _EARLIEST_LOCAL = -1, -2, -4
 _ANY, _DENY, _ALLOW, _LITERAL, _PREFIXED, _DESCRIBE = 1, 2, 3, 3, 4, 8
 _RESOURCE_TYPES = {2: "topic", 3: "group", 4: "cluster", 5: "transactional_id"}
 _OTHER_RESOURCE_TYPES = {6: "delegation_token", 7: "user"}
@@ -60,7 +62,7 @@ async def _or_empty(call: Awaitable[list[_T]]) -> list[_T]:
 
 
 async def log_sizes(cluster: Cluster, partitions: Collection[TopicPartition]) -> dict[TopicPartition, int]:
-    """See `MirrorSource.sizes`. It needs DESCRIBE on the cluster, and does not count tiered storage."""
+    """See `MirrorSource.sizes`. It needs DESCRIBE on the cluster."""
     await cluster.renew({partition.topic for partition in partitions})
     by_leader: dict[Address, set[TopicPartition]] = {}
     for partition in partitions:
@@ -100,13 +102,49 @@ async def _sizes_at(cluster: Cluster, address: Address, led: set[TopicPartition]
         indexes.setdefault(name, []).append(index)
     topics = [{"topic": name, "partitions": some} for name, some in indexes.items()]
     response = await cluster.brokers.call(address, DESCRIBE_LOG_DIRS, {"topics": topics})
-    return [
-        (TopicPartition(topic.name, one.partition_index), one.partition_size)
+    sizes = {
+        TopicPartition(topic.name, one.partition_index): one.partition_size
         for folder in response.results
         for topic in folder.topics
         for one in topic.partitions
         if not one.is_future_key and one.partition_size >= 0 and (topic.name, one.partition_index) in led
+    }
+    if not sizes or await cluster.brokers.version(address, LIST_LOCAL_OFFSETS) is None:
+        return list(sizes.items())
+    # The end is asked for last, so that it is not below the others.
+    starts, local_starts, ends = [
+        await _offsets(cluster, address, indexes, which) for which in (_EARLIEST, _EARLIEST_LOCAL, _LATEST)
     ]
+    totals = ((at, with_remote(size, starts.get(at), local_starts.get(at), ends.get(at))) for at, size in sizes.items())
+    return [(at, size) for at, size in totals if size is not None]
+
+
+def with_remote(disk_bytes: int, start: int | None, local_start: int | None, end: int | None) -> int | None:
+    """Estimate a log's size with its remote storage, which Kafka does not report, from the offsets on the disk.
+
+    Return None if the disk has none of them.
+    """
+    if start is None or local_start is None or end is None or local_start <= start:
+        return disk_bytes
+    return disk_bytes * (end - start) // (end - local_start) if end > local_start else None
+
+
+async def _offsets(
+    cluster: Cluster, address: Address, indexes: Mapping[str, Sequence[int]], which: int
+) -> dict[TopicPartition, int]:
+    """Return the offsets that a leader tells for one of Kafka's special timestamps."""
+    asked = {"current_leader_epoch": -1, "timestamp": which}
+    topics = [
+        {"name": name, "partitions": [{"partition_index": index, **asked} for index in some]}
+        for name, some in indexes.items()
+    ]
+    response = await cluster.brokers.call(address, LIST_LOCAL_OFFSETS, {"replica_id": -1, "topics": topics})
+    return {
+        TopicPartition(topic.name, one.partition_index): one.offset
+        for topic in response.topics
+        for one in topic.partitions
+        if not one.error_code and one.offset >= 0
+    }
 
 
 async def read_acls(cluster: Cluster) -> tuple[list[Acl], list[str]]:

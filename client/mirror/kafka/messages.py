@@ -118,6 +118,7 @@ FETCH = _api(consumer, "Fetch", 13, 15)
 FETCH_BY_NAME = _api(consumer, "Fetch", 4, 12)
 FETCH_0 = _api(consumer, "Fetch", 0, 0)  # never sent: Kafka before 4.0 knows it, Penstock and Kafka 4 do not
 LIST_OFFSETS = _api(consumer, "ListOffsets", 2, 7)
+LIST_LOCAL_OFFSETS = _api(consumer, "ListOffsets", 8, 8)  # it knows the first offset on the disk (KIP-405)
 OFFSET_FOR_LEADER_EPOCH = _api(consumer, "OffsetForLeaderEpoch", 3, 4)
 DESCRIBE_CONFIGS = _api(admin, "DescribeConfigs", 1, 4)
 FIND_COORDINATOR = _api(metadata, "FindCoordinator", 1, 4)

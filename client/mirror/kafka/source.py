@@ -83,7 +83,7 @@ class KafkaSource:
             return await read_groups(self._cluster, group_ids)
 
     async def sizes(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, int]:
-        """Return the bytes on the leaders' disks."""
+        """Return the bytes on the leaders' disks, with an estimate of those in remote storage."""
         async with time_limit():
             return await log_sizes(self._cluster, partitions)
 

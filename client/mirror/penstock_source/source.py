@@ -109,7 +109,7 @@ class PenstockSource:
         async with _reading("the sizes of its logs"):
             nodes = await self.admin.list_logs()
         logs = (log for node in nodes for log in node.logs if log.leader)
-        sizes = {TopicPartition(log.topic or "", log.partition): log.size_bytes for log in logs}
+        sizes = {TopicPartition(log.topic or "", log.partition): log.total_bytes for log in logs}
         return {partition: size for partition, size in sizes.items() if partition in wanted}
 
     async def offsets_at(self, partitions: Collection[TopicPartition], time_ms: int) -> dict[TopicPartition, int]:

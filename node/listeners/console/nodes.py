@@ -24,11 +24,17 @@ MAX_MOVES = 100
 
 
 class LogSizes:
-    """The log sizes in bytes that the nodes have reported. None means unknown."""
+    """The log sizes in bytes that the nodes have reported. None means unknown.
 
-    def __init__(self, answers: Mapping[int, FiguresOrError]) -> None:
+    They are of the disks. `with_tiers` adds the records that only the tiers have.
+    """
+
+    def __init__(self, answers: Mapping[int, FiguresOrError], *, with_tiers: bool = False) -> None:
         self._logs = {
-            node_id: {one.topic_id: dict(zip(one.partitions, one.size_bytes, strict=True)) for one in answer.sizes}
+            node_id: {
+                one.topic_id: dict(zip(one.partitions, (with_tiers and one.total_bytes) or one.size_bytes, strict=True))
+                for one in answer.sizes
+            }
             for node_id, answer in answers.items()
             if isinstance(answer, GetFiguresResponse)
         }
@@ -62,9 +68,11 @@ class ConsoleNodesService:
         config = self._parts.config
         return sorted({config.node_id, *(self._parts.view.image.nodes or config.voters)})
 
-    async def _sizes(self, topics: Iterable[TopicInfo], node_ids: Collection[int]) -> LogSizes:
+    async def _sizes(
+        self, topics: Iterable[TopicInfo], node_ids: Collection[int], *, with_tiers: bool = False
+    ) -> LogSizes:
         request = GetFiguresRequest(sizes_of=[topic.topic_id for topic in topics])
-        return LogSizes(await self._figures.of_nodes(node_ids, request))
+        return LogSizes(await self._figures.of_nodes(node_ids, request), with_tiers=with_tiers)
 
     async def MeasureNodes(self, request: pb.MeasureNodesRequest, context: Context) -> pb.MeasureNodesResponse:  # noqa: N802
         """List the nodes with their figures, also without a controller."""
@@ -92,10 +100,10 @@ class ConsoleNodesService:
         return response
 
     async def MeasureSizes(self, request: pb.MeasureSizesRequest, context: Context) -> pb.MeasureSizesResponse:  # noqa: N802
-        """Return the size of each topic that the caller may describe."""
+        """Return the size, with its tier, of each topic that the caller may describe."""
         del request, context
         topics = _visible(self._parts.view.image)
-        sizes = await self._sizes(topics, self._node_ids())
+        sizes = await self._sizes(topics, self._node_ids(), with_tiers=True)
         size_by_topic = {topic.name: size for topic in topics if (size := sizes.of_topic(topic)) is not None}
         return pb.MeasureSizesResponse(size_bytes=size_by_topic)
 

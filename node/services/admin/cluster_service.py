@@ -29,6 +29,7 @@ from penstock.node.guard.quotas.usage import GRPC, KAFKA, MAX_ADDRESSES, ClientU
 from penstock.node.network.api_messages import TopicMessageCache, broker_message, metadata_message
 from penstock.node.partitions import Partition
 from penstock.node.partitions.scrub.scrubber import Scrubber
+from penstock.node.partitions.sizes import total_bytes
 from penstock.node.process.scheduling import shielded
 from penstock.node.process.usage import ProcessUsage, StoreUsage
 from penstock.node.requests.locator import PartitionLocator
@@ -212,6 +213,7 @@ def _info(log: Log, partition: Partition | None, dirty_bytes: int) -> pb.LogInfo
         dirty_bytes=dirty_bytes,
         kept_for=partition.kept_for if partition is not None and partition.is_leader else "",
         tier_bytes=0 if partition is None or partition.tier is None else partition.tier.pointer.size_bytes,
+        total_bytes=state.size_bytes if partition is None else total_bytes(partition, state.size_bytes),
     )
 
 

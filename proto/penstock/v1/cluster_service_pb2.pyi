@@ -843,6 +843,7 @@ class LogInfo(_message.Message):
     DIRTY_BYTES_FIELD_NUMBER: _builtins.int
     KEPT_FOR_FIELD_NUMBER: _builtins.int
     TIER_BYTES_FIELD_NUMBER: _builtins.int
+    TOTAL_BYTES_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
     partition: _builtins.int
     log_start_offset: _builtins.int
@@ -862,7 +863,9 @@ class LogInfo(_message.Message):
     kept_for: _builtins.str
     """at the leader, a text on why records outlive finished_retention_time"""
     tier_bytes: _builtins.int
-    """The size of the partition's tier. The other fields describe only the local disk. The newest records may be in both."""
+    """The size of the partition's tier. The fields above describe only the local disk. The newest records may be in both."""
+    total_bytes: _builtins.int
+    """About the size of all records that can be read, from the disk or the tier, each counted once. Absent before 0.19."""
     def __init__(
         self,
         *,
@@ -879,12 +882,15 @@ class LogInfo(_message.Message):
         dirty_bytes: _builtins.int = ...,
         kept_for: _builtins.str = ...,
         tier_bytes: _builtins.int = ...,
+        total_bytes: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_total_bytes", b"_total_bytes", "total_bytes", b"total_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cleaned_offset", b"cleaned_offset", "dirty_bytes", b"dirty_bytes", "high_watermark", b"high_watermark", "kept_for", b"kept_for", "leader", b"leader", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "partition", b"partition", "record_count", b"record_count", "size_bytes", b"size_bytes", "stray", b"stray", "tier_bytes", b"tier_bytes", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_total_bytes", b"_total_bytes", "cleaned_offset", b"cleaned_offset", "dirty_bytes", b"dirty_bytes", "high_watermark", b"high_watermark", "kept_for", b"kept_for", "leader", b"leader", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "partition", b"partition", "record_count", b"record_count", "size_bytes", b"size_bytes", "stray", b"stray", "tier_bytes", b"tier_bytes", "topic_id", b"topic_id", "total_bytes", b"total_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__total_bytes: _TypeAlias = _typing.Literal["total_bytes"]  # noqa: Y015
+    _WhichOneofArgType__total_bytes: _TypeAlias = _typing.Literal["_total_bytes", b"_total_bytes"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__total_bytes) -> _WhichOneofReturnType__total_bytes | None: ...
 
 Global___LogInfo: _TypeAlias = LogInfo  # noqa: Y015
 

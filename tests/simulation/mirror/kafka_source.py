@@ -214,8 +214,8 @@ class ModelBrokers:
         yield Message(throttled_until_s=until_s, call=call)
 
     async def version(self, address, api):
-        """Kafka 4 lacks the first version of Fetch, and no other is asked for."""
-        assert (api.name, api.newest) == ("Fetch", 0)
+        """Kafka 4 lacks the first version of Fetch, and the model lacks remote storage. No other is asked for."""
+        assert (api.name, api.newest) in {("Fetch", 0), ("ListOffsets", 8)}
 
     def keep_only(self, addresses):
         """There is nothing to close."""

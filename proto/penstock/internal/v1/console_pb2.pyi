@@ -504,7 +504,7 @@ class MeasureSizesResponse(_message.Message):
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def size_bytes(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
-        """of one copy, by topic; without topics of which a partition's size is unknown"""
+        """of one copy with its tier, by topic, if the sizes of all partitions are known"""
 
     def __init__(
         self,

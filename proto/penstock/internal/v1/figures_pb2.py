@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from penstock.v1 import cluster_service_pb2 as penstock_dot_v1_dot_cluster__service__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"penstock/internal/v1/figures.proto\x12\x14penstock.internal.v1\x1a!penstock/v1/cluster_service.proto\"d\n\x11GetFiguresRequest\x12\x12\n\ntraffic_of\x18\x01 \x03(\x0c\x12\x16\n\x0etraffic_of_all\x18\x02 \x01(\x08\x12\x10\n\x08sizes_of\x18\x03 \x03(\x0c\x12\x11\n\tgroups_of\x18\x04 \x01(\x0c\"\xe2\x01\n\x12GetFiguresResponse\x12\x0f\n\x07serving\x18\x01 \x01(\x08\x12\x32\n\x05usage\x18\x02 \x01(\x0b\x32#.penstock.v1.GetBrokerUsageResponse\x12\x32\n\x07traffic\x18\x03 \x03(\x0b\x32!.penstock.internal.v1.TrafficStep\x12-\n\x05sizes\x18\x04 \x03(\x0b\x32\x1e.penstock.internal.v1.LogSizes\x12\x0e\n\x06groups\x18\x05 \x03(\t\x12\x14\n\x0c\x63oordinators\x18\x06 \x01(\r\"w\n\x0bTrafficStep\x12\x0e\n\x06missed\x18\x01 \x01(\x08\x12\x17\n\x0fwritten_records\x18\x02 \x01(\x02\x12\x15\n\rwritten_bytes\x18\x03 \x01(\x02\x12\x14\n\x0cread_records\x18\x04 \x01(\x02\x12\x12\n\nread_bytes\x18\x05 \x01(\x02\"D\n\x08LogSizes\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x12\n\npartitions\x18\x02 \x03(\r\x12\x12\n\nsize_bytes\x18\x03 \x03(\x04\x32q\n\x0e\x46iguresService\x12_\n\nGetFigures\x12\'.penstock.internal.v1.GetFiguresRequest\x1a(.penstock.internal.v1.GetFiguresResponseBM\n\x18\x64\x65v.penstock.internal.v1P\x01Z/penstock.dev/go/penstock/internal/v1;internalv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"penstock/internal/v1/figures.proto\x12\x14penstock.internal.v1\x1a!penstock/v1/cluster_service.proto\"d\n\x11GetFiguresRequest\x12\x12\n\ntraffic_of\x18\x01 \x03(\x0c\x12\x16\n\x0etraffic_of_all\x18\x02 \x01(\x08\x12\x10\n\x08sizes_of\x18\x03 \x03(\x0c\x12\x11\n\tgroups_of\x18\x04 \x01(\x0c\"\xe2\x01\n\x12GetFiguresResponse\x12\x0f\n\x07serving\x18\x01 \x01(\x08\x12\x32\n\x05usage\x18\x02 \x01(\x0b\x32#.penstock.v1.GetBrokerUsageResponse\x12\x32\n\x07traffic\x18\x03 \x03(\x0b\x32!.penstock.internal.v1.TrafficStep\x12-\n\x05sizes\x18\x04 \x03(\x0b\x32\x1e.penstock.internal.v1.LogSizes\x12\x0e\n\x06groups\x18\x05 \x03(\t\x12\x14\n\x0c\x63oordinators\x18\x06 \x01(\r\"w\n\x0bTrafficStep\x12\x0e\n\x06missed\x18\x01 \x01(\x08\x12\x17\n\x0fwritten_records\x18\x02 \x01(\x02\x12\x15\n\rwritten_bytes\x18\x03 \x01(\x02\x12\x14\n\x0cread_records\x18\x04 \x01(\x02\x12\x12\n\nread_bytes\x18\x05 \x01(\x02\"Y\n\x08LogSizes\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x12\n\npartitions\x18\x02 \x03(\r\x12\x12\n\nsize_bytes\x18\x03 \x03(\x04\x12\x13\n\x0btotal_bytes\x18\x04 \x03(\x04\x32q\n\x0e\x46iguresService\x12_\n\nGetFigures\x12\'.penstock.internal.v1.GetFiguresRequest\x1a(.penstock.internal.v1.GetFiguresResponseBM\n\x18\x64\x65v.penstock.internal.v1P\x01Z/penstock.dev/go/penstock/internal/v1;internalv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -40,7 +40,7 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_TRAFFICSTEP']._serialized_start=426
   _globals['_TRAFFICSTEP']._serialized_end=545
   _globals['_LOGSIZES']._serialized_start=547
-  _globals['_LOGSIZES']._serialized_end=615
-  _globals['_FIGURESSERVICE']._serialized_start=617
-  _globals['_FIGURESSERVICE']._serialized_end=730
+  _globals['_LOGSIZES']._serialized_end=636
+  _globals['_FIGURESSERVICE']._serialized_start=638
+  _globals['_FIGURESSERVICE']._serialized_end=751
 # @@protoc_insertion_point(module_scope)

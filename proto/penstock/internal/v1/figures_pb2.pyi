@@ -140,12 +140,17 @@ class LogSizes(_message.Message):
     TOPIC_ID_FIELD_NUMBER: _builtins.int
     PARTITIONS_FIELD_NUMBER: _builtins.int
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    TOTAL_BYTES_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
     @_builtins.property
     def partitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
     def size_bytes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """for each of `partitions`"""
+        """on the disk, for each of `partitions`"""
+
+    @_builtins.property
+    def total_bytes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """likewise, with the records that only the tier has. Empty before 0.19"""
 
     def __init__(
         self,
@@ -153,10 +158,11 @@ class LogSizes(_message.Message):
         topic_id: _builtins.bytes = ...,
         partitions: _abc.Iterable[_builtins.int] | None = ...,
         size_bytes: _abc.Iterable[_builtins.int] | None = ...,
+        total_bytes: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["partitions", b"partitions", "size_bytes", b"size_bytes", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partitions", b"partitions", "size_bytes", b"size_bytes", "topic_id", b"topic_id", "total_bytes", b"total_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

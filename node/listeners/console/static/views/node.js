@@ -30,7 +30,7 @@ const TOPIC_COLUMNS = [
   { name: "State", sort: (one) => -one.out_of_sync, cell: (one) => (one.out_of_sync ? badge(`${count(one.out_of_sync)} not in sync`, "warn") : badge("in sync", "good")) },
   { name: "Replicas", class: "number", sort: (one) => one.replicas, cell: (one) => count(one.replicas) },
   { name: "Leads", class: "number", sort: (one) => one.leaders, cell: (one) => count(one.leaders) },
-  { name: "Size", class: "number", sort: (one) => Number(one.size_bytes ?? -1), cell: (one) => known(one.size_bytes, bytes) },
+  { name: "On disk", class: "number", sort: (one) => Number(one.size_bytes ?? -1), cell: (one) => known(one.size_bytes, bytes) },
 ];
 
 export function showNode(main, { path, signal, console: where }) {

@@ -30,8 +30,8 @@ export function showPartitions(main, { topic, rights, signal }) {
     { name: "Written", class: "number", cell: (one) => cell(one, "rate") },
   ]);
 
-  const sizeOn = (node, { partition }) => (sizes?.has(node) ? (sizes.get(node).get(partition) ?? 0) : undefined);
-  const sizeOf = (one) => sizeOn([one.leader, ...one.isr].find((node) => sizes?.has(node)), one);
+  const sizeOn = (node, { partition }, kind = "disk") => (sizes?.has(node) ? (sizes.get(node).get(partition)?.[kind] ?? 0) : undefined);
+  const sizeOf = (one, kind = "total") => sizeOn([one.leader, ...one.isr].find((node) => sizes?.has(node)), one, kind);
 
   function figure(one, what) {
     if (!offsets) return "…";
@@ -56,10 +56,11 @@ export function showPartitions(main, { topic, rights, signal }) {
     const { starts, ends, records, isWhole } = found.get(topic.name);
     offsets = { starts, ends, rates: ends.map((end, at) => (end < 0 ? null : observe(`partition ${topic.name} ${at}`, end))) };
     sizes = new Map(nodes.filter((node) => node.figures).map((node) => [node.node_id, logsOf(node.figures)]));
+    const isTiered = partitions.some((one) => sizeOf(one) > sizeOf(one, "disk"));
     fill(
       tiles,
-      tile("Size", totalBytes(partitions.map(sizeOf)), "of one copy, as stored"),
-      tile("On all nodes", totalBytes(partitions.flatMap((one) => one.replicas.map((node) => sizeOn(node, one)))), "with every replica"),
+      tile("Size", totalBytes(partitions.map((one) => sizeOf(one))), isTiered ? "of one copy, with its tier" : "of one copy, as stored"),
+      tile("On all nodes", totalBytes(partitions.flatMap((one) => one.replicas.map((node) => sizeOn(node, one)))), isTiered ? "with every replica, on the disks" : "with every replica"),
       tile("Records", isWhole ? count(records) : unknown(), "from the first offsets to the next"),
       tile("Partitions", count(partitions.length), `${count(partitions.filter((one) => one.target.length).length)} moving`),
     );
@@ -75,7 +76,7 @@ export function showPartitions(main, { topic, rights, signal }) {
   fill(main, live([tiles, traffic, table.element, h("p", {}, more)], load, EVERY_MS, signal, measureAll));
 }
 
-const logsOf = ({ sizes: [logs] }) => new Map(logs?.partitions.map((partition, at) => [partition, Number(logs.size_bytes[at])]));
+const logsOf = ({ sizes: [logs] }) => new Map(logs?.partitions.map((partition, at) => [partition, { disk: Number(logs.size_bytes[at]), total: Number(logs.total_bytes[at] ?? logs.size_bytes[at]) }]));
 
 function stateOf(partition) {
   if (partition.leader === undefined) return badge("no leader", "bad");
