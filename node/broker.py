@@ -61,6 +61,7 @@ from penstock.node.parts.transactions import TransactionSubsystem, TransactionSu
 from penstock.node.process.clock import corrected_by, loop_s, machine_ms, monotonic_ms
 from penstock.node.process.scheduling import PeriodicTaskRunner
 from penstock.node.process.usage import STORE_STATES, StoreUsage
+from penstock.node.requests.copy_room import CopyRoomGuard
 from penstock.node.requests.locator import NewPartitionWaiter, PartitionLocator
 from penstock.node.requests.queues.trimmer import FinishedRecordTrimmer
 from penstock.node.services.records.consumer_service import ConsumerService
@@ -351,6 +352,7 @@ class Broker:
             self._client,
             wall,
             self._transactions.registrar,
+            CopyRoomGuard(config.node_id, config.tier_location, self._store.room, lambda: self._view.image),
         )
         self._groups = ConsumerGroupSubsystem(parts, forwarder)
         stack.callback(self._groups.coordinators.close)

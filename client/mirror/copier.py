@@ -47,6 +47,8 @@ GATHER_MS = 20
 RETRY_MS = 250
 LONGEST_FETCH_RETRY_MS, LONGEST_APPEND_RETRY_MS = 2_000, 20_000
 """The pause doubles with each failure in a row. After a failed append, the records must be read again."""
+NO_ROOM_MS = 1_000
+"""How often a partition that waits for a backup asks for room. It reads nothing meanwhile, which may cost money."""
 REFUSED_MS = 10_000
 """The pause after the source has refused its schemas."""
 FIRST_PAYLOAD_SHARE = 1 / 16
@@ -218,7 +220,7 @@ class RecordCopier:
         by_position: dict[SourcePosition, HeldPartition] = {}
         for one in led_partitions:
             position = one.core.position
-            if position is None or now_ms < one.fetch_ms:
+            if position is None or now_ms < one.fetch_ms or one.core.no_room:
                 continue
             if one.core.queued_bytes >= 2 * max_bytes:
                 wait_ms = SHORT_WAIT_MS
@@ -319,10 +321,15 @@ class RecordCopier:
             if result.HasField("error"):
                 self._refused(partition, result.error)
             else:
-                partition.core.on_appended(result.end_offset, result.log_start_offset)
+                self._appended(partition, result)
                 self.copied_bytes += request.size_bytes
                 self._mark_due(partition)
         self._wake_fetchers()
+
+    def _appended(self, partition: HeldPartition, result: pb.CopiedBatchesResult) -> None:
+        if result.no_room:
+            partition.send_ms, partition.fetch_ms = self._clock.monotonic_ms() + NO_ROOM_MS, 0
+        partition.core.on_appended(result.end_offset, result.log_start_offset, result.no_room)
 
     async def _save(self, requests: Sequence[tuple[HeldPartition, SaveState]]) -> None:
         try:

@@ -127,6 +127,8 @@ class PartitionMirrorCore:
         read."""
         self.schema_trouble = self.offsets_trouble = self.settings_trouble = ""
         """Why schemas, the offsets of groups, and the topic's settings are not copied now."""
+        self.no_room = ""
+        """Why the target takes no batches until a backup has made room. Meanwhile it is only asked for its end."""
         self.failed_fetches = self.failed_appends = 0
         """The numbers of consecutive failures. Queries for the end do not count, as they may still succeed."""
         self._source_trouble = self._target_trouble = ""
@@ -165,7 +167,7 @@ class PartitionMirrorCore:
     def trouble(self) -> str:
         """What delays the copy now, or "" if nothing does."""
         transaction = "" if self._undecided is None else self._undecided[1]
-        return self._target_trouble or self._source_trouble or self.schema_trouble or transaction
+        return self.no_room or self._target_trouble or self._source_trouble or self.schema_trouble or transaction
 
     @property
     def has_caught_up(self) -> bool:
@@ -369,7 +371,7 @@ class PartitionMirrorCore:
             if state is not None and self._queue[0].source_epoch != NO_EPOCH:
                 state.source_epoch = self._queue[0].source_epoch
             return SaveState(state), 0
-        if not self._queue and self.start >= min(self._wanted_start, self.end):
+        if not (self._queue or self.no_room) and self.start >= min(self._wanted_start, self.end):
             return None, 0
         batches: list[StoredBatch] = []
         runs = size = 0
@@ -390,8 +392,11 @@ class PartitionMirrorCore:
             and self.skipped_below <= stored.skipped_below
         )
 
-    def on_appended(self, end: int, start: int) -> None:
+    def on_appended(self, end: int, start: int, no_room: str = "") -> None:
         """Take the target's answer to AppendBatches."""
+        if self.no_room and not no_room:
+            self.failed_appends = 0
+        self.no_room = no_room
         for _ in range(self._sent_runs or 0):
             self.queued_bytes -= self._queue.popleft().size_bytes
         if self._sent_runs:
@@ -431,7 +436,7 @@ class PartitionMirrorCore:
     def on_failed(self, why: str) -> None:
         """Note that a request to the target has failed. It may have had an effect, or may still have one."""
         self.failed_appends += bool(self._queue)
-        self._sent_runs, self._knows_end = None, False
+        self._sent_runs, self._knows_end, self.no_room = None, False, ""
         self._target_trouble = f"this cluster cannot be written to: {why}"
         self._drop_queue()
 

@@ -4,12 +4,13 @@
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Protocol, TypeVar
 
-from penstock.client.admin.descriptions import BrokerDescription, BrokerUsage
+from penstock.client.admin.descriptions import BrokerDescription, BrokerUsage, TopicConfig
 from penstock.client.admin.topic_config import config_of as settings_of
+from penstock.client.admin.topic_config import names_of_none
 from penstock.client.backup import state_kinds as kinds
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.queue_restore import queue_names
@@ -35,17 +36,23 @@ from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import (
     TopicAction,
     TopicPlan,
+    TopicSelection,
     check_names,
     config_of,
     plan_topics,
     replication_factor_of,
+    resets_for,
+    tier_note,
 )
 from penstock.client.records import TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
+from penstock.protocol.topic_settings import TIER_SETTINGS
 from penstock.v1 import topic_service_pb2
 
 T = TypeVar("T")
+_OF_TIERS = frozenset(setting.field for setting in TIER_SETTINGS)
+_SERVICE = "`penstock backup create` with the nodes' tier.location and --every"
 
 
 class SchemaPlanner(Protocol):
@@ -70,6 +77,8 @@ class TopicPreview:
     """The number of offsets, so aborted and compacted records count too."""
     size_bytes: int | None
     """The size of one replica, estimated from the source's logs. None if the source does not report it."""
+    tier_bytes: int = 0
+    """About how much of that leaves the disks here, once a backup has it."""
 
 
 @dataclass(slots=True)
@@ -98,8 +107,13 @@ class MirrorPreview:
 
     @property
     def stored_bytes(self) -> int:
-        """The size of all their replicas."""
-        return sum((one.size_bytes or 0) * one.replication_factor for one in self.topics)
+        """The size of all their replicas, without what leaves the disks."""
+        return sum(((one.size_bytes or 0) - one.tier_bytes) * one.replication_factor for one in self.topics)
+
+    @property
+    def tier_bytes(self) -> int:
+        """About how much only the tier here will have."""
+        return sum(one.tier_bytes for one in self.topics)
 
 
 async def preview_mirror(
@@ -145,6 +159,7 @@ class _PreviewJob:
         self._cluster = cluster
         self._queues = QueueFollower(source, target, options.groups)
         self._groups: list[SourceGroup] = []
+        self._can_tier = False
 
     async def choose_topics(self, plans: Sequence[TopicPlan]) -> None:
         copied: list[tuple[TopicPlan, SourceTopic]] = []
@@ -163,8 +178,35 @@ class _PreviewJob:
         reads = await self._inspect(copied)
         sizes = await _or_say(self._source.sizes(reads), self.result.notes, "sizes are not known") if reads else {}
         machines = await self._target.machine_count()
+        leaving = await self._leaving_offsets(copied)
         for plan, topic in copied:
-            self._add_topic(plan, topic, [reads[one] for one in _partitions(topic)], sizes or {}, machines)
+            own_reads = [reads[one] for one in _partitions(topic)]
+            self._add_topic(plan, topic, own_reads, sizes or {}, machines)
+            if (preview := self.result.topics[-1]).size_bytes:
+                tier_bytes = sum(_leaving_bytes(one, leaving, sizes or {}) for one in own_reads)
+                self.result.topics[-1] = replace(preview, tier_bytes=tier_bytes)
+
+    async def _leaving_offsets(self, copied: Sequence[tuple[TopicPlan, SourceTopic]]) -> dict[TopicPartition, range]:
+        """Return the offsets that the local retention of tiered copies would take from the disks here."""
+        notes, selection = self.result.notes, self._options.topics
+        configs = {topic.name: _tiered_config(plan, topic, selection) for plan, topic in copied}
+        if any(configs.values()):
+            self._can_tier = bool(await _or_say(self._target.can_tier(), notes, "the tier here is not known"))
+        local = {
+            name: replace(
+                one,
+                cleanup_policy="delete",
+                retention_ms=one.local_retention_ms,
+                retention_bytes=one.local_retention_bytes,
+            )
+            for name, one in configs.items()
+            if one is not None and self._can_tier
+        }
+        if not local:
+            return {}
+        notes.append(f"tiered copies leave the disks only while a backup service runs here: {_SERVICE}")
+        call = expiring_offsets(self._source, self._cluster, local, self._target.clock.wall_ms())
+        return await _or_say(call, notes, "what leaves the disks here is not known") or {}
 
     async def add_topics(self) -> list[str]:
         new = [one for one in self.result.topics if one.is_new]
@@ -204,7 +246,8 @@ class _PreviewJob:
         records, size = sum(count for count, _ in parts), sum(known) if len(known) == len(parts) else None
         is_new = plan.present is None
         result.topics.append(TopicPreview(plan.name, topic.name, is_new, topic.partitions, factor, records, size))
-        result.notes += [f"topic {plan.name}: {note}" for note in topic.notes]
+        notes = filter(None, [*topic.notes, tier_note(topic, selection, can_tier=self._can_tier)])
+        result.notes += [f"topic {plan.name}: {note}" for note in notes]
         if is_new and factor < topic.replication_factor and selection.replication_factor is None:
             text = f"{factor} of the source's {topic.replication_factor} replicas fit here"
             result.notes.append(f"topic {plan.name}: {text}")
@@ -237,7 +280,7 @@ class _PreviewJob:
                 name=topic.name,
                 partitions=topic.partitions,
                 replication_factor=topic.replication_factor,
-                config=config_of(source, self._options.topics, topic.replication_factor),
+                config=config_of(source, self._options.topics, topic.replication_factor, can_tier=self._can_tier),
                 validate_only=True,
             )
             origin = MirrorOrigin(self._cluster.cluster_id, source.name, source.topic_id)
@@ -255,7 +298,12 @@ class _PreviewJob:
         if usages is not None:
             result.free_bytes = free_bytes(await self._target.list_brokers(), usages)
         if result.free_bytes is not None and result.stored_bytes > result.free_bytes:
-            result.obstacles.append("the copies do not fit here: add space, or choose fewer topics with --topics")
+            is_tiered = any(self._cluster.topics[one.source_name].config.remote_storage for one in result.topics)
+            tiering = (
+                "shorten the local retention with --config" if self._can_tier else "give the nodes a tier.location"
+            )
+            remedies = f"{f'{tiering}, ' if is_tiered else ''}add space, or choose fewer topics with --topics"
+            result.obstacles.append(f"the copies do not fit here: {remedies}")
         return [f"up to {one.records:,} in {one.name}" for one in result.topics if one.records]
 
     async def add_groups(self) -> list[str]:
@@ -319,6 +367,30 @@ class _PreviewJob:
 
 def _partitions(topic: SourceTopic) -> list[TopicPartition]:
     return [TopicPartition(topic.name, index) for index in range(topic.partitions)]
+
+
+def _tiered_config(plan: TopicPlan, topic: SourceTopic, selection: TopicSelection) -> TopicConfig | None:
+    """Return settings with the local retention that a copy gets where a tier is, or None if it is not tiered."""
+    config, wanted = topic_service_pb2.TopicConfig(), config_of(topic, selection, 1, can_tier=True)
+    if plan.present is not None:
+        config.CopyFrom(plan.present.config)
+        for name in _OF_TIERS.intersection(resets_for(wanted, plan.present, names_of_none(selection.config))):
+            config.ClearField(name)  # type: ignore[arg-type]  # the name of a field
+    if wanted.HasField("local_retention_time"):  # merging would mix the parts of two durations
+        config.ClearField("local_retention_time")
+    config.MergeFrom(wanted)
+    return settings_of(config) if config.remote_storage else None
+
+
+def _leaving_bytes(
+    read: SourceRead, leaving: Mapping[TopicPartition, range], sizes: Mapping[TopicPartition, int]
+) -> int:
+    """Return about how many of the bytes that a copy lacks would leave the disks."""
+    at, end = read.position.partition, read.position.offset
+    if at not in leaving:
+        return 0
+    lacking, staying = (left_of(read.bounds, one, sizes.get(at))[1] or 0 for one in (end, max(end, leaving[at].stop)))
+    return lacking - staying
 
 
 async def _or_say(call: Awaitable[T], sentences: list[str], consequence: str) -> T | None:

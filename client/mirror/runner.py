@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import count
 
+from penstock.client.admin.topic_config import names_of_none
 from penstock.client.backup import state_kinds as kinds
 from penstock.client.backup.concurrency import for_each
 from penstock.client.errors import is_retriable, is_unknown
@@ -35,6 +36,8 @@ from penstock.client.mirror.topics import (
     config_of,
     plan_topics,
     replication_factor_of,
+    tier_note,
+    wants_tier,
 )
 from penstock.client.mirror.waiting import BackgroundTasks, background_tasks
 from penstock.protocol.errors import PenstockError
@@ -155,6 +158,8 @@ class MirrorRunner:
         """The partition count of each wanted topic at the last complete refresh, by its name at the source."""
         self._left_out: dict[str, Sequence[str]] = {}
         """Sentences about what is not copied, by the kind of thing."""
+        self._can_tier = False
+        """Whether the target can keep copies in a tier. It is asked only while a copy is to be tiered."""
         self._can_wait_long = False
         """False if the topics must be compared again soon."""
 
@@ -302,6 +307,8 @@ class MirrorRunner:
             raise MirrorReplacedError("another `penstock mirror run` has taken over all topics of this one")
         is_creating = any(plan.action is TopicAction.CREATE for plan in own)
         machines = await self._target.machine_count() if is_creating else 0
+        if any(plan.source is not None and wants_tier(plan.source, selection) for plan in own):
+            self._can_tier = await self._target.can_tier()
         failures: dict[str, PenstockError] = {}
 
         async def follow(plan: TopicPlan) -> None:
@@ -405,10 +412,12 @@ class MirrorRunner:
         copier.hold(topic, source)
         if source.problem:
             return
-        self._messages.say("notes", plan.name, "\n".join(f"topic {plan.name}: {note}" for note in source.notes))
-        config = config_of(source, self._options.topics, topic.replication_factor)
+        selection = self._options.topics
+        notes = filter(None, [*source.notes, tier_note(source, selection, can_tier=self._can_tier)])
+        self._messages.say("notes", plan.name, "\n".join(f"topic {plan.name}: {note}" for note in notes))
+        config = config_of(source, selection, topic.replication_factor, can_tier=self._can_tier)
         if self._configs.get(topic.topic_id) != config:
-            await self._target.set_config(topic, config)
+            await self._target.set_config(topic, config, names_of_none(selection.config))
             self._configs[topic.topic_id] = config
 
     def _hold(
@@ -427,7 +436,7 @@ class MirrorRunner:
 
     def _creation(self, name: str, source: SourceTopic, machines: int) -> topic_service_pb2.CreateTopicRequest:
         factor = replication_factor_of(source, self._options.topics, machines)
-        config = config_of(source, self._options.topics, factor)
+        config = config_of(source, self._options.topics, factor, can_tier=self._can_tier)
         return topic_service_pb2.CreateTopicRequest(
             name=name, partitions=source.partitions, replication_factor=factor, config=config
         )
@@ -437,7 +446,7 @@ class MirrorRunner:
         factor = request.replication_factor
         origin = MirrorOrigin(cluster_id, source.name, source.topic_id)
         topic = await self._target.create_copy(request, MirrorSetting(origin, next(self._tokens)))
-        self._configs[topic.topic_id] = config_of(source, self._options.topics, factor)
+        self._configs[topic.topic_id] = config_of(source, self._options.topics, factor, can_tier=self._can_tier)
         if factor < source.replication_factor and self._options.topics.replication_factor is None:
             self._messages.say(
                 "replicas",

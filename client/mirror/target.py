@@ -80,6 +80,11 @@ class MirrorTarget(BackupAdmin):
         brokers = await self.list_brokers()
         return ClusterTopology.of(brokers).machine_count(broker.node_id for broker in brokers)
 
+    async def can_tier(self) -> bool:
+        """Return whether copies can leave the disks: the nodes have a tier.location, and none is older than 0.19."""
+        tiers = await self.list_tiers()
+        return bool(tiers.location) and tiers.HasField("state")
+
     async def create_copy(self, request: topic_pb.CreateTopicRequest, setting: MirrorSetting) -> TargetTopic:
         """Create a mirrored topic. Raises UNSUPPORTED if nodes of an older version have dropped the setting."""
         request.request_id, request.config.mirror = self.unique(), str(setting)
@@ -114,10 +119,12 @@ class MirrorTarget(BackupAdmin):
                 raise
             return present
 
-    async def set_config(self, topic: TargetTopic, config: topic_pb.TopicConfig) -> TargetTopic:
-        """Give a mirrored topic these settings, and the defaults for all others."""
+    async def set_config(
+        self, topic: TargetTopic, config: topic_pb.TopicConfig, lifted: Collection[str] = ()
+    ) -> TargetTopic:
+        """Give a mirrored topic these settings, and the defaults for all others. See `resets_for` for `lifted`."""
         request = topic_pb.AlterTopicRequest(
-            name=topic.name, config=config, reset=resets_for(config, topic), expected_mirror=topic.mirror
+            name=topic.name, config=config, reset=resets_for(config, topic, lifted), expected_mirror=topic.mirror
         )
         request.config.mirror = topic.mirror
         return await self._alter(request)

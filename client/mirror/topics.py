@@ -9,7 +9,7 @@ Rule numbers refer to docs/replication-rules.md.
 import contextlib
 import json
 import math
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from fnmatch import fnmatchcase
@@ -316,11 +316,13 @@ def replication_factor_of(source: SourceTopic, selection: TopicSelection, machin
     return selection.replication_factor or max(1, min(source.replication_factor, machines))
 
 
-def config_of(source: SourceTopic, selection: TopicSelection, replication_factor: int) -> pb.TopicConfig:
-    """Return the settings of a copy, without `mirror`."""
+def config_of(
+    source: SourceTopic, selection: TopicSelection, replication_factor: int, *, can_tier: bool = False
+) -> pb.TopicConfig:
+    """Return the settings of a copy, without `mirror`. `can_tier`: the target can keep copies in a tier."""
     config, changes = pb.TopicConfig(), config_message(selection.config)
     config.CopyFrom(source.config)
-    config.explicit[:] = [one for one in config.explicit if not one.startswith(MIRROR_ENTRIES) and one not in _OF_TIERS]
+    config.explicit[:] = [one for one in config.explicit if not one.startswith(MIRROR_ENTRIES)]
     config.explicit.extend(filter(None, [selection.entry]))
     if config.HasField("min_insync_replicas"):
         wanted = config.min_insync_replicas
@@ -329,16 +331,52 @@ def config_of(source: SourceTopic, selection: TopicSelection, replication_factor
         config.min_insync_replicas = min(wanted, replication_factor)
     if source.lineage.ancestors and source.lineage.is_final:
         config.lineage = str(source.lineage)
-    # Drop what the operator overrides or sets to "none", and the settings of the source's tier.
-    for name in (*(changed.name for changed, _ in changes.ListFields()), *names_of_none(selection.config), *_OF_TIERS):
+    # Drop what the operator overrides or sets to "none".
+    chosen = {*(changed.name for changed, _ in changes.ListFields()), *names_of_none(selection.config)}
+    for name in chosen:
         config.ClearField(name)  # type: ignore[arg-type]  # the name of a field
     config.MergeFrom(changes)
+    _limit_tier_settings(config, chosen, follows=can_tier and config.remote_storage and not _is_against_tier(config))
     return config
 
 
-def resets_for(config: pb.TopicConfig, present: TargetTopic) -> Iterator[str]:
-    """Yield what AlterTopic must reset, so that the topic has these settings and no others."""
-    not_reset = {one.name for one, _ in config.ListFields()}.union(_OWN_SETTINGS, _OF_TIERS)
+def _limit_tier_settings(config: pb.TopicConfig, chosen: Collection[str], *, follows: bool) -> None:
+    """Drop the source's settings of tiers, unless the copy `follows` them, and they let records leave the disks.
+
+    So the source never undoes a setting by which the copy fits on the disks here.
+    """
+    for name in _OF_TIERS:
+        is_set = config.HasField("local_retention_time") if name == "local_retention_time" else getattr(config, name)
+        if name not in chosen and not (follows and is_set):
+            config.ClearField(name)  # type: ignore[arg-type]  # the name of a field
+        if name in config.explicit and (name in chosen or not (follows and is_set)):
+            config.explicit.remove(name)
+
+
+def _is_against_tier(config: pb.TopicConfig) -> bool:
+    return config.cleanup_policy in _COMPACTING or config.HasField("finished_retention_time")
+
+
+def wants_tier(source: SourceTopic, selection: TopicSelection) -> bool:
+    """Return whether a copy is to be tiered, if the target can do that."""
+    return config_of(source, selection, source.replication_factor, can_tier=True).remote_storage
+
+
+def tier_note(source: SourceTopic, selection: TopicSelection, *, can_tier: bool) -> str:
+    """Return what the operator must know of a tiered topic whose copy cannot be tiered, or ""."""
+    if can_tier or not wants_tier(source, selection):
+        return ""
+    return "all its records stay on the disks here: a tiered copy needs nodes of 0.19 or later with a tier.location"
+
+
+def resets_for(config: pb.TopicConfig, present: TargetTopic, lifted: Collection[str] = ()) -> Iterator[str]:
+    """Yield what AlterTopic must reset, so that the topic has these settings and no others.
+
+    The settings of tiers stay, unless they are among `lifted`, or the new settings exclude a tier.
+    """
+    unwanted = {*lifted, *(["remote_storage"] if _is_against_tier(config) else [])}
+    of_tiers = set(_OF_TIERS) - (unwanted if present.config.remote_storage else set())
+    not_reset = {one.name for one, _ in config.ListFields()}.union(_OWN_SETTINGS, of_tiers)
     # Older nodes do not know this setting, so it is reset only if the topic has it.
     not_reset |= {"finished_retention_time"} - {one.name for one, _ in present.config.ListFields()}
     yield from (setting.field for setting in TOPIC_SETTINGS if setting.field not in not_reset)

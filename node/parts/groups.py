@@ -33,6 +33,7 @@ from penstock.node.partitions.cleanup.cleaner import RetentionClock
 from penstock.node.partitions.transaction_ports import TransactionRegistrar
 from penstock.node.process.scheduling import LoopWorkBudget
 from penstock.node.requests.copied_batches import CopiedBatchWriter
+from penstock.node.requests.copy_room import CopyRoomGuard
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.requests.offset_lookup import LeaderOffsetFetcher, LocalOffsetLookup
 from penstock.node.services.coordination.group_router import GroupRequestRouter
@@ -61,6 +62,8 @@ class GroupSubsystemDependencies:
     """The wall clock, and whether it is trusted to decide what has expired."""
     registrar: TransactionRegistrar
     """Asks transaction coordinators about the transactions that offsets are committed in."""
+    copy_room: CopyRoomGuard
+    """Tells the service for mirrors when a tiered copy must wait for a backup."""
 
 
 class ConsumerGroupSubsystem:
@@ -150,7 +153,7 @@ class ConsumerGroupSubsystem:
 
     def mirror_service(self, reader: MetadataReader, *, forwards: bool = True) -> MirrorService:
         """Return the service for mirrors, whose offsets and states these coordinators keep."""
-        batches = CopiedBatchWriter(self._dependencies.locator)
+        batches = CopiedBatchWriter(self._dependencies.locator, self._dependencies.copy_room.why_wait)
         return MirrorService(batches, self.coordinators, reader, self._forwarder if forwards else None)
 
     def _high_watermark(self, partition: GroupPartition) -> int:

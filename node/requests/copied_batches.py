@@ -10,7 +10,7 @@ requests are spread over turns of the event loop, so the token is checked for ea
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.cluster.forwarding import after_write
@@ -21,6 +21,7 @@ from penstock.node.requests.locator import PartitionLocator
 from penstock.node.requests.validation import admit_restored
 from penstock.protocol.errors import PenstockError, to_status
 from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import TopicInfo
 from penstock.raft.metadata.mirrors import check_token
 from penstock.storage import LogBatch
 from penstock.v1 import mirror_service_pb2 as pb
@@ -39,8 +40,10 @@ PARTITION_ITEMS, BATCH_ITEMS, ITEM_BYTES = 10, 2, 4096
 class CopiedBatchWriter:
     """The handler of the partitions in a CopyBatches request."""
 
-    def __init__(self, locator: PartitionLocator) -> None:
+    def __init__(self, locator: PartitionLocator, why_wait: Callable[[Partition, TopicInfo], str]) -> None:
+        """`why_wait` is that of CopyRoomGuard."""
         self._locator = locator
+        self._why_wait = why_wait
         self._pace = LoopWorkBudget()
 
     async def copy(self, partitions: Sequence[twin.CopiedBatches], timeout_s: float) -> list[pb.CopiedBatchesResult]:
@@ -70,7 +73,12 @@ class CopiedBatchWriter:
         check_token(self._locator.topic_of(request.topic_id), request.token)
         return partition
 
+    def _no_room(self, request: twin.CopiedBatches) -> str:
+        return self._why_wait(self._writable(request), self._locator.topic_of(request.topic_id))
+
     async def _append_and_trim(self, request: twin.CopiedBatches, deadline_s: float) -> pb.CopiedBatchesResult:
+        if no_room := self._no_room(request):
+            raise PenstockError(Reason.STORE_FULL, no_room)
         runs = await self._admit(request, self._writable(request))
         outcomes: asyncio.Queue[AppendResult | PenstockError] = asyncio.Queue()
         deadline_ms = monotonic_ms() + int(1000 * (deadline_s - loop_s()))
@@ -145,4 +153,5 @@ class CopiedBatchWriter:
         partition = self._writable(request)
         if (partition.leader_epoch, partition.log_end_offset) != epoch_and_end or not partition.is_all_committed:
             return None
-        return pb.CopiedBatchesResult(end_offset=partition.log_end_offset, log_start_offset=start)
+        end = partition.log_end_offset
+        return pb.CopiedBatchesResult(end_offset=end, log_start_offset=start, no_room=self._no_room(request))

@@ -62,9 +62,13 @@ def _stale_part(draft: MetadataImageBuilder, change: pb.TierChange, current: Tie
 
 
 def adapt_tiers(draft: MetadataImageBuilder, topic: TopicInfo, config: TopicConfig) -> None:
-    """Refuse settings that conflict with a tier that has records. Drop empty tiers if tiering is turned off."""
+    """Refuse settings that conflict with a tier that has records. Drop empty tiers if tiering is turned off.
+
+    A mirrored topic loses its empty tiers too, because nodes of 0.18 must get the same result. Until a backup has
+    records, the logs have the same starts as the pointers, and the mirror's next request makes the pointers again.
+    """
     if not any(tier.sequence for tier in draft.tiers.get(topic.topic_id, {}).values()):
-        if not config.is_tiered:
+        if config.mirror or not config.is_tiered:
             draft.drop_tiers(topic.topic_id)
     elif excluded := config.against_tier:
         text = f"topic {topic.name!r} has records in a tier, so it cannot have {excluded}: copy it to a new topic"

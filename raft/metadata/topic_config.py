@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 from typing import Any
 
+from penstock.protocol.health_advice import ATTACHING
 from penstock.protocol.limits import (
     MAX_DURATION_MS,
 )
@@ -80,8 +81,13 @@ class TopicConfig(TopicConfigFields):
 
     @property
     def is_tiered(self) -> bool:
-        """Whether the topic reads old records from its backups (tiered storage). Not while it is mirrored."""
-        return self.remote_storage and not self.mirror
+        """Whether the topic reads old records from its backups (tiered storage). A mirrored one may, too."""
+        return self.remote_storage
+
+    @property
+    def is_attaching(self) -> bool:
+        """Whether a restore gives the topic the tier of a backup, instead of copying its records (rule 104)."""
+        return ATTACHING in self.restoring
 
     @property
     def against_tier(self) -> str:

@@ -60,6 +60,8 @@ def _summary(preview: MirrorPreview, source: SourceOptions) -> Iterator[str]:
 def _space_text(preview: MirrorPreview) -> str:
     unknown = sum(one.size_bytes is None for one in preview.topics)
     text = f"{size_text(preview.size_bytes)}, with replicas {size_text(preview.stored_bytes)}"
+    if preview.tier_bytes:
+        text += f" on the disks, and {size_text(preview.tier_bytes)} in the tier alone"
     if unknown:
         text = "not known" if unknown == len(preview.topics) else f"{text}, and {count_text(unknown, 'topic')} more"
     return text + ("" if preview.free_bytes is None else f"; {size_text(preview.free_bytes)} are free here")
@@ -79,6 +81,7 @@ def _document(preview: MirrorPreview) -> dict[str, Any]:
         "records": sum(one.records for one in preview.topics),
         "bytes": preview.size_bytes,
         "bytes_with_replicas": preview.stored_bytes,
+        **({"tier_bytes": preview.tier_bytes} if preview.tier_bytes else {}),
         "free_bytes": preview.free_bytes,
         "added": preview.added,
         "groups": preview.groups,

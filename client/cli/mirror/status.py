@@ -212,7 +212,7 @@ def problem_lines(mirrors: Sequence[pb.MirroredTopic]) -> Iterator[str]:
         for problem, indexes in by_problem.items():
             more = f" and {len(indexes) - 1:,} more" if len(indexes) > 1 else ""
             yield f"topic {topic.name}, partition {indexes[0]}{more}: {problem}"
-        if topic.problem and not by_problem and topic.problem not in left_out:
+        if topic.problem and topic.problem not in by_problem and topic.problem not in left_out:
             count = topic.stopped_partitions
             stopped = f", {count:,} of {topic.partition_count:,} partitions stopped" if count else ""
             yield f"topic {topic.name}{stopped}: {topic.problem}"

@@ -18,9 +18,8 @@ from penstock.v1.topic_service_pb2 import TopicConfig
 MAX_KEPT = 50
 MAX_KEPT_CHARACTERS = 500
 """A node keeps at most MAX_KEPT settings as `name=value`, each of at most this length."""
-_SETTINGS = {
-    setting.kafka_name: setting for setting in TOPIC_SETTINGS if setting.kafka_name and setting not in TIER_SETTINGS
-}
+_SETTINGS = {setting.kafka_name: setting for setting in TOPIC_SETTINGS if setting.kafka_name}
+_UNTIERED_SETTINGS = {name: setting for name, setting in _SETTINGS.items() if setting not in TIER_SETTINGS}
 _ONLY_OWN = {"min.insync.replicas", "unclean.leader.election.enable"}
 """These are copied only if the topic sets them. A broker's defaults for them suit its cluster, not the target."""
 _RETENTION = {"retention.ms", "retention.bytes"}
@@ -52,7 +51,8 @@ def converted_config(settings: Mapping[str, KafkaSetting], replication_factor: i
     for name in _REPLACING:
         if _DIFFERENCE in values and values.get(name, KafkaSetting(_NO_LIMIT)).value == _NO_LIMIT:
             values[name] = values[_DIFFERENCE]
-    for name, setting in _SETTINGS.items():  # the policy comes before retention
+    effective = _SETTINGS if is_tiered(settings) else _UNTIERED_SETTINGS
+    for name, setting in effective.items():  # the policy comes before retention
         given = values.get(name)
         deletes = converted.config.cleanup_policy not in {CLEANUP_POLICY_COMPACT, CLEANUP_POLICY_NONE}
         if given is None or (not given.is_own and (name in _ONLY_OWN or (name in _RETENTION and not deletes))):
@@ -63,11 +63,19 @@ def converted_config(settings: Mapping[str, KafkaSetting], replication_factor: i
             converted.notes.append(f"{_shown(name, given)} is unknown here: the default holds.")
     for name, given in sorted(values.items()):
         is_recompressed = name == "compression.type" and given.value != "producer"
-        if (given.is_own or is_recompressed) and name not in _SETTINGS and name not in _OF_BROKERS:
+        if (given.is_own or is_recompressed) and name not in effective and name not in _OF_BROKERS:
             _keep(converted.config, name, given)
             if name != _DIFFERENCE:
                 converted.notes.append(f"{_shown(name, given)} has no effect here.")
     return converted
+
+
+def is_tiered(settings: Mapping[str, KafkaSetting]) -> bool:
+    """Return whether a topic has remote storage. That of a compacted topic has no effect."""
+    remote, policy = (
+        settings.get(name, KafkaSetting("")).value for name in ("remote.storage.enable", "cleanup.policy")
+    )
+    return remote.strip().lower() == "true" and "compact" not in policy
 
 
 def _convert(converted: ConvertedConfig, setting: TopicSetting, given: KafkaSetting, replication_factor: int) -> None:
@@ -88,7 +96,10 @@ def _convert(converted: ConvertedConfig, setting: TopicSetting, given: KafkaSett
             value < 0 and requested == setting.kafka_unlimited,
         )
     else:
-        is_unlimited, is_shown_unchanged = setting.type is SettingType.BYTE_LIMIT and requested < 0, requested == -1
+        is_unlimited, is_shown_unchanged = (
+            setting.type is SettingType.BYTE_LIMIT and requested < 0,
+            requested == setting.kafka_unlimited,
+        )
     if not is_unlimited:
         converted.notes.append(f"{_shown(setting.kafka_name, given)} is out of range here: {value} holds.")
     if not is_shown_unchanged:

@@ -264,7 +264,11 @@ def retention_of(config: TopicConfig) -> RetentionPolicy:
 
 
 def local_retention_of(config: TopicConfig) -> RetentionPolicy:
-    """Return how much of a topic stays on the disks when its tier has it."""
-    if not config.is_tiered or config.restoring:
+    """Return how much of a topic stays on the disks when its tier has it.
+
+    That holds while a mirror or a restore copies records into the topic too, since it may be larger than the disks. A
+    restore that attaches a tier removes its empty batches itself (rule 104).
+    """
+    if not config.is_tiered or config.is_attaching:
         return RetentionPolicy(None, 0)
     return RetentionPolicy(config.local_retention_ms, config.local_retention_bytes)

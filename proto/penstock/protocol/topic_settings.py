@@ -338,7 +338,7 @@ TOPIC_SETTINGS: tuple[TopicSetting, ...] = (
     ),
 )
 TIER_SETTINGS = tuple(one for one in TOPIC_SETTINGS if one.name.startswith(("remote_", "local_")))
-"""The settings of tiered storage. They concern the location of one cluster, so a mirror does not copy them."""
+"""The settings of tiered storage. A mirror copies them only to a cluster that has a location of its own."""
 FIRST_NODE_COUNT_FOR_TWO = 3
 """From this replication factor on, min_insync_replicas defaults to 2."""
 

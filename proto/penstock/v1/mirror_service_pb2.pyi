@@ -185,12 +185,15 @@ class CopiedBatchesResult(_message.Message):
     ERROR_FIELD_NUMBER: _builtins.int
     END_OFFSET_FIELD_NUMBER: _builtins.int
     LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
+    NO_ROOM_FIELD_NUMBER: _builtins.int
     end_offset: _builtins.int
     """The end offset of the last batch. If the request had none, it is the log's end at a moment when the whole log is
     committed and no in-sync replica has more.
     """
     log_start_offset: _builtins.int
     """durable on every in-sync replica"""
+    no_room: _builtins.str
+    """Only if the request had no batches: why a tiered topic takes none until a backup has made room, and the remedy."""
     @_builtins.property
     def error(self) -> _status_pb2.Status:
         """If set, the other fields are not, and some of the batches may have been appended."""
@@ -201,10 +204,11 @@ class CopiedBatchesResult(_message.Message):
         error: _status_pb2.Status | None = ...,
         end_offset: _builtins.int = ...,
         log_start_offset: _builtins.int = ...,
+        no_room: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "error", b"error", "log_start_offset", b"log_start_offset"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "error", b"error", "log_start_offset", b"log_start_offset", "no_room", b"no_room"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

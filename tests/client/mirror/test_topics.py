@@ -154,3 +154,45 @@ def test_a_lineage_claims_no_end_that_is_not_known():
     assert not config_of(replace(source_topic("t"), lineage=mirrored), TopicSelection(), 3).lineage
     promoted = replace(copy_of("t"), lineage=mirrored).ending_at([5, None])
     assert (promoted.lineage.ancestors[0].ends, promoted.promoted_offsets) == ((5, 0), None)
+
+
+TIERED = {"remote_storage": True, "local_retention_ms": 1500, "local_retention_bytes": 7}
+
+
+@pytest.mark.parametrize(
+    ("source", "chosen", "can_tier", "expected"),
+    [
+        (TIERED, {}, True, TIERED),
+        (TIERED, {}, False, {}),
+        (TIERED, {"local_retention_ms": 2000}, True, TIERED | {"local_retention_ms": 2000}),
+        (TIERED, {"local_retention_ms": "none"}, True, {"remote_storage": True, "local_retention_bytes": 7}),
+        (TIERED, {"remote_storage": False}, True, {"remote_storage": False}),
+        (TIERED, {"cleanup_policy": "compact"}, True, {"cleanup_policy": "compact"}),
+        (TIERED, {"finished_retention_ms": 0}, True, {"finished_retention_ms": 0}),
+        ({"remote_storage": True, "local_retention_bytes": 0}, {}, True, {"remote_storage": True}),
+        ({"remote_storage": False, "local_retention_bytes": 7}, {}, True, {}),
+        ({"remote_storage": False}, TIERED, False, TIERED),
+    ],
+)
+def test_a_copy_is_tiered_like_its_source_where_that_is_possible(source, chosen, can_tier, expected):
+    topic = source_topic("t", **source)
+    topic.config.explicit.append("remote_storage")
+    config = config_of(topic, TopicSelection(config=chosen), 3, can_tier=can_tier)
+    assert ("remote_storage" in config.explicit) == (config.remote_storage and "remote_storage" not in chosen)
+    config.ClearField("explicit")
+    assert config == config_message(expected)
+
+
+@pytest.mark.parametrize(
+    ("config", "lifted", "expected"),
+    [
+        ({}, (), set()),
+        ({"remote_storage": True}, ("local_retention_time",), {"local_retention_time"}),
+        ({"cleanup_policy": "compact"}, (), {"remote_storage"}),
+        ({"finished_retention_ms": 0}, (), {"remote_storage"}),
+    ],
+)
+def test_a_copy_keeps_its_tier_unless_the_operator_or_another_setting_ends_it(config, lifted, expected):
+    present = TargetTopic("t", b"x", 1, 2, "", config=config_message(TIERED))
+    resets = resets_for(config_message(config), present, lifted)
+    assert {name for name in resets if name.startswith(("remote_", "local_"))} == expected

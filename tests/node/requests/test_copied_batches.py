@@ -26,7 +26,9 @@ class Leader(Replica):
         self._topic = TopicInfo(KEY.topic_id, "t", TopicConfig(), (info,))
         self._view = MetadataCache()
         self.is_serving = True
-        self._writer = CopiedBatchWriter(PartitionLocator(1, self._view, self, lambda: self.is_serving))
+        self.no_room = ""
+        locator = PartitionLocator(1, self._view, self, lambda: self.is_serving)
+        self._writer = CopiedBatchWriter(locator, lambda *_: self.no_room)
 
     def find(self, _key):
         return self.partition
@@ -127,3 +129,22 @@ async def test_rule_64_a_leader_that_is_replaced_meanwhile_tells_no_end(leader: 
     leader.lose()
     assert reason(await copying) is Reason.OUTCOME_UNKNOWN
     assert reason(await asking) is Reason.LEADER_NOT_AVAILABLE
+
+
+async def test_a_copy_that_waits_for_a_backup_takes_no_batch_and_still_follows_the_start(leader: Leader) -> None:
+    copying = await leader.begin(stored(0), stored(1))
+    leader.replicate()
+    await copying
+    leader.no_room = "it waits"
+    refused = await leader.copy(stored(2))
+    assert (reason(refused), refused.error.message, leader.partition.log_end_offset) == (
+        Reason.STORE_FULL,
+        "it waits",
+        2,
+    )
+    asked = await leader.copy()
+    assert (asked.end_offset, asked.no_room) == (2, "it waits")
+    trimming = await leader.begin(start=1)
+    assert leader.partition.announced_start == 1
+    trimming.cancel()
+    await asyncio.wait([trimming])

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import islice
 
-from penstock.node.coordinators.group.mirrors.status import mirror_status
+from penstock.node.coordinators.group.mirrors.status import OVERDUE_MS, mirror_status, with_full_store
 from penstock.node.coordinators.group.offsets.commit_validation import partition_error
 from penstock.node.coordinators.group.offsets.mirror_state import (
     NO_STATE,
@@ -26,7 +26,8 @@ from penstock.protocol.errors import PenstockError, to_status
 from penstock.protocol.limits import MAX_MIRROR_PROBLEM
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import GroupPartition, MetadataImage, TopicInfo
-from penstock.raft.metadata.mirrors import check_token, is_mirrored
+from penstock.raft.metadata.mirrors import check_token, is_mirrored, mirror_of
+from penstock.v1 import common_pb2
 from penstock.v1 import mirror_service_pb2 as pb
 
 MIRRORS_KEY = "mirrors"
@@ -129,6 +130,8 @@ class MirrorStateManager:
         self._image = image
         self._now_ms = now_ms
         self._has_written = False  # if so, states may be on their way to the log while `_states` is empty
+        self._heard_ms: dict[bytes, int] = {}
+        """When the holder of each topic's token last sent an update, by topic id, even if it could not be stored."""
         self._delete(states)  # a former coordinator may have failed before it deleted obsolete states
 
     async def update(self, updates: Sequence[pb.MirrorStateUpdate], timeout_s: float) -> list[pb.MirrorStateResult]:
@@ -136,6 +139,7 @@ class MirrorStateManager:
         parts = (updates[first : first + PART_PARTITIONS] for first in range(0, len(updates), PART_PARTITIONS))
         writes = [MirrorStateWrite(part, self._image, self._now_ms) for part in parts]
         self._has_written = True
+        self._note_senders(updates)
         for write in writes:
             self._log.submit(write)
         try:
@@ -145,10 +149,25 @@ class MirrorStateManager:
             text = "the replicas of __offsets did not acknowledge the mirror's state in time; try again"
             raise PenstockError(Reason.OUTCOME_UNKNOWN, text) from None
 
+    def _note_senders(self, updates: Sequence[pb.MirrorStateUpdate]) -> None:
+        topics, now_ms = self._image().topics, self._now_ms()
+        for topic_id, token in {(one.topic_id, one.token) for one in updates}:
+            if (topic := topics.get(topic_id)) is not None and topic.config.mirror and mirror_of(topic).token == token:
+                self._heard_ms[topic_id] = now_ms
+
     def describe(self, topic: TopicInfo, *, with_partitions: bool = False) -> pb.MirroredTopic:
         """Return status and lag of a mirrored topic."""
-        states = self._states.get(topic.topic_id, {})
-        return mirror_status(topic, states, self._now_ms(), with_partitions=with_partitions)
+        states, now_ms, heard_ms = (
+            self._states.get(topic.topic_id, {}),
+            self._now_ms(),
+            self._heard_ms.get(topic.topic_id),
+        )
+        described = mirror_status(topic, states, now_ms, with_partitions=with_partitions)
+        if described.status != pb.MIRROR_STATUS_NOT_RUNNING or heard_ms is None or now_ms - heard_ms > OVERDUE_MS:
+            return described
+        nodes = self._image().nodes.values()
+        full = [node.node_id for node in nodes if node.store_state == common_pb2.STORE_STATE_FULL and not node.fenced]
+        return with_full_store(described, topic, min(full)) if full else described
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
         """Delete the states of topics that were deleted or promoted (no longer mirrored), even if not committed yet."""
@@ -157,5 +176,6 @@ class MirrorStateManager:
 
     def _delete(self, candidates: Iterable[bytes]) -> None:
         image = self._image()
+        self._heard_ms = {one: heard_ms for one, heard_ms in self._heard_ms.items() if is_mirrored(image, one)}
         if no_longer_mirrored := [topic_id for topic_id in candidates if not is_mirrored(image, topic_id)]:
             self._log.submit_internal(_MirrorStateDeletion(no_longer_mirrored, self._states, self._log))

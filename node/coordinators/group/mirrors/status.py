@@ -43,6 +43,20 @@ def mirror_status(
     )
 
 
+def with_full_store(described: pb.MirroredTopic, topic: TopicInfo, node_id: int) -> pb.MirroredTopic:
+    """Correct the status of a topic whose mirror runs, but whose reports a node's full store does not take."""
+    remedy = (
+        "Check that this cluster's backup service runs, and that the topic has a local retention; else add space"
+        if topic.config.is_tiered
+        else "Add space, delete topics here, or let tiered copies leave the disks"
+    )
+    described.status = pb.MIRROR_STATUS_INCOMPLETE
+    described.problem = (
+        f"the mirror runs, but cannot store its progress: the store of broker {node_id} is full. {remedy}"
+    )
+    return described
+
+
 def _status(topic: TopicInfo, reports: Sequence[MirrorReport], now_ms: int) -> "pb.MirrorStatus.ValueType":
     if mirror_of(topic).is_closing:
         return pb.MIRROR_STATUS_PROMOTING

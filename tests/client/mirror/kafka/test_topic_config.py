@@ -67,7 +67,7 @@ def test_the_one_limit_on_timestamps_of_kafka_3_holds_for_both():
             "max.compaction.lag.ms=5 is out of range here: 9 holds.",
         ),
         ({}, {"compression.type": "zstd"}, "compression.type=zstd has no effect here."),
-        ({"remote.storage.enable": "true"}, {}, "remote.storage.enable=true has no effect here."),
+        ({"local.retention.ms": "5"}, {}, "local.retention.ms=5 has no effect here."),
         ({"cleanup.policy": "\x1b[2J"}, {}, "cleanup.policy=\\x1b[2J is unknown here: the default holds."),
     ],
 )
@@ -102,8 +102,17 @@ def test_a_node_takes_the_result_of_any_values(own):
     convert(own)
 
 
-def test_the_settings_of_tiered_storage_stay_at_the_source_and_a_note_says_so():
-    config, notes = convert(OF_TIERS)
+def test_a_tiered_topic_has_its_local_retention_even_if_that_is_the_brokers():
+    remote, tiered = {"remote.storage.enable": "true"}, []
+    for own, broker in ((OF_TIERS, {}), (remote, OF_TIERS), (remote, dict.fromkeys(OF_TIERS, "-2"))):
+        config, notes = convert(own, broker)
+        tiered.append((config.remote_storage, config.local_retention_ms, config.local_retention_bytes))
+        assert (notes, config.foreign) == ([], {})
+    assert tiered == [(True, 5000, 5000), (True, 5000, 5000), (True, None, 0)]
+
+
+def test_the_settings_of_tiered_storage_have_no_effect_on_a_compacted_topic_and_a_note_says_so():
+    config, notes = convert(OF_TIERS | {"cleanup.policy": "compact"})
     assert (config.remote_storage, config.local_retention_ms, config.local_retention_bytes) == (False, None, 0)
     assert len(notes) == len(OF_TIERS)
     assert all(
