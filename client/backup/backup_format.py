@@ -136,7 +136,10 @@ FORMAT = 4
 """A reader of this format ignores the fields that it does not know, unless the manifest lists them in `requires`."""
 FORMAT_WITHOUT_RESTORE_POINTS, FORMAT_WITHOUT_TIERS, FORMAT_WITHOUT_QUEUES = 3, 2, 1
 """A manifest has the lowest format that it needs."""
-_OPTIONAL = (("index", ""), ("queues", ()), ("stable_end", None), ("lineage", ""), ("inexact", None))
+_OPTIONAL = (
+    *(("index", ""), ("queues", ()), ("stable_end", None), ("lineage", ""), ("inexact", None)),
+    *(("is_tier", False), ("catalog", ""), ("catalog_bytes", 0), ("is_incomplete", False)),
+)
 """The fields that are left out while they have these values, because earlier formats do not have them."""
 _Entry = TypeVar("_Entry")
 FOLDER = "backups/"
@@ -153,13 +156,16 @@ _MANIFEST_PATH = re.compile(rf"{FOLDER}(\d{{4}}-\d\d-\d\dT\d\d-\d\d-\d\d\.\d{{3}
 
 @dataclass(frozen=True, slots=True)
 class PartitionBackup:
-    """The log of a partition from `log_start` to `end`. Its first segment may begin below that."""
+    """The log of a partition from `log_start` to `end`. Its first segment may begin below that.
+
+    If the manifest has a catalog, `segments` has only those before and after the ones that the catalog has.
+    """
 
     log_start: int
     end: int
     segments: tuple[BackupSegment, ...]
     index: str = ""
-    """If the segments are a tier, the object that lists them for nodes."""
+    """If the segments are a tier without a catalog, the index of format 1 that lists them for nodes."""
     stable_end: int | None = None
     """The last stable offset, if it was below `end`. The segments from there on lack the transactions that were
     undecided, so they belong to this backup alone, and are not in the index."""
@@ -186,6 +192,8 @@ class TopicBackup:
     partitions: tuple[PartitionBackup, ...]
     lineage: str = ""
     """The topics that this one continues."""
+    is_tier: bool = False
+    """Whether nodes read its records by the manifest's catalog, so that a restore can attach them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -229,6 +237,12 @@ class BackupManifest:
     queues: tuple[QueueBackup, ...] = ()
     inexact: tuple[str, ...] | None = None
     """The reasons why this is no restore point. It is None if a version without restore points made the backup."""
+    catalog: str = ""
+    """In a location with tiers, the path of the object that says where the records are (see `tier_catalog`)."""
+    catalog_bytes: int = 0
+    """The size of the segments that the catalog has."""
+    is_incomplete: bool = False
+    """Whether partitions, groups or queues could not be read, and are as the backup before has them."""
 
     @property
     def is_restore_point(self) -> bool:
@@ -237,24 +251,24 @@ class BackupManifest:
 
     @property
     def segments(self) -> Iterator[BackupSegment]:
-        """All segments. One may appear several times."""
+        """All segments but those of the catalog. One may appear several times."""
         for topic in self.topics:
             for partition in topic.partitions:
                 yield from partition.segments
 
     @property
     def indexes(self) -> list[str]:
-        """The path of the index of each tiered partition."""
-        return [partition.index for topic in self.topics for partition in topic.partitions if partition.index]
+        """The path of the catalog, and of the index of each tiered partition that has one of its own."""
+        return [*filter(None, (self.catalog, *(one.index for topic in self.topics for one in topic.partitions)))]
 
     @property
     def size(self) -> int:
         """Bytes of all segments."""
-        return sum(segment.size for segment in self.segments)
+        return self.catalog_bytes + sum(segment.size for segment in self.segments)
 
     @property
     def objects(self) -> dict[str, int | None]:
-        """The paths of all objects that this manifest refers to, with their sizes where those are known."""
+        """The paths of all objects that this manifest itself names, with their sizes where those are known."""
         unsized = dict.fromkeys(METADATA + name for name in (self.metadata, *(queue.state for queue in self.queues)))
         return unsized | dict.fromkeys(self.indexes) | {one.path: one.size for one in self.segments}
 
@@ -262,6 +276,14 @@ class BackupManifest:
 def name_at(created_ms: int) -> str:
     """Return the name of a backup, which sorts by time."""
     return datetime.fromtimestamp(created_ms / 1000, UTC).strftime("%Y-%m-%dT%H-%M-%S.%f")[:-3] + "Z"
+
+
+def time_of(name: str) -> int:
+    """Return the time in the name of a backup, or 0 if there is no such time."""
+    try:
+        return round(datetime.strptime(name, "%Y-%m-%dT%H-%M-%S.%f%z").timestamp() * 1000)
+    except ValueError:
+        return 0
 
 
 def path_of(name: str) -> str:
@@ -277,13 +299,14 @@ def backup_at(path: str) -> str | None:
 
 def encode_manifest(manifest: BackupManifest) -> bytes:
     """Serialize a manifest as JSON, with its format number and checksum."""
-    backup = _text(asdict(manifest, dict_factory=lambda pairs: dict(one for one in pairs if one not in _OPTIONAL)))
+    fields = asdict(manifest, dict_factory=lambda pairs: dict(one for one in pairs if one not in _OPTIONAL))
+    backup = _text(fields | {"requires": ["catalog"]} if manifest.catalog else fields)
     return f'{{"format":{_format_of(manifest)},"sha256":"{name_of(backup.encode())}","backup":{backup}}}\n'.encode()
 
 
 def _format_of(manifest: BackupManifest) -> int:
     has_tail = any(one.stable_end is not None for topic in manifest.topics for one in topic.partitions)
-    if manifest.inexact is not None or has_tail or any(topic.lineage for topic in manifest.topics):
+    if manifest.inexact is not None or has_tail or manifest.catalog or any(topic.lineage for topic in manifest.topics):
         return FORMAT
     if manifest.indexes:
         return FORMAT_WITHOUT_RESTORE_POINTS
@@ -299,7 +322,7 @@ def decode_manifest(path: str, data: bytes) -> BackupManifest:
         backup = document["backup"]
         if name_of(_text(backup).encode()) != document["sha256"]:
             raise DamagedObjectError(path, "its checksum is wrong")
-        if required := backup.get("requires"):
+        if required := [one for one in backup.get("requires") or () if one != "catalog"]:
             raise DamagedObjectError(path, f"it requires {required!r}, which this version cannot read: upgrade")
         return _manifest(backup)
     except (ValueError, KeyError, TypeError, AttributeError) as error:

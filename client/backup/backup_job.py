@@ -6,9 +6,11 @@ finally the records (see `log_saver`). A queue's job that was given up is in the
 dead-letter topic, or in both. If a log no longer has what it had at its end, the backup begins again, and reuses what
 it has written.
 
+What cannot be read is saved as the "former" backup has it: the latest readable one in the repository.
+
 If the repository is the nodes' `tier.location`, the backup also extends each tiered partition's "tier": its segments in
-tiered storage, which nodes read old records from (see `tier_job`). Such a "location" has an "owner": the one cluster
-that may write there. The "former" backup is the latest readable one in the repository.
+tiered storage, which nodes read old records from (see `tier_location`). Such a "location" has an "owner": the one
+cluster that may write there.
 """
 
 import asyncio
@@ -23,7 +25,7 @@ from penstock.client.backup import positions
 from penstock.client.backup import state_kinds as kinds
 from penstock.client.backup.backup_format import (
     METADATA,
-    TIER,
+    SEGMENTS,
     BackupManifest,
     GroupOffsetBackup,
     LostOffsets,
@@ -41,10 +43,11 @@ from penstock.client.backup.backup_plan import (
     chosen,
     former_partitions,
 )
+from penstock.client.backup.carried_logs import NOTHING, carried
 from penstock.client.backup.cluster import BackupAdmin, LogChangedError
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.errors import BackupError, DamagedObjectError
-from penstock.client.backup.leaders import BackupLeaders, is_compacted, logs_of
+from penstock.client.backup.errors import BackupError, DamagedObjectError, UnsavedLogError, some
+from penstock.client.backup.leaders import BackupLeaders, has_retention, is_compacted, logs_of
 from penstock.client.backup.log_end import LogEnd, LogId
 from penstock.client.backup.log_saver import ATTEMPTS, COMPACTED, LogSaver, PartitionRange
 from penstock.client.backup.object_store import is_same_location
@@ -53,6 +56,7 @@ from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository
 from penstock.client.backup.restore_point import BackupEnds, NoRestorePointError, RestorePointFinder
 from penstock.client.backup.tier_job import TierWriter
+from penstock.client.backup.tier_location import TierLocation, report
 from penstock.client.backup.tier_recovery import save_later_records
 from penstock.client.errors import UnknownGroupError, UnknownQueueError
 from penstock.client.network.failures import UnknownCallError
@@ -60,6 +64,7 @@ from penstock.client.records import TopicPartition
 from penstock.client.tasks import cancelled_afterwards, end_tasks
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.health_advice import ATTACHING
 from penstock.protocol.topic_settings import TIER_SETTINGS
 from penstock.v1 import backup_service_pb2
 from penstock.v1.queue_service_pb2 import QueueStatePage
@@ -71,6 +76,8 @@ QUEUES_AT_ONCE = 4
 """How many queues are saved concurrently. Each holds its unfinished jobs in memory."""
 RESTORE_POINTS = 3
 """The most restore points that one backup tries to save. With the last one it goes on whatever happens to it."""
+COMMITS = 3
+"""The most times that a run begins because another one has committed its catalog first."""
 _UNPROCESSED = "records were deleted that a group or a queue may have had to process, so a restore may skip work"
 
 
@@ -88,7 +95,7 @@ class BackupProgress:
     notes: list[str] = field(default_factory=list)
     """Messages for the operator."""
     is_overtaken: bool = False
-    """Whether an older backup may have what this one lacks: records that were deleted meanwhile, or later positions."""
+    """Whether the former backup may have what this one lacks: records trimmed meanwhile, or later positions."""
     lost: list[LostOffsets] = field(default_factory=list)
     """Records that are neither on the nodes' disks nor in their tier."""
 
@@ -104,6 +111,9 @@ class _Attempt:
     first_jobs: list[tuple[LogId, int]] = field(default_factory=list)
     needed: Mapping[LogId, int] = field(default_factory=dict)
     """See `positions.first_needed`."""
+    unread: dict[str, Exception] = field(default_factory=dict)
+    """The partitions, groups and queues that are saved as the former backup has them, each with the reason."""
+    carried: dict[LogId, PartitionBackup] = field(default_factory=dict)
     # These become the fields of the manifest.
     queues: tuple[QueueBackup, ...] = ()
     offsets: tuple[GroupOffsetBackup, ...] = ()
@@ -115,6 +125,10 @@ class _Attempt:
         if not self.is_last:
             raise NoRestorePointError(f"{where}: {why}")
         self.inexact.setdefault(why, f"{where}: {why}")
+
+    def miss(self, what: str, error: Exception) -> None:
+        """Note something that cannot be read. No further attempt follows, since each would wait for it."""
+        self.is_last, self.unread[what] = True, error
 
 
 class BackupJob:
@@ -130,17 +144,22 @@ class BackupJob:
         self._limiter = pace
         self._now_ms = now_ms
         self.present: dict[str, int] = {}
-        """Names and sizes of the objects that the repository has."""
+        """Names and sizes of the objects that the repository has, but for those of tiers."""
         self.skips_missing = False
+        self.manifest: BackupManifest | None = None
+        """The backup, once it is made. `run` may raise afterwards, for what it lacks."""
         self._former_manifest: BackupManifest | None = None
-        self._tiered: set[bytes] = set()
-        """The ids of the topics that use this repository as their tier."""
+        self._location: TierLocation | None = None
+        self.has_tiers = False
+        """Whether the repository is the cluster's `tier.location`, and in use as that."""
         self._leaders: BackupLeaders
         self._logs: LogSaver
         self._attempt = _Attempt(is_last=False)
         self._lost_attempts: list[_Attempt] = []
         self._unsaved: dict[LogId, int] = {}
         """The first offset of each log that the first attempt had to read."""
+        self._lost: list[tuple[LostOffsets, str]] = []
+        """It is told after the commit. Before, another run may have pruned what this one misses."""
 
     async def run(
         self, patterns: Sequence[str], *, takes_over: bool = False, skips_missing: bool = False
@@ -153,36 +172,65 @@ class BackupJob:
         self.skips_missing = skips_missing
         await self.cluster.check_administrator()
         await self.cluster.check_own_addresses()
-        cluster_id = (await self.cluster.describe_cluster()).cluster_id
-        all_topics = await self.cluster.list_topics()
-        former = self._former_manifest = await self._former(cluster_id, takes_over=takes_over)
-        await self._find_tiers([topic for topic in all_topics if not topic.config.restoring], takes_over=takes_over)
-        topics = self._topics(all_topics, patterns)
-        if patterns and not chosen([topic.name for topic in all_topics], patterns):
-            raise BackupError(f"no topic matches {' or '.join(patterns)}")
-        self.present = await self._readable(former)
         try:
-            manifest = await self._make(cluster_id, patterns)
-        except (BackupError, PenstockError):
-            await self._save_tiers_alone(topics)
-            await self._report_outcome(topics, has_failed=True)
+            manifest = await self._run_until_committed(patterns, takes_over=takes_over)
+            await self._finish(manifest)
+        except (BackupError, PenstockError) as error:
+            if self.has_tiers:
+                await report(self.cluster, self.repository, failure=str(error))
             raise
-        await self._report_outcome(topics, has_failed=False)
+        if self.has_tiers:
+            await report(self.cluster, self.repository, failure="")
         return manifest
 
-    async def _make(self, cluster_id: str, patterns: Sequence[str]) -> BackupManifest:
+    async def _run_until_committed(self, patterns: Sequence[str], *, takes_over: bool) -> BackupManifest:
+        for _ in range(COMMITS - 1):
+            try:
+                return await self._make(patterns, takes_over=takes_over)
+            except (BackupError, PenstockError):
+                if self._location is None or self._location.is_committed or not await self._location.is_overtaken():
+                    raise
+        return await self._make(patterns, takes_over=takes_over)
+
+    async def _make(self, patterns: Sequence[str], *, takes_over: bool) -> BackupManifest:
         """Save everything, and the manifest last."""
-        self._leaders, self._unsaved = self.cluster.leaders(), {}
-        self._logs = LogSaver(self, self._leaders, self._former_manifest, self._tiered)
+        self._unsaved, self._lost, self._lost_attempts = {}, [], []
+        cluster_id = (await self.cluster.describe_cluster()).cluster_id
+        all_topics = await self.cluster.list_topics()
+        await self._open(cluster_id, all_topics, takes_over=takes_over)
+        if patterns and not chosen([topic.name for topic in all_topics], patterns):
+            raise BackupError(f"no topic matches {' or '.join(patterns)}")
+        self.present = await self._readable(self._former_manifest)
+        self._leaders = self.cluster.leaders()
+        catalog = None if self._location is None else self._location.catalog
+        self._logs = LogSaver(self, self._leaders, self._former_manifest, catalog)
         renewing = asyncio.create_task(self._leaders.renew_lease())
         try:
             manifest = await self._save_restore_point(cluster_id, patterns)
         finally:
             with cancelled_afterwards():
                 await end_tasks([renewing])
+        if self._location is not None:
+            manifest = await self._commit(self._location, manifest)
         await self._check_complete(manifest)
         await self.repository.write_checked(path_of(manifest.name), encode_manifest(manifest))
         return manifest
+
+    async def _finish(self, manifest: BackupManifest) -> None:
+        """Let the records of a backup that is made leave the disks. Then raise an error for what has failed."""
+        errors = [*self._attempt.unread.values()]
+        if self._location is not None and await self._location.is_overtaken():
+            await self._withdraw(manifest)
+        self.manifest = manifest
+        if self._location is not None:
+            failures = await self._location.attach(self._leader_of)
+            errors += [
+                BackupError(f"backup {manifest.name} is made, but nodes cannot read it: {one}") for one in failures
+            ]
+        if self._attempt.unread:
+            self._note(f"backup {manifest.name} is made, but has nothing new of {some([*self._attempt.unread])}")
+        for error in errors:
+            raise error
 
     async def _save_restore_point(self, cluster_id: str, patterns: Sequence[str]) -> BackupManifest:
         for _ in range(RESTORE_POINTS - 1):
@@ -217,15 +265,22 @@ class BackupJob:
         for save in dict.fromkeys(step for _, step in reversed(kinds.walk(kinds.CopyTool.BACKUP, steps))):
             await save()
         await self._save_topics(before)
-        if attempt.inexact:  # a log may have got a later end, with later schemas
+        if attempt.inexact or attempt.unread:  # a log may have got a later end, with later schemas
             await self._save_metadata()
         created_ms = self.cluster.now_ms()
         contents = attempt.metadata, attempt.topics, attempt.offsets, attempt.queues
-        return BackupManifest(name_at(created_ms), created_ms, cluster_id, *contents, tuple(attempt.inexact.values()))
+        unread = [f"{some([*attempt.unread])} could not be read"] if attempt.unread else []
+        inexact = tuple(dict.fromkeys([*unread, *attempt.inexact.values()]))
+        return BackupManifest(
+            name_at(created_ms), created_ms, cluster_id, *contents, inexact, is_incomplete=bool(unread)
+        )
 
     async def _save_topics(self, before: Sequence[TopicDescription]) -> None:
         """Save the topics up to their ends, and fit offsets and queues to them."""
-        attempt, queues, found = self._attempt, self._attempt.queues, self._attempt.found
+        attempt, queues = self._attempt, self._attempt.queues
+        for log, error in attempt.found.unread.items():
+            await self._carry(log, error)
+        found = attempt.found
         offsets = positions.offsets_at(found, attempt.offsets, before)
         if found.inexact:
             attempt.is_last, attempt.inexact = True, {found.inexact: found.inexact}
@@ -233,6 +288,8 @@ class BackupJob:
             offsets, queues = await self._earlier_positions(found, offsets, queues)
         attempt.needed = positions.first_needed(offsets, attempt.first_jobs, found)
         attempt.topics = await self._save(found)
+        if attempt.found.held_up != found.held_up and (offsets or queues):  # a log has failed while it was read
+            offsets, queues = await self._earlier_positions(attempt.found, offsets, queues)
         names = {topic.name for topic in attempt.topics}
         offsets = await self._after_deletions(offsets, [one for one in found.topics if one.name in names])
         kept = [_clamped(one, self._logs.saved[key[1]].end) for key, one in offsets.items() if one.topic in names]
@@ -266,7 +323,7 @@ class BackupJob:
 
     async def _readable(self, former: BackupManifest | None) -> dict[str, int]:
         """Return the sizes of the objects that the new backup can reuse."""
-        present = await self.repository.objects()
+        present = await self.repository.objects(SEGMENTS, METADATA)
         archived = set(await self.repository.archived(present if former is None else former.objects, present))
         if archived:
             text = f"the store has archived {len(archived):,} of the objects; what this backup needs is written again"
@@ -275,7 +332,7 @@ class BackupJob:
 
     def _topics(self, present: Sequence[TopicDescription], patterns: Sequence[str]) -> list[TopicDescription]:
         names = set(chosen([topic.name for topic in present], patterns))
-        if unselected_tiered := {topic.name for topic in present if topic.topic_id in self._tiered} - names:
+        if unselected_tiered := {topic.name for topic in present if self.is_tier(topic)} - names:
             # After a disaster only the last backup is restored or kept from pruning, so it must list every tier.
             names |= unselected_tiered
             self._note(f"a backup to this location has all tiered topics, so also {min(unselected_tiered)}")
@@ -285,45 +342,62 @@ class BackupJob:
         return [topic for topic in present if topic.name in names and not topic.config.restoring]
 
     async def _committed(self) -> list[GroupOffsetBackup]:
-        """Return the committed offsets of all groups."""
-        groups, at_once = await self.cluster.list_groups(), asyncio.Semaphore(GROUPS_AT_ONCE)
+        """Return the committed offsets of all groups. If a coordinator fails, those of the former backup stand in."""
+        read: dict[str, list[GroupOffsetBackup]] = {}
 
-        async def of(group_id: str) -> list[GroupOffsetBackup]:
-            async with at_once:
-                try:
-                    offsets = await self.cluster.group_offsets(group_id)
-                except UnknownGroupError:  # it was deleted meanwhile
-                    return []
-            return [
+        async def of(group_id: str) -> None:
+            offsets = {}
+            with suppress(UnknownGroupError):  # it was deleted meanwhile
+                offsets = await self.cluster.group_offsets(group_id)
+            read[group_id] = [
                 GroupOffsetBackup(group_id, topic, partition, one.offset, one.metadata)
                 for (topic, partition), one in sorted(offsets.items())
             ]
 
-        return [one for offsets in await asyncio.gather(*(of(group.group_id) for group in groups)) for one in offsets]
+        former: list[GroupOffsetBackup] = []
+        try:
+            await for_each([one.group_id for one in await self.cluster.list_groups()], of, GROUPS_AT_ONCE)
+        except PenstockError as error:
+            self._attempt.miss("the offsets of groups", error)
+            former = positions.former_offsets(self._former_manifest, await self.cluster.list_topics())
+        return [one for _, offsets in sorted(read.items()) for one in offsets] + [
+            one for one in former if one.group not in read
+        ]
 
     async def _save_queues(self, topics: Sequence[TopicDescription], *, every: bool) -> tuple[QueueBackup, ...]:
         """Save the queues that have read these topics. With `every`, also save those that have read none of them."""
+        partition_counts, names = {one.topic_id: len(one.partitions) for one in topics}, {one.name for one in topics}
+        saved: dict[str, QueueBackup] = {}
+
+        async def save(name: str, settings: Mapping[str, Any], pages: Sequence[QueueStatePage]) -> None:
+            state, other_topics = saved_state(pages, partition_counts)
+            if state.partitions or every:
+                read = tuple(sorted({one.topic for one in state.partitions}))
+                saved[name] = QueueBackup(name, settings, read, other_topics, await self._write_state(state))
+
+        async def read(queue: QueueSummary) -> None:
+            with suppress(UnknownQueueError):  # it was deleted meanwhile
+                await save(queue.name, asdict(queue.settings), await self.cluster.read_queue_state(queue.name))
+
         try:
             listed = await self.cluster.list_queues()
+            # A queue that was listed with an error may read these topics too.
+            wanted = [one for one in listed if every or one.error is not None or not names.isdisjoint(one.topics)]
+            await for_each(wanted, read, QUEUES_AT_ONCE)
         except UnknownCallError:  # the cluster's version has no queues
             return ()
-        partition_counts = {topic.topic_id: len(topic.partitions) for topic in topics}
-        saved: list[QueueBackup] = []
+        except PenstockError as error:
+            self._attempt.miss("the state of queues", error)
+            for queue in self._former_manifest.queues if self._former_manifest is not None else ():
+                if queue.name not in saved:
+                    await save(queue.name, queue.settings, [await self._former_state(queue)])
+        return tuple(queue for _, queue in sorted(saved.items()))
 
-        async def save(queue: QueueSummary) -> None:
-            try:
-                state, other_topics = saved_state(await self.cluster.read_queue_state(queue.name), partition_counts)
-            except UnknownQueueError:  # it was deleted meanwhile
-                return
-            if state.partitions or every:
-                name, names = await self._write_state(state), sorted({one.topic for one in state.partitions})
-                saved.append(QueueBackup(queue.name, asdict(queue.settings), tuple(names), other_topics, name))
-
-        names = {topic.name for topic in topics}
-        # A queue that was listed with an error may read these topics too.
-        wanted = [one for one in listed if every or one.error is not None or not names.isdisjoint(one.topics)]
-        await for_each(wanted, save, QUEUES_AT_ONCE)
-        return tuple(sorted(saved, key=lambda queue: queue.name))
+    async def _former_state(self, queue: QueueBackup) -> QueueStatePage:
+        """Return a queue's state in the former backup. If that is damaged, no job is done."""
+        with suppress(DamagedObjectError):
+            return QueueStatePage.FromString(await self.repository.read(METADATA + queue.state))
+        return QueueStatePage()
 
     async def _write_state(self, state: QueueStatePage) -> str:
         """Write the state of a queue, and return the name of its object."""
@@ -357,7 +431,7 @@ class BackupJob:
 
     async def _newly_queued(self, topics: Sequence[TopicDescription]) -> list[LogId]:
         """Return the logs that a queue has begun to read since the queues were saved."""
-        with suppress(UnknownCallError):
+        with suppress(PenstockError if self._attempt.unread else UnknownCallError):
             saved = {(queue.name, name) for queue in self._attempt.queues for name in queue.topics}
             listed = await self.cluster.list_queues()
             new = {name for queue in listed for name in queue.topics if (queue.name, name) not in saved}
@@ -371,18 +445,16 @@ class BackupJob:
         former = self._former_manifest
         former = former if former is not None and positions.has_outputs_of(former, found) else None
         where = "at the start of their topics" if former is None else f"where backup {former.name} has them"
-        why = f"a transaction has stayed open, so groups and queues are saved {where}"
+        cause = "it may lack outputs" if found.held_up[0] in self._attempt.carried else "a transaction has stayed open"
+        why = f"{cause}, so groups and queues are saved {where}"
         self._attempt.lose(self._leaders.name_of(found.held_up[0]), why)
         self.progress.is_overtaken = True
-        former_states, earlier = {one.name: one.state for one in former.queues} if former else {}, []
+        former_queues, earlier = {one.name: one for one in former.queues} if former else {}, []
         for queue in queues:
-            state, then = (
-                QueueStatePage.FromString(await self.repository.read(METADATA + queue.state)),
-                QueueStatePage(),
+            state = QueueStatePage.FromString(await self.repository.read(METADATA + queue.state))
+            then = (
+                await self._former_state(former_queues[queue.name]) if queue.name in former_queues else QueueStatePage()
             )
-            if queue.name in former_states:
-                with suppress(DamagedObjectError):
-                    then.ParseFromString(await self.repository.read(METADATA + former_states[queue.name]))
             earlier.append(replace(queue, state=await self._write_state(positions.earlier_state(state, then))))
         return positions.earlier_offsets(offsets, former, found), tuple(earlier)
 
@@ -394,11 +466,12 @@ class BackupJob:
             PartitionRange(topic, at, found.ends[LogId(topic.topic_id, at)])
             for topic in found.topics
             for at in range(len(topic.partitions))
+            if LogId(topic.topic_id, at) not in self._attempt.carried
         ]
         for one in extents:
-            previous = self._logs.saved.get(one.log) if one.topic.topic_id in self._tiered else None
-            self._unsaved.setdefault(one.log, max(one.at.log_start, 0 if previous is None else previous.end))
-        unread = sum(one.at.end - self._logs.plan(one).position.offset for one in extents)
+            first = self._logs.first_unsaved(one) if self._location is not None else one.at.log_start
+            self._unsaved.setdefault(one.log, first)
+        unread = sum(one.at.end - self._logs.first_unsaved(one) for one in extents)
         self.progress.total_records = self.progress.read_records + unread
         deleted = set[bytes]()
         self._leaders.session.metadata.want(topic.name for topic in found.topics)
@@ -406,9 +479,10 @@ class BackupJob:
         moved = self._passed(found, lambda attempt: {log: at.log_start for log, at in attempt.found.ends.items()})
         extents.sort(key=lambda one: self._urgency(one, overtaken, moved), reverse=True)
         await for_each(extents, lambda one: self._save_unless_deleted(one, deleted), PARTITIONS_AT_ONCE)
+        extents = [one for one in extents if one.log not in self._attempt.carried]
         await self._save_newly_compacted([one for one in extents if not is_compacted(one.topic)], deleted)
         for one in extents:
-            if one.topic.topic_id not in deleted:
+            if one.topic.topic_id not in deleted and one.log not in self._attempt.carried:
                 self._note_overtaken(one)
         if not all(topic.lineage.is_final for topic in found.topics):
             await self._leaders.refresh_to_latest()  # a mirror may have been promoted before its last end was read
@@ -448,7 +522,7 @@ class BackupJob:
                 and now.compaction.leader_epoch == one.at.compaction.leader_epoch  # a new leader assumes the worst
                 and now.compaction.has_overtaken(one.at.stable)
             ):
-                self._logs.forget(one.log)
+                self._logs.forget(one)
                 self._attempt.lose(one, COMPACTED)
                 await self._save_unless_deleted(replace(one, at=now), deleted)
 
@@ -460,32 +534,57 @@ class BackupJob:
             _saved_config(topic),
             tuple(self._logs.saved[LogId(topic.topic_id, at)] for at in range(len(topic.partitions))),
             lineage=str(self._leaders.topics.get(topic.topic_id, topic).lineage),
+            is_tier=self.is_tier(topic),
         )
 
     def _note_overtaken(self, extent: PartitionRange) -> None:
         """Tell the operator if the start of a log has passed an offset that was still to be read."""
         first, end = self._unsaved[extent.log], min(self._logs.saved[extent.log].log_start, extent.at.end)
         if first < end:
-            self.progress.is_overtaken = True
+            self.progress.is_overtaken |= not has_retention(extent.topic)
             deleted = LostOffsets(*extent.named, first, end - 1)
             self._note(f"topic {deleted}: deleted while the backup ran, so it does not have them")
 
     async def _save_unless_deleted(self, extent: PartitionRange, deleted: set[bytes]) -> None:
-        """Save a log, or add its topic to `deleted`."""
+        """Save a log, or keep what was saved before, or add its topic to `deleted`."""
         if extent.topic.topic_id in deleted:
+            return
+        if self._attempt.carried and self._leader_of(extent.log) is None:  # the election has been awaited once
+            await self._carry(extent.log, BackupError(f"{extent} has no leader"))
             return
         try:
             saved = await self._logs.save(extent, self._attempt.lose)
-        except PenstockError:
+        except (PenstockError, UnsavedLogError) as error:
             await self._leaders.refresh_to_latest()
             if extent.topic.topic_id in self._leaders.topics:
-                raise
+                await self._carry(extent.log, error)
+                return
             deleted.add(extent.topic.topic_id)
             self.progress.is_overtaken = True
             self._note(f"topic {extent.topic.name} was deleted while the backup ran: its former records are left out")
             return
         if saved.log_start > self._attempt.needed.get(extent.log, saved.log_start):
             self._attempt.lose(extent, _UNPROCESSED)
+
+    async def _carry(self, log: LogId, error: Exception) -> None:
+        """Give a log that cannot be read what was saved of it before (rule 115)."""
+        attempt, former = self._attempt, self._former_manifest
+        logs = (
+            next((one.partitions for one in former.topics if one.topic_id == log.topic_id.hex()), ()) if former else ()
+        )
+        saved = logs[log.partition] if log.partition < len(logs) else NOTHING
+        if self._location is not None:
+            saved = await carried(self._location, log, saved)
+        elif former is not None and former.catalog:  # it is no longer the nodes' location
+            saved = NOTHING
+        attempt.miss(self._leaders.name_of(log), error)
+        attempt.carried[log] = self._logs.saved[log] = saved
+        ends = {**attempt.found.ends, log: LogEnd(saved.log_start, saved.end, saved.end)}
+        attempt.found = attempt.found._replace(ends=ends, held_up=[log, *attempt.found.held_up])
+
+    def _leader_of(self, log: LogId) -> int | None:
+        topic = self._leaders.topics.get(log.topic_id)
+        return None if topic is None else topic.partitions[log.partition].leader
 
     async def read_log(
         self, partition: TopicPartition, topic_id: bytes, position: ResumePosition, end: int
@@ -511,35 +610,117 @@ class BackupJob:
         """Write an object, unless the repository has it."""
         if self.present.get(path) == len(content):
             return
-        await self.repository.store.write(path, content)
+        await self._write_counted(path, content)
         self.present[path] = len(content)
+
+    async def _write_counted(self, path: str, content: bytes) -> None:
+        await self.repository.store.write(path, content)
         self.progress.written_bytes += len(content)
         self.progress.written_objects += 1
 
     async def _check_complete(self, manifest: BackupManifest) -> None:
         """Raise BackupError if objects of the manifest are gone: somebody may have pruned the repository meanwhile."""
-        present = await self.repository.objects()
+        present = await self.repository.objects(SEGMENTS, METADATA)
         missing = [name for name in manifest.objects if name not in present and name in self.present]
         if missing:
             raise BackupError(f"{len(missing)} objects were deleted meanwhile, as {missing[0]}: run it again")
 
     # ---- tiers
 
-    async def _find_tiers(self, topics: Sequence[TopicDescription], *, takes_over: bool) -> None:
-        """Decide which topics are saved as tiers. At any other location, a tiered topic gets an ordinary backup."""
+    async def _open(self, cluster_id: str, topics: Sequence[TopicDescription], *, takes_over: bool) -> None:
+        """Find the former backup, and the tiers to continue. At any other location, all get an ordinary backup."""
+        self._location = None
         tiers, address = await self.cluster.list_tiers(), self.repository.address
-        with_tier = {tier.topic_id for tier in tiers.tiers}
-        tiered_ids = {one.topic_id for one in topics if one.config.remote_storage and not one.config.mirror}
-        tiered_ids |= with_tier & {one.topic_id for one in topics}
-        if is_same_location(address, tiers.location):
-            self._tiered = tiered_ids
-        elif tiered_ids:
+        has_tiered = bool(tiers.tiers) or any(one.config.remote_storage for one in topics)
+        is_location = is_same_location(address, tiers.location)
+        self.has_tiers = is_location and has_tiered
+        former = await self._former(cluster_id, takes_over=takes_over)
+        if has_tiered and not is_location:
             where = f"read their tiers from {tiers.location}" if tiers.location else "have no tier.location"
-            self.progress.notes.append(f"the nodes {where}, so this backup lets no record leave their disks")
-        if takes_over:
-            self.progress.notes += await save_later_records(self.repository, tiers.cluster_uuid, self.cluster.now_ms())
-        if self._tiered or await self.repository.owner() is not None:
+            self._note(f"the nodes {where}, so this backup lets no record leave their disks")
+        if (takes_over or self.has_tiers) and not (former and former.catalog):
+            kept, now_ms = {*tiers.topic_ids}, self.cluster.now_ms()
+            if takes_over or await self.repository.owner() == tiers.cluster_uuid:
+                self.progress.notes += await save_later_records(self.repository, tiers.cluster_uuid, now_ms, kept)
+                former = await self._former(cluster_id, takes_over=takes_over)
+        if self.has_tiers or await self.repository.owner() is not None:
             self.progress.notes += await self.repository.claim(tiers.cluster_uuid, takes_over=takes_over)
+            self.has_tiers = is_location
+        self._former_manifest = former
+        if self.has_tiers:
+            await self._open_location(former)
+
+    async def _open_location(self, former: BackupManifest | None) -> None:
+        tiers = await self.cluster.list_tiers(is_latest=True)
+        location = self._location = TierLocation(self.cluster, self.repository, tiers)
+        location.inspection.checks_all = self.skips_missing
+        await location.open(former, self._write_counted)
+        if location.has_gone_back:
+            await self.hold_former("the cluster has gone back in time, and with it its tiers")
+        if not location.can_attach:
+            self._note("a node cannot read this version's tiers, so no record leaves the disks until all are upgraded")
+
+    @property
+    def location(self) -> TierLocation:
+        """The run's work on the location of the tiers."""
+        if self._location is None:
+            raise BackupError(f"{self.repository.address} is not the nodes' tier.location")
+        return self._location
+
+    def is_tier(self, topic: TopicDescription) -> bool:
+        """Return whether the nodes read a topic's old records from this repository."""
+        if self._location is None:
+            return False
+        may_be_tiered = self._location.can_attach or not topic.config.mirror
+        return (topic.config.remote_storage and may_be_tiered) or topic.topic_id in self._location.topic_ids
+
+    async def _commit(self, location: TierLocation, manifest: BackupManifest) -> BackupManifest:
+        """Write and commit the catalog, and return the manifest that names it."""
+        starts = {
+            LogId(bytes.fromhex(topic.topic_id), at): one.log_start
+            for topic in manifest.topics
+            for at, one in enumerate(topic.partitions)
+        }
+        restoring = await self._save_restoring(location, starts.keys())
+        topics = self._leaders.topics.values()
+        retentions = {one.topic_id: one.config.retention_ms for one in topics if has_retention(one)}
+        self.progress.notes += await location.inspection.mend_indexes()
+        state = await location.commit(starts | restoring, retentions)
+        for lost, why in self._lost:
+            self.progress.lost = merged([*self.progress.lost, lost])
+            self._note(f"topic {lost}: {why}")
+        size = sum(row.size_bytes for log, row in location.catalog.rows.items() if log in starts)
+        name = name_at(state.created_ms)
+        return replace(manifest, name=name, created_ms=state.created_ms, catalog=state.catalog, catalog_bytes=size)
+
+    async def _save_restoring(self, location: TierLocation, saved: Set[LogId]) -> dict[LogId, int]:
+        """Extend the tiers of the topics that a restore is copying, and return the starts of their logs.
+
+        They may be larger than the disks. No manifest has them yet, but the backup that they come from has the records.
+        """
+        starts: dict[LogId, int] = {}
+
+        async def save(log: LogId) -> None:
+            partition = TopicPartition(topics[log.topic_id].name, log.partition)
+            try:
+                starts[log] = (await self.save_tier(partition, log.topic_id, None)).log_start
+            except (PenstockError, UnsavedLogError):
+                starts[log] = (await carried(location, log, NOTHING)).log_start
+
+        topics = {
+            one.topic_id: one
+            for one in self._leaders.topics.values()
+            if one.config.restoring and ATTACHING not in one.config.restoring and self.is_tier(one)
+        }
+        logs = [log for log in logs_of(topics.values()) if log not in saved and location.can_attach]
+        await for_each(logs, save, PARTITIONS_AT_ONCE)
+        return starts
+
+    async def _withdraw(self, manifest: BackupManifest) -> None:
+        """Delete a manifest that has come after a later one, whose run may have pruned its objects (rule 112)."""
+        if max(await self.repository.names(), default="") > manifest.name:
+            await self.repository.store.delete([path_of(manifest.name)])
+            raise BackupError("a later backup to this location has overtaken this one: run only one at a time")
 
     async def save_tier(self, partition: TopicPartition, topic_id: bytes, end: int | None) -> PartitionBackup:
         """Extend a tier up to `end`, or up to the last stable offset if `end` is None."""
@@ -552,66 +733,18 @@ class BackupJob:
             start = log.start_offset
             if not is_same_location(self.repository.address, log.location):
                 text = f"the leader of partition {partition.partition} of {partition.topic!r} has another tier.location"
-                raise BackupError(f"{text} ({log.location or 'none'}): give all nodes the same")
-            if log.tier.index and log.tier.index not in self.present:  # another run may have written it meanwhile
-                self.present |= {name: one.size for name, one in (await self.repository.store.list(TIER)).items()}
+                raise UnsavedLogError(f"{text} ({log.location or 'none'}): give all nodes the same")
             with suppress(LogChangedError):
                 writer = TierWriter(self, partition, topic_id, log, previous)
                 return await writer.save(log.last_stable_offset if end is None else min(end, log.last_stable_offset))
-        text = f"the tier of partition {partition.partition} of {partition.topic!r} changes all the time"
-        raise BackupError(f"{text}: does another backup write to this location?")
+        raise UnsavedLogError(
+            f"partition {partition.partition} of {partition.topic!r} changes faster than it can be read"
+        )
 
     def _previous(self, partition: TopicPartition, topic_id: bytes) -> PartitionBackup | None:
         """Return the partition's entry in the former backup, if that has one that can be continued."""
         saved_partitions = former_partitions(self._former_manifest, topic_id.hex(), compacts=False)
         return saved_partitions[partition.partition].stable if partition.partition < len(saved_partitions) else None
-
-    async def _save_tiers_alone(self, topics: Sequence[TopicDescription]) -> None:
-        """Save as many tiers as possible after the backup has failed: one bad partition must not fill the disks."""
-
-        async def save(target: tuple[TopicDescription, int]) -> None:
-            with suppress(BackupError, PenstockError):  # the cluster's health report shows the failure
-                await self.save_tier(TopicPartition(target[0].name, target[1]), target[0].topic_id, None)
-
-        async def save_schemas() -> None:
-            with suppress(BackupError, PenstockError):  # a take-over then uses up the ids in the records
-                await self._save_metadata()
-
-        tiered = [topic for topic in topics if topic.topic_id in self._tiered]
-        if tiered:
-            await self.repository.owner()  # if the location itself fails, this ends the attempt
-        with_leader = [(topic, one.partition) for topic in tiered for one in topic.partitions if one.leader is not None]
-        if with_leader:
-            await save_schemas()  # before, since this run may be killed
-            await for_each(with_leader, save, PARTITIONS_AT_ONCE)
-            await save_schemas()
-
-    async def _report_outcome(self, topics: Sequence[TopicDescription], *, has_failed: bool) -> None:
-        """Tell the leaders of tiers when backups start or stop failing, so that they can report it as a problem."""
-        names = {topic.topic_id: topic.name for topic in topics if topic.topic_id in self._tiered}
-
-        async def report(tier: backup_service_pb2.TierPointer) -> None:
-            request = backup_service_pb2.AttachTierRequest(
-                topic_id=tier.topic_id,
-                partition=tier.partition,
-                # This attaches the current index again, which only updates `is_backup_failing`.
-                former_sequence=tier.sequence - 1,
-                index=tier.index,
-                index_size_bytes=tier.index_size_bytes,
-                missing_end_offset=tier.missing_end_offset,
-                is_backup_failing=has_failed,
-            )
-            with suppress(BackupError, PenstockError, LogChangedError):  # the next backup reports it again
-                await self.cluster.attach_tier(TopicPartition(names[tier.topic_id], tier.partition), request)
-
-        with_leader = {
-            (topic.topic_id, one.partition) for topic in topics for one in topic.partitions if one.leader is not None
-        }
-        with suppress(PenstockError):
-            tiers = (await self.cluster.list_tiers()).tiers if names else ()
-            changed = [one for one in tiers if one.topic_id in names and one.is_backup_failing != has_failed]
-            to_report = [one for one in changed if one.index and (one.topic_id, one.partition) in with_leader]
-            await for_each(to_report, report, PARTITIONS_AT_ONCE)
 
     async def hold_former(self, reason: str) -> None:
         """Keep the previous backup from being pruned. `reason` is shown to the operator."""
@@ -620,8 +753,7 @@ class BackupJob:
 
     def note_lost(self, lost: LostOffsets, why: str) -> None:
         """Tell the operator of records that neither the disks nor the tier have."""
-        self.progress.lost = merged([*self.progress.lost, lost])
-        self._note(f"topic {lost}: {why}")
+        self._lost.append((lost, why))
 
     def _note(self, text: str) -> None:
         if text not in self.progress.notes:

@@ -20,7 +20,7 @@ from penstock.client.backup.backup_format import (
     TopicBackup,
     path_of,
 )
-from penstock.client.backup.tier_format import parse_name
+from penstock.client.backup.tier_format import TierObjectName, parse_name
 from penstock.v1.backup_service_pb2 import ListTiersResponse
 
 DAY_MS = 24 * 3_600_000
@@ -147,19 +147,20 @@ def unneeded_in_tiers(stored: Iterable[str], needed: Collection[str], cluster: L
     """Return the objects of tiers that nobody needs, and that nobody will need again (rule 100).
 
     `stored` must be listed before the cluster is asked. `needed` has the objects that the cluster's indexes and the
-    kept backups name. An object with a higher sequence than its partition's pointer may belong to a backup that is
-    running.
+    kept backups name. An object with a higher sequence than the last catalog may belong to a backup that is running.
+    Before the first catalog, each partition's pointer has the sequence.
     """
-    if cluster.is_restoring:  # a restore may attach the objects of any backup
+    if cluster.is_attaching if cluster.HasField("state") else cluster.is_restoring:  # it may attach those of any backup
         return []
     topic_ids, sequences = (
-        set(cluster.topic_ids),
+        {b"", *cluster.topic_ids},
         {(one.topic_id, one.partition): one.sequence for one in cluster.tiers},
     )
+
+    def is_final(name: TierObjectName) -> bool:
+        if cluster.state.sequence:
+            return name.sequence <= cluster.state.sequence
+        return name.topic_id not in topic_ids or name.sequence <= sequences.get((name.topic_id, name.partition), 0)
+
     names = ((path, parse_name(path)) for path in stored if path not in needed)
-    return sorted(
-        path
-        for path, name in names
-        if name is not None
-        and (name.topic_id not in topic_ids or name.sequence <= sequences.get((name.topic_id, name.partition), 0))
-    )
+    return sorted(path for path, name in names if name is not None and is_final(name))

@@ -389,6 +389,20 @@ class BackupAdmin(Admin):
                 raise LogChangedError(error.message) from error
             raise
 
+    async def update_tier_location(self, former_sequence: int, state: pb.TierLocationState) -> None:
+        """Commit a catalog, or replace the report. Raises BackupError if another backup has committed one."""
+        try:
+            await self._caller.change(
+                lambda c: services.BackupServiceStub(c.channel).UpdateTierLocation,
+                pb.UpdateTierLocationRequest(former_sequence=former_sequence, state=state),
+                pb.UpdateTierLocationResponse,
+                repeatable=True,
+            )
+        except PenstockError as error:
+            if error.reason is Reason.EXPECTED_OFFSET_MISMATCH:
+                raise BackupError("another backup writes to this location: run only one at a time") from error
+            raise
+
     def leaders(self) -> BackupLeaders:
         """Return what one backup needs to find its restore point."""
         return BackupLeaders(self._caller)

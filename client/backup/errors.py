@@ -15,6 +15,10 @@ class BackupError(Exception):
     """A backup cannot be made, read or restored. The message says what to do."""
 
 
+class UnsavedLogError(BackupError):
+    """One partition cannot be saved. The backup goes on with the others."""
+
+
 class DamagedObjectError(BackupError):
     """An object is missing or does not have the content that it should have."""
 

@@ -92,22 +92,30 @@ class BackupLeaders:
 
     # ---- the ends of logs
 
-    async def ends(self, logs: Collection[LogId], *, ends_lease: bool = False) -> dict[LogId, LogEnd]:
-        """Like `ask`, but follow leaders that move. Raises RequestTimeoutError and errors of the leaders."""
+    async def ends(
+        self, logs: Collection[LogId], *, ends_lease: bool = False, unread: dict[LogId, PenstockError] | None = None
+    ) -> dict[LogId, LogEnd]:
+        """Like `ask`, but follow leaders that move. Raises RequestTimeoutError and errors of the leaders.
+
+        With `unread`, the errors of single logs are put there instead.
+        """
         clock, backoff, found = self.session.clock, Backoff(self.session.rng), dict[LogId, LogEnd]()
-        deadline_ms = clock.monotonic_ms() + self.timeout_ms
+        deadline_ms, failed = clock.monotonic_ms() + self.timeout_ms, {} if unread is None else unread
         while True:
-            answers = await self.ask([log for log in logs if log not in found], ends_lease=ends_lease)
+            wanted = [log for log in logs if log not in found and log not in failed]
+            answers = await self.ask(wanted, ends_lease=ends_lease)
             found |= {log: one for log, one in answers.items() if isinstance(one, LogEnd)}
             errors = {log: one for log, one in answers.items() if isinstance(one, PenstockError)}
-            if not errors:
-                return found
             for log, error in errors.items():
                 if not is_retriable(error) and error.reason not in _LATE:
-                    raise error
-                if clock.monotonic_ms() >= deadline_ms:
+                    failed[log] = error
+                elif clock.monotonic_ms() >= deadline_ms:
                     text = f"the offsets of {self.name_of(log)} were not found within {self.timeout_ms} ms"
-                    raise RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, f"{text}; last error: {error}")
+                    failed[log] = RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, f"{text}; last error: {error}")
+            if failed and unread is None:
+                raise next(iter(failed.values()))
+            if errors.keys() <= failed.keys():
+                return found
             await clock.sleep_ms(backoff.next_ms())
             await self.refresh()
 
@@ -195,6 +203,13 @@ class BackupLeaders:
 def is_compacted(topic: TopicDescription) -> bool:
     """Return whether compaction works in a topic."""
     return "compact" in topic.config.cleanup_policy
+
+
+def has_retention(topic: TopicDescription) -> bool:
+    """Return whether the start of a topic's logs moves by itself."""
+    config = topic.config
+    is_limited = config.retention_ms is not None or bool(config.retention_bytes)
+    return (is_limited and "delete" in config.cleanup_policy) or config.finished_retention_ms is not None
 
 
 def logs_of(topics: Iterable[TopicDescription]) -> list[LogId]:

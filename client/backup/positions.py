@@ -36,6 +36,15 @@ def offsets_at(
     return offsets
 
 
+def former_offsets(former: BackupManifest | None, topics: Iterable[TopicDescription]) -> list[GroupOffsetBackup]:
+    """Return the former backup's offsets in those of its topics that still exist."""
+    if former is None:
+        return []
+    ids = {one.topic_id.hex() for one in topics}
+    names = {one.name for one in former.topics if one.topic_id in ids}
+    return [one for one in former.offsets if one.topic in names]
+
+
 def has_outputs_of(former: BackupManifest, found: BackupEnds) -> bool:
     """Return whether the logs that are held up have the outputs for the positions of the former backup (rule 111)."""
     saved = {

@@ -2,17 +2,24 @@
 
 Nodes may read old records from these objects, as tiered storage ("tiers"). The order of the steps makes pruning safe
 (rule 100 in docs/replication-rules/tiers.md): it lists the objects, deletes the old manifests, asks the cluster which
-objects its tiers need, and only then deletes objects.
+objects its tiers need, and only then deletes objects. It has one manifest in memory at a time, and a part of the tiers.
 """
 
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from penstock.client.backup.backup_format import BackupManifest
-from penstock.client.backup.backup_plan import last_of_days, pruning, unneeded_in_tiers
+from penstock.client.backup.backup_format import METADATA, SEGMENTS, BackupManifest, path_of, time_of
+from penstock.client.backup.backup_plan import StoredObjectInfo, last_of_days, pruning, unneeded_in_tiers
 from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import BackupError, DamagedObjectError
-from penstock.client.backup.repository import BackupRepository
-from penstock.client.backup.tier_job import read_index
+from penstock.client.backup.index_tree import IndexReader
+from penstock.client.backup.log_end import LogId
+from penstock.client.backup.repository import OBJECTS_AT_ONCE, BackupRepository
+from penstock.client.backup.tier_catalog import StoredIndexes
+from penstock.client.backup.tier_format import SHARED, IndexEntry, parse_name, spare_of
+from penstock.client.backup.tier_listing import TierListing, list_part, list_prefixes
 from penstock.v1.backup_service_pb2 import ListTiersResponse
 
 
@@ -30,39 +37,168 @@ async def prune(
 
     `cluster` is None if the location has no tiers. Without it, no object of a tier is deleted.
     """
-    owner = await repository.owner()
-    if cluster is not None and owner is not None:
-        repository.check_owner(owner, (await cluster.list_tiers()).cluster_uuid)
-    # A manifest under another name is never deleted, so neither is what it needs.
-    spared = {path for copy in (await repository.copies()).values() for path in copy.objects}
-    stored = {path: one for path, one in (await repository.objects()).items() if path not in spared}
-    manifests, damaged = await repository.manifests()
-    if damaged:  # a damaged manifest does not say which objects its backup needs
-        raise BackupError(f"{damaged[0].name}: {damaged[0].problem}. Delete this manifest first if the backup is lost")
-    plan = pruning(
-        manifests, kept.last, stored, now_ms, {*last_of_days(manifests, kept.days), *await repository.held()}
-    )
-    if not validate_only:
-        await repository.store.delete(plan.manifests)
-    objects = list(plan.objects)
-    if cluster is not None and owner is not None:
-        tiers = await cluster.list_tiers(is_latest=True)
-        repository.check_owner(await repository.owner(), tiers.cluster_uuid)
-        kept_manifests = [manifest for manifest in manifests if manifest.name not in plan.backups]
-        objects += unneeded_in_tiers(stored, await _needed(repository, kept_manifests, tiers), tiers)
-    if not validate_only:
-        await repository.store.delete(objects)
-    return list(plan.backups), len(objects)
+    names, count, cursor = dict[str, None](), 0, ""
+    while True:
+        listing = await list_part(repository.store, cursor)
+        job = PruneJob(repository, cluster, kept, validate_only=validate_only)
+        deleted, objects = await job.run(now_ms, listing.objects, with_others=not cursor)
+        names, count, cursor = names | dict.fromkeys(deleted), count + objects, listing.end
+        if not cursor:
+            return [*names], count
 
 
-async def _needed(repository: BackupRepository, kept: list[BackupManifest], tiers: ListTiersResponse) -> set[str]:
-    """Return the objects of the kept backups and the current tiers. A manifest names all segments of its indexes."""
-    needed = {path for manifest in kept for path in manifest.objects}
-    for tier in tiers.tiers:
-        if tier.index and tier.index not in needed:
+async def prune_part(
+    repository: BackupRepository, cluster: BackupAdmin, kept: KeptBackups, now_ms: int, listing: TierListing | None
+) -> bool:
+    """Like `prune`, but of the partitions' objects only those in a listing that was made before.
+
+    Return False if a restore or another run has kept the objects of tiers from being deleted.
+    """
+    job = PruneJob(repository, cluster, kept, validate_only=False)
+    await job.run(now_ms, {} if listing is None else listing.objects, with_others=True)
+    return not job.is_held_up
+
+
+class PruneJob:
+    """One round of pruning."""
+
+    def __init__(
+        self, repository: BackupRepository, cluster: BackupAdmin | None, kept: KeptBackups, *, validate_only: bool
+    ) -> None:
+        self._repository = repository
+        self._cluster = cluster
+        self._kept = kept
+        self._validate_only = validate_only
+        self._indexes = IndexReader(repository)
+        self._unneeded: dict[str, StoredObjectInfo] = {}
+        """The listed objects that nothing is known to need so far."""
+        self._listed: dict[LogId, list[str]] = defaultdict(list)
+        """The listed objects of tiers, by the partition in their names."""
+        self._walked: set[str] = set()
+        """The indexes and catalogs whose objects are no longer among the unneeded ones."""
+        self._unreadable: DamagedObjectError | None = None
+        self.is_held_up = False
+
+    async def run(
+        self, now_ms: int, of_tiers: Mapping[str, StoredObjectInfo], *, with_others: bool
+    ) -> tuple[list[str], int]:
+        """Delete old backups, and what is unneeded `of_tiers`. `with_others` adds all objects of no one partition."""
+        repository, cluster = self._repository, self._cluster
+        owner, self._unneeded = await repository.owner(), dict(of_tiers)
+        if with_others:
+            self._unneeded |= await repository.objects(SEGMENTS, METADATA)
+            self._unneeded |= await list_prefixes(repository.store, [SHARED] if owner is not None else [])
+        for path, name in ((path, parse_name(path)) for path in of_tiers):
+            if name is not None:
+                self._listed[LogId(*name[:2])].append(path)
+        held = await repository.held()  # before the cluster is asked, since a restore ends its hold last
+        tiers = None if cluster is None or owner is None else await cluster.list_tiers()
+        if tiers is not None:
+            repository.check_owner(owner, tiers.cluster_uuid)
+        expired, catalog = await self._read_backups(held, tiers)
+        if not self._validate_only:
+            await repository.store.delete([path_of(name) for name in expired])
+        objects = list(pruning((), 1, self._unneeded, now_ms).objects)
+        if cluster is not None and tiers is not None:
+            objects += await self._unneeded_in_tiers(await cluster.list_tiers(is_latest=True), catalog)
+        if not self._validate_only:
+            indexes = [path for path in objects if (name := parse_name(path)) is not None and name.is_index]
+            await repository.store.delete([*map(spare_of, indexes)])  # first, since no listing would find them
+            await repository.store.delete(objects)
+        if self._unreadable is not None:
+            raise BackupError(f"{self._unreadable}. So nobody knows which objects it needs, and those may not go")
+        return expired, len(objects)
+
+    # ---- backups
+
+    async def _read_backups(self, held: Iterable[str], tiers: ListTiersResponse | None) -> tuple[list[str], str]:
+        """Spare what the kept backups need. Return the names of the others, and the catalog of the newest one."""
+        for copy in (await self._repository.copies()).values():  # a manifest under another name is never deleted
+            await self._spare_backup(copy)
+        names = await self._repository.names()
+        dated = [BackupManifest(name, time_of(name), "", "", (), ()) for name in names]
+        expired = {*pruning(dated, self._kept.last, {}, 0, {*last_of_days(dated, self._kept.days), *held}).backups}
+        catalog, has_complete = "", False
+        for name in reversed(names):
             try:
-                index = await read_index(repository, tier.index)
+                manifest = await self._repository.manifest(name)
+            except DamagedObjectError as error:  # a damaged manifest does not say which objects its backup needs
+                raise BackupError(f"{error}. Delete this manifest first if the backup is lost") from error
+            if name == names[-1]:
+                catalog = manifest.catalog
+                expired = set() if await self._lacks_tiers(manifest, tiers) else expired
+            if not has_complete and (has_complete := not manifest.is_incomplete):
+                expired.discard(name)
+            if name not in expired:
+                await self._spare_backup(manifest)
+        return sorted(expired), catalog
+
+    async def _lacks_tiers(self, newest: BackupManifest, tiers: ListTiersResponse | None) -> bool:
+        """Return whether a topic was restored since the newest backup began, so that only an older one has it."""
+        if self._cluster is None or tiers is None:
+            return False
+        lacking = {one.topic_id for one in tiers.tiers if one.index} - {
+            bytes.fromhex(one.topic_id) for one in newest.topics
+        }
+        topics = await self._cluster.list_topics() if lacking else ()
+        return any(one.topic_id in lacking and not one.config.restoring for one in topics)
+
+    async def _spare_backup(self, manifest: BackupManifest) -> None:
+        self._spare(manifest.objects)
+        self._walked.update(manifest.indexes)  # a manifest lists all segments of an index of format 1
+        if manifest.catalog:
+            try:
+                catalog = await self._indexes.read(manifest.catalog)
+            except DamagedObjectError as error:
+                raise BackupError(f"{error}. Delete {path_of(manifest.name)} first if that backup is lost") from error
+            self._spare(catalog.packs)
+            await self._spare_rows(catalog, catalog.logs)
+
+    # ---- tiers
+
+    async def _unneeded_in_tiers(self, tiers: ListTiersResponse, catalog: str) -> list[str]:
+        self._repository.check_owner(await self._repository.owner(), tiers.cluster_uuid)
+        self.is_held_up = tiers.is_attaching or tiers.state.catalog != catalog
+        if tiers.state.catalog != catalog:  # a run is between its commit and its manifest, or was killed there
+            return []
+        by_index = defaultdict[str, list[LogId]](list)
+        for tier in tiers.tiers:
+            if tier.index and tier.index not in self._walked:
+                by_index[tier.index].append(LogId(tier.topic_id, tier.partition))
+        for path, logs in by_index.items():
+            try:
+                stored = await self._indexes.read(path)
             except DamagedObjectError as error:
                 raise BackupError(f"{error}. So nobody knows what the cluster needs: run `backup create`") from error
-            needed |= {tier.index, *(entry.path(tier.partition) for entry in index.entries())}
-    return needed
+            self._spare([path, *(one.path(0) for log in logs for one in stored.row(log).entries if one.is_packed)])
+            await self._spare_rows(stored, logs)
+        return unneeded_in_tiers(self._unneeded, (), tiers)
+
+    async def _spare_rows(self, stored: StoredIndexes, logs: Iterable[LogId]) -> None:
+        """Spare the listed objects that these rows need."""
+
+        async def spare(log: LogId) -> None:
+            def enters(entry: IndexEntry) -> bool:
+                path = entry.path(log.partition)
+                is_new = path not in self._walked
+                self._walked.add(path)
+                self._spare([path])
+                return is_new
+
+            async for entry in self._indexes.walk(stored.row(log).entries, log.partition, 0, enters):
+                self._spare([entry.path(log.partition)])
+                if entry.height:
+                    self._unreadable = DamagedObjectError(entry.path(log.partition), "both its copies are lost")
+                    self._spare(path for owner in stored.owners(log) for path in self._listed.get(owner, ()))
+
+        listed = []
+        for log in logs:
+            if any(owner in self._listed for owner in stored.owners(log)):
+                listed.append(log)
+            elif (path := stored.only_index(log)) is not None:
+                self._walked.add(path)  # a pointer may name it
+        await for_each(listed, spare, OBJECTS_AT_ONCE)
+
+    def _spare(self, paths: Iterable[str]) -> None:
+        for path in paths:
+            self._unneeded.pop(path, None)

@@ -6,8 +6,9 @@ cluster, the owner, may write there. Rules are numbered as in docs/replication-r
 A location may also hold other locations and other programs' objects. `names` and `objects` leave those out.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
+from functools import partial
+from typing import NamedTuple, TypeVar
 
 from google.protobuf.message import DecodeError
 
@@ -38,6 +39,9 @@ from penstock.internal.v1 import data_pb2
 from penstock.protocol.printable import printable
 
 PROBES_AT_ONCE = 16
+READS = 6
+"""The most reads of an object whose content is wrong in another way each time."""
+_Parsed = TypeVar("_Parsed")
 NOTICE = "DO-NOT-DELETE.txt"
 """A location with tiers has this object. Its last line is the UUID of the cluster that may write there (rule 105)."""
 _NOTICE_TEXT = """\
@@ -66,11 +70,21 @@ class BackupRepository:
         self.nonce = bytes.fromhex(name_of(self._unique().encode()))[: len(NO_NONCE)]
 
     async def write_checked(self, path: str, content: bytes) -> None:
-        """Write a manifest or NOTICE, and read it back. A torn one would stop all later runs, so it is deleted."""
+        """Write an object, and read it back. A torn manifest or NOTICE would stop all later runs, so it is deleted."""
         await self.store.write(path, content)
-        if await self.store.read(path) != content:
+        await self._check_written(path, content)
+
+    async def _check_written(self, path: str, content: bytes) -> None:
+        if not await self.has(path, content):
             await self.store.delete([path])
             raise BackupError(f"the location does not return what was written as {path}")
+
+    async def has(self, path: str, content: bytes) -> bool:
+        """Return whether an object exists with this content. Two reads must deny it, since one may be garbled."""
+        try:
+            return content == await self.store.read(path) or content == await self.store.read(path)
+        except DamagedObjectError:
+            return False
 
     async def names(self) -> list[str]:
         """Return the names of all backups, the oldest first."""
@@ -130,8 +144,13 @@ class BackupRepository:
             self.check_owner(owner, cluster_uuid)
         if owner is not None and owner != cluster_uuid and (names := await self.names()):
             notes.append(await self.hold(names[-1], f"it is the last one of the former cluster {printable(owner)}"))
-        if owner != cluster_uuid:
-            await self.write_checked(NOTICE, f"{_NOTICE_TEXT}{cluster_uuid}\n".encode())
+        notice = f"{_NOTICE_TEXT}{cluster_uuid}\n".encode()
+        if owner is None and await self.store.create(NOTICE, notice):
+            await self._check_written(NOTICE, notice)
+        elif owner is None:  # another cluster may have been quicker
+            self.check_owner(await self.owner() or "unknown", cluster_uuid)
+        elif owner != cluster_uuid:
+            await self.write_checked(NOTICE, notice)
         return notes
 
     def check_owner(self, owner: str | None, cluster_uuid: str) -> None:
@@ -144,7 +163,7 @@ class BackupRepository:
     async def manifest(self, name: str) -> BackupManifest:
         """Read the manifest of a backup. Raises DamagedObjectError."""
         path = backup_format.path_of(name)
-        return backup_format.decode_manifest(path, await self.store.read(path))
+        return await confirmed(path, partial(self.store.read, path), partial(backup_format.decode_manifest, path))
 
     async def manifests(self) -> tuple[list[BackupManifest], list["DamagedObject"]]:
         """Return the readable manifests, and the damaged ones."""
@@ -177,24 +196,28 @@ class BackupRepository:
             raise BackupError(f"{error}. Without its manifest, nobody can read a backup: {text}") from error
 
     async def newest_complete(self, before: str, without: str = "") -> str | None:
-        """Return the newest backup older than `before` of which no object is missing or truncated.
+        """Return the newest backup older than `before` of which no object that it names is missing or truncated.
 
         `without` is an object that the backup must not need.
         """
-        present = await self.objects()
+        present, has_tiers = await self.objects(SEGMENTS, METADATA), False
         for name in reversed([name for name in await self.names() if name < before]):
             try:
                 manifest = await self.manifest(name)
             except DamagedObjectError:
                 continue
-            if without not in manifest.objects and not incomplete(manifest.objects, present):
+            wanted = {path: size for path, size in manifest.objects.items() if path != manifest.catalog}
+            if not has_tiers and (has_tiers := any(path.startswith(TIER) for path in wanted)):
+                present |= await self.objects(TIER)
+            may_need = without in manifest.objects or (manifest.catalog and without.startswith(TIER))
+            if not may_need and not incomplete(wanted, present):
                 return name
         return None
 
-    async def objects(self) -> dict[str, StoredObjectInfo]:
-        """Return all objects that backups have written here, but the manifests."""
-        listed = await self.store.list(SEGMENTS) | await self.store.list(METADATA) | await self.store.list(TIER)
-        return {path: one for path, one in listed.items() if is_own_object(path)}
+    async def objects(self, *folders: str) -> dict[str, StoredObjectInfo]:
+        """Return the segments, indexes and metadata that backups have written to these folders, or to any."""
+        listings = [await self.store.list(folder) for folder in folders or (SEGMENTS, METADATA, TIER)]
+        return {path: one for listed in listings for path, one in listed.items() if is_own_object(path)}
 
     async def archived(self, needed: Iterable[str], present: Mapping[str, StoredObjectInfo]) -> list[str]:
         """Return the objects that a lifecycle rule of the bucket has archived.
@@ -215,11 +238,7 @@ class BackupRepository:
 
     async def read(self, path: str) -> bytes:
         """Read an object whose name ends with the SHA-256 of its content. Raises DamagedObjectError."""
-        content = await self.store.read(path)
-        # A SHA-256 has 64 hexadecimal digits.
-        if name_of(content) != path[-64:]:
-            raise DamagedObjectError(path, f"its content is damaged ({len(content)} bytes)")
-        return content
+        return await confirmed(path, partial(self.store.read, path), partial(_with_checksum, path))
 
     async def whole_batches(self, segment: BackupSegment) -> list[data_pb2.StoredBatch]:
         """Return the intact batches of a segment that may be damaged or missing."""
@@ -228,6 +247,26 @@ class BackupRepository:
         except DamagedObjectError:
             return []
         return [*batches_in(content)] if name_of(content) == segment.name[-64:] else whole_batches(segment, content)
+
+
+async def confirmed(path: str, read: Callable[[], Awaitable[bytes]], parse: Callable[[bytes], _Parsed]) -> _Parsed:
+    """Read and parse. Raises DamagedObjectError only if two reads agree, since one may be garbled on its way."""
+    wrong = set[str]()
+    for _ in range(READS):
+        content = await read()
+        try:
+            return parse(content)
+        except DamagedObjectError:
+            if name_of(content) in wrong:
+                raise
+            wrong.add(name_of(content))
+    raise BackupError(f"the location returns other content for {path} each time")
+
+
+def _with_checksum(path: str, content: bytes) -> bytes:
+    if name_of(content) != path[-64:]:  # a SHA-256 has 64 hexadecimal digits
+        raise DamagedObjectError(path, f"its content is damaged ({len(content)} bytes)")
+    return content
 
 
 def _hold_path(name: str, holder: str) -> str:
@@ -260,11 +299,14 @@ class DamagedObject(NamedTuple):
 
 
 async def damaged_objects(
-    repository: BackupRepository, manifests: Sequence[BackupManifest], done: Callable[[int], None]
+    repository: BackupRepository,
+    manifests: Sequence[BackupManifest],
+    done: Callable[[int], None],
+    skipped: Container[str] = (),
 ) -> list[DamagedObject]:
-    """Read each object of the backups once. `done` is called with the bytes of each. Raises BackupError."""
+    """Read each object that the manifests name once. `done` is called with the bytes of each. Raises BackupError."""
     segments = {segment.path: segment for manifest in manifests for segment in manifest.segments}
-    names = dict.fromkeys(name for manifest in manifests for name in manifest.objects)
+    names = dict.fromkeys(name for manifest in manifests for name in manifest.objects if name not in skipped)
     damaged: list[DamagedObject] = []
 
     async def lost_of(name: str) -> Sequence[LostOffsets]:

@@ -11,7 +11,7 @@ cluster then reads them from the backup's location. Rules are numbered as in doc
 import asyncio
 import contextlib
 import copy
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
@@ -19,32 +19,25 @@ from typing import NamedTuple
 from penstock.client.admin.descriptions import TopicDescription
 from penstock.client.backup import state_kinds as kinds
 from penstock.client.backup.backup_format import (
-    METADATA,
     BackupManifest,
-    BackupSegment,
     GroupOffsetBackup,
     LostOffsets,
     OffsetGap,
-    PartitionBackup,
-    QueueBackup,
-    batches_in,
+    TopicBackup,
     empty_batches,
-    gaps,
-    lost_in,
-    merged,
-    without_gaps,
 )
 from penstock.client.backup.backup_plan import chosen
+from penstock.client.backup.backup_reader import PARTITIONS_AT_ONCE as PARTITIONS_AT_ONCE
+from penstock.client.backup.backup_reader import BackupReader as BackupReader
 from penstock.client.backup.cluster import BackupAdmin, RestoreLogWriter
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.errors import NAMED, ArchivedObjectError, BackupError, DamagedObjectError, some
-from penstock.client.backup.metadata_plan import MetadataEntries
+from penstock.client.backup.errors import NAMED as NAMED
+from penstock.client.backup.errors import BackupError, some
 from penstock.client.backup.metadata_restore import MetadataRestore
 from penstock.client.backup.object_store import DryRunStore, is_same_location
-from penstock.client.backup.queue_plan import state_at_start
 from penstock.client.backup.queue_restore import QueueRestore, queue_names
 from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.repository import BackupRepository, incomplete
+from penstock.client.backup.repository import BackupRepository
 from penstock.client.backup.restore_options import RestoreOptions as RestoreOptions
 from penstock.client.backup.restore_options import RestoreProgress as RestoreProgress
 from penstock.client.backup.restore_plan import (
@@ -52,138 +45,25 @@ from penstock.client.backup.restore_plan import (
     TopicToRestore,
     at_risk,
     config_of,
-    fillers,
+    has_tier,
     lineage_config,
     logs_of,
     mark_of,
-    missing,
     offsets_for,
     requests,
     targets,
     with_damage,
 )
-from penstock.client.backup.schema_ids import SchemaIdFinder
+from penstock.client.backup.restore_room import RestoreRoom
 from penstock.client.backup.tier_job import attach_restored
 from penstock.client.backup.tier_recovery import save_later_records
 from penstock.client.errors import UnknownGroupError
 from penstock.client.records import CommitPoint, TopicPartition
-from penstock.internal.v1 import data_pb2
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.health_advice import ATTACHING, SKIPPING
+from penstock.protocol.reasons import Reason
 from penstock.protocol.topology import ClusterTopology
-from penstock.v1 import backup_service_pb2
-from penstock.v1.queue_service_pb2 import QueueStatePage
 
-
-class BackupReader:
-    """A reader of one backup for a restore. All methods raise BackupError.
-
-    Damage ends the restore. With `skips_damaged`, the damaged parts are left out and listed instead.
-    """
-
-    def __init__(self, place: BackupRepository, manifest: BackupManifest, *, skips_damaged: bool) -> None:
-        self.lost: list[LostOffsets] = []
-        """The offsets that were left out so far."""
-        self.lacks_metadata = False
-        self.lost_queues: dict[str, None] = {}
-        self._repository = place
-        self._manifest = manifest
-        self._skips_damaged = skips_damaged
-
-    async def check(self, logs: Sequence[PartitionToRestore]) -> None:
-        """Look for segments that are missing, truncated or archived. Other damage shows when they are read."""
-        wanted = {one.path: one.size for log in logs for one in log.saved.segments}
-        present = {name: one for name, one in (await self._repository.objects()).items() if name in wanted}
-        damaged = incomplete(wanted, present)
-        damaged += map(ArchivedObjectError, await self._repository.archived(wanted, present))
-        if damaged and not self._skips_damaged:
-            damaged = damaged[: NAMED + 1]  # enough for the message, including its "and more"
-        names = {error.name for error in damaged}
-        for log in logs if names else ():
-            for segment in log.saved.segments:
-                if segment.path in names:
-                    self._note(await self._lost(log, segment))
-        if damaged and not self._skips_damaged:
-            raise await self._refusal(damaged[0], self.lost)
-
-    async def metadata(self) -> Sequence[bytes]:
-        """Return the entries for users, ACLs, limits and schemas."""
-        try:
-            content = await self._repository.read(METADATA + self._manifest.metadata)
-        except DamagedObjectError as error:
-            if not self._skips_damaged:
-                raise await self._refusal(error, ["users, ACLs, limits and schemas"]) from error
-            self.lacks_metadata = True
-            return ()
-        return backup_service_pb2.RestoreMetadataRequest.FromString(content).entries
-
-    async def metadata_if_whole(self) -> Sequence[bytes] | None:
-        """Return the same, or None if it is damaged. A restore without metadata does not depend on it."""
-        try:
-            content = await self._repository.read(METADATA + self._manifest.metadata)
-        except DamagedObjectError:
-            return None
-        return backup_service_pb2.RestoreMetadataRequest.FromString(content).entries
-
-    async def schema_ids(
-        self, topics: Sequence[TopicToRestore], saved: MetadataEntries, wanted: Collection[int]
-    ) -> dict[int, str]:
-        """Read all records of the topics. Return the ids that SchemaIdFinder finds, each with a topic that has it."""
-        finders = {name: SchemaIdFinder(topic.name, saved, wanted) for topic, name in topics}
-
-        async def search(log: PartitionToRestore) -> None:
-            for segment in log.saved.segments:
-                finders[log.topic].add(await self.batches(log, segment, segment.start), log.saved.log_start)
-
-        await for_each(logs_of(topics), search, PARTITIONS_AT_ONCE)
-        return {schema_id: topic.name for topic, name in topics for schema_id in finders[name].ids}
-
-    async def queue_state(self, queue: QueueBackup) -> QueueStatePage:
-        """Return which jobs of a queue are done. If that is lost and damage may be skipped, none counts as done."""
-        try:
-            return QueueStatePage.FromString(await self._repository.read(METADATA + queue.state))
-        except DamagedObjectError as error:
-            if not self._skips_damaged:
-                raise self._damaged(error, [f"which jobs of queue {queue.name!r} are done"]) from error
-            self.lost_queues[queue.name] = None
-            return state_at_start(queue, self._manifest)
-
-    async def batches(
-        self, log: PartitionToRestore, segment: BackupSegment, log_end: int
-    ) -> Sequence[data_pb2.StoredBatch]:
-        """Return the batches of a segment for a log that ends at `log_end`.
-
-        Lost offsets get batches without records, so that later records keep their offsets.
-        """
-        try:
-            return batches_in(await self._repository.read(segment.path))
-        except DamagedObjectError as error:
-            lost = await self._lost(log, segment)
-            if not self._skips_damaged:
-                raise self._damaged(error, lost) from error
-            self._note(lost)
-            return without_gaps(segment, await self._repository.whole_batches(segment), log_end)
-
-    async def _lost(self, log: PartitionToRestore, segment: BackupSegment) -> list[LostOffsets]:
-        offset_gaps = gaps(segment, await self._repository.whole_batches(segment))
-        return lost_in(log.topic, log.partition, log.saved.log_start, offset_gaps)
-
-    def _note(self, lost: Iterable[LostOffsets]) -> None:
-        self.lost = merged([*self.lost, *lost])
-
-    async def _refusal(self, error: DamagedObjectError, lost: Sequence[object]) -> BackupError:
-        """Return the error for damage that was found before anything was changed."""
-        older = await self._repository.newest_complete(self._manifest.name, without=error.name)
-        advice = "" if older is None else f". Or restore an older backup, which has all its objects: --backup {older}"
-        return BackupError(f"{self._damaged(error, lost)}. Nothing was changed{advice}")
-
-    def _damaged(self, error: DamagedObjectError, lost: Sequence[object]) -> BackupError:
-        missing = "; ".join(map(str, lost[:NAMED])) + ("; and more" if len(lost) > NAMED else "")
-        text = f"backup {self._manifest.name} is damaged: {error}. Missing: {missing or 'no record'}"
-        return BackupError(f"{text}. `penstock backup verify` lists all damage, --skip-damaged restores the rest")
-
-
-PARTITIONS_AT_ONCE = 4
 GROUPS_AT_ONCE = 16
 
 
@@ -207,9 +87,15 @@ class _Restore:
     queues: QueueRestore
     holder: str = ""
 
-    @property
-    def mark(self) -> str:
-        return mark_of(self.manifest.name, skips_damaged=self.options.skips_damaged, attaches=self.options.attaches)
+    def mark(self, topic: TopicBackup) -> str:
+        """Return a topic's mark. A tiered one that must be copied lacks --attach, so it can leave the disks."""
+        attaches = self.options.attaches and (has_tier(topic) or not self.is_tiered(topic))
+        return mark_of(self.manifest.name, skips_damaged=self.options.skips_damaged, attaches=attaches)
+
+    def is_tiered(self, topic: TopicBackup) -> bool:
+        """Return whether a topic gets remote_storage."""
+        changed = self.options.config.get("remote_storage", self.options.config.get("remote.storage.enable"))
+        return bool(topic.config.get("remote_storage")) if changed is None else changed.lower() == "true"
 
 
 class RestoreJob:
@@ -220,6 +106,8 @@ class RestoreJob:
     ) -> None:
         """`place` has the backups, `pace` limits how fast logs are written, and `now_ms` returns monotonic time."""
         self.result = RestoreProgress()
+        self.say: Callable[[str], None] = self.result.notes.append
+        """It is called with what the operator should hear before the restore ends."""
         self._cluster = cluster
         self._repository = place
         self._limiter = pace
@@ -227,12 +115,14 @@ class RestoreJob:
 
     async def find_backup(self, name: str | None, wishes: RestoreOptions, *, validate_only: bool) -> BackupManifest:
         """Return the backup to restore, by the beginning of its name if there is one. Raises BackupError."""
-        if wishes.takes_over:
+        if wishes.takes_over or wishes.attaches:
             cluster_uuid = await self._check_location(wishes)
-            if validate_only:  # the dry run plans with the backup that a take-over would write
+            topic_ids = {topic.topic_id for topic in await self._cluster.list_topics()}
+            if validate_only:  # the dry run plans with the backup that has the later records
                 self._repository = copy.copy(self._repository)
                 self._repository.store = DryRunStore(self._repository.store, self._cluster.now_ms())
-            self.result.notes += await save_later_records(self._repository, cluster_uuid, self._cluster.now_ms())
+            now_ms = self._cluster.now_ms()
+            self.result.notes += await save_later_records(self._repository, cluster_uuid, now_ms, topic_ids)
         return await (self._repository.find(name) if name else self._default_backup(wishes))
 
     async def _default_backup(self, options: RestoreOptions) -> BackupManifest:
@@ -268,6 +158,7 @@ class RestoreJob:
         present = {topic.name: topic for topic in await self._cluster.list_topics()}
         to_restore = _targets(manifest, wishes, present)
         reader = BackupReader(self._repository, manifest, skips_damaged=wishes.skips_damaged)
+        await reader.open()
         queues = QueueRestore(self._cluster, reader.queue_state, self.result.notes, wishes, self._repository.address)
         restore = _Restore(manifest, wishes, present, to_restore, reader, queues)
         steps = kinds.walk(kinds.CopyTool.BACKUP, await self._steps(restore))
@@ -312,17 +203,17 @@ class RestoreJob:
         return metadata
 
     def _topic_step(self, restore: _Restore) -> _Step:
-        options, present, mark = restore.options, restore.present, restore.mark
-        new = [target for target in restore.topics if target.name not in present]
+        options = restore.options
+        new = [target for target in restore.topics if target.name not in restore.present]
 
         async def plan() -> list[str]:
-            await self._create(new, mark, options, validate_only=True)
+            await self._create(new, restore.mark, options, validate_only=True)
             await self._alter_begun(restore, validate_only=True)
             self.result.topics = [target.name for target in restore.topics]
             return [*self.result.topics, *restore.queues.missing_topics]
 
         async def write() -> None:
-            await self._create(new, mark, options, validate_only=False)
+            await self._create(new, restore.mark, options, validate_only=False)
             restore.holder = await self._hold(restore.manifest.name)
             await self._alter_begun(restore, validate_only=False)
 
@@ -330,8 +221,9 @@ class RestoreJob:
 
     async def _alter_begun(self, restore: _Restore, *, validate_only: bool) -> None:
         """Give the topics of an interrupted restore the options of this run."""
-        options, present, mark = restore.options, restore.present, restore.mark
+        options, present = restore.options, restore.present
         for target in restore.topics:
+            mark = restore.mark(target.topic)
             if target.name in present and (options.config or present[target.name].config.restoring != mark):
                 risk = at_risk(target, skips_damaged=options.skips_damaged)
                 config = with_damage(lineage_config(target.topic), risk) | {**options.config, "restoring": mark}
@@ -346,6 +238,9 @@ class RestoreJob:
             self.result.total_records = sum(counts.values())
             await restore.reader.check(logs_of(restore.topics))
             cluster_uuid = await self._check_location(options) if options.attaches else ""
+            for topic, name in restore.topics:
+                if options.attaches and restore.is_tiered(topic) and not has_tier(topic):
+                    self.say(f"topic {name} is copied: this location has a second copy of it, not its tier")
             return [f"up to {count:,} in {name}" for name, count in counts.items() if count]
 
         async def write() -> None:
@@ -353,7 +248,7 @@ class RestoreJob:
                 self.result.notes += await self._repository.claim(cluster_uuid, takes_over=options.takes_over)
                 # Rule 100: no tier is pruned while a topic has the mark. This raises if the backup was pruned before.
                 await self._repository.find(restore.manifest.name)
-            await self._fill(restore.topics, restore.mark, restore.reader, options)
+            await self._fill(restore)
 
         return _Step(plan, write)
 
@@ -390,7 +285,7 @@ class RestoreJob:
         try:
             await self._repository.hold(name, "a restore from it is not complete", holder)
         except BackupError as error:
-            self.result.notes.append(f"backup {name} could not be kept from being pruned during the restore: {error}")
+            self.say(f"backup {name} may be pruned meanwhile, and then an interrupted restore cannot go on: {error}")
             return ""
         return holder
 
@@ -405,7 +300,12 @@ class RestoreJob:
         return tiers.cluster_uuid
 
     async def _create(
-        self, to_restore: Sequence[TopicToRestore], mark: str, options: RestoreOptions, *, validate_only: bool
+        self,
+        to_restore: Sequence[TopicToRestore],
+        mark: Callable[[TopicBackup], str],
+        options: RestoreOptions,
+        *,
+        validate_only: bool,
     ) -> None:
         brokers = await self._cluster.list_brokers()
         machines = ClusterTopology.of(brokers).machine_count(broker.node_id for broker in brokers)
@@ -414,76 +314,96 @@ class RestoreJob:
             if validate_only and factor < topic.replication_factor and options.replication_factor is None:
                 self.result.notes.append(f"topic {name} gets {factor} replicas instead of {topic.replication_factor}")
             risk = at_risk(TopicToRestore(topic, name), skips_damaged=options.skips_damaged)
-            config = with_damage(config_of(topic, factor, options.config, mark), risk)
-            if options.attaches and any(partition.index for partition in topic.partitions):
+            config = with_damage(config_of(topic, factor, options.config, mark(topic)), risk)
+            if options.attaches and has_tier(topic):
                 config["remote_storage"] = True
             await self._cluster.create_topic(name, len(topic.partitions), factor, config, validate_only=validate_only)
 
     # ---- records
 
-    async def _fill(
-        self, to_restore: Sequence[TopicToRestore], mark: str, reader: BackupReader, options: RestoreOptions
-    ) -> None:
+    async def _fill(self, restore: _Restore) -> None:
         """Write or attach the records of all partitions. Then trim each log to the start that it has in the backup."""
         ids = {topic.name: topic.topic_id for topic in await self._cluster.list_topics()}
+        topics, reader = {name: topic for topic, name in restore.topics}, restore.reader
+        is_paced = any(map(restore.is_tiered, topics.values())) and bool((await self._cluster.list_tiers()).location)
+        room = RestoreRoom(self._cluster, self._now_ms, self.say)
 
         async def fill(log: PartitionToRestore) -> None:
-            partition, saved = TopicPartition(log.topic, log.partition), log.saved.stable
-            writer = self._cluster.writer(partition, ids[log.topic], mark)
-            if not (options.attaches and saved.index):
-                await self._fill_partition(writer, log, reader, reads_all=options.skips_damaged)
+            topic, partition = topics[log.topic], TopicPartition(log.topic, log.partition)
+            writer = self._cluster.writer(partition, ids[log.topic], restore.mark(topic))
+            if restore.options.attaches and (log.saved.index or (topic.is_tier and reader.row(log).entries)):
+                await self._attach(writer, log, ids[log.topic], reader)
+                if log.saved.stable_end is not None:  # rule 109: these records are not in the tier
+                    await self._fill_partition(writer, log, restore, None, start=log.saved.stable.end)
                 return
-            # The tier has the records, so the log gets only empty batches. `write([])` returns the log's end.
-            for filler in empty_batches(OffsetGap(log_end := await writer.write([]), saved.end)):
-                await writer.write([filler])
-            lost = [one for one in reader.lost if one[:2] == partition and one.first_offset < saved.end]
-            lost_ends = [min(one.last_offset + 1, saved.end) for one in lost]
-            if log_end <= saved.end:  # a longer log has its tier from an interrupted restore
-                await attach_restored(
-                    self._cluster, self._repository, (partition, ids[log.topic]), saved, max(lost_ends, default=0)
-                )
-            if lost_ends:
-                text = f"topic {log.topic}: readers of partition {log.partition} wait where its tier has lost records"
-                self.result.notes.append(f"{text}, until you run `penstock backup create` with --skip-missing")
-            self.result.records += saved.end - saved.log_start
-            if tail := log.saved.segments[len(saved.segments) :]:  # rule 109: these are not in the tier
-                rest = log._replace(saved=PartitionBackup(saved.end, log.saved.end, tail))
-                await self._fill_partition(writer, rest, reader, reads_all=options.skips_damaged)
+            await self._fill_partition(writer, log, restore, room if is_paced and restore.is_tiered(topic) else None)
 
-        await for_each(logs_of(to_restore), fill, PARTITIONS_AT_ONCE)
-        for target in to_restore:
-            starts = {at: one.log_start for at, one in enumerate(target.topic.partitions) if one.log_start}
-            errors = (
-                [one.error for one in await self._cluster.trim_topic(target.name, starts) if one.error]
-                if starts
-                else ()
-            )
-            for error in errors:
-                raise error
+        # What no catalog has comes first, since no later backup can stand in for it if this one is pruned.
+        logs = sorted(logs_of(restore.topics), key=lambda log: bool(reader.row(log).entries))
+        try:
+            await for_each(logs, fill, PARTITIONS_AT_ONCE)
+        except PenstockError as error:
+            if Reason.STORE_FULL.name in str(error) and any(map(restore.is_tiered, topics.values())):
+                self.say(_LARGER_THAN_DISKS)
+            raise
+        await self._trim(restore)
+
+    async def _attach(
+        self, writer: RestoreLogWriter, log: PartitionToRestore, topic_id: bytes, reader: BackupReader
+    ) -> None:
+        """Give a partition its tier. That has the records, so the log gets only empty batches."""
+        partition, saved = TopicPartition(log.topic, log.partition), log.saved.stable
+        for filler in empty_batches(OffsetGap(log_end := await writer.write([]), saved.end)):
+            await writer.write([filler])
+        lost = [one for one in reader.lost if one[:2] == partition and one.first_offset < saved.end]
+        missing_end = max((min(one.last_offset + 1, saved.end) for one in lost), default=0)
+        if log_end <= saved.end:  # a longer log has its tier from an interrupted restore
+            row = None if saved.index else reader.row(log)
+            await attach_restored(self._cluster, self._repository, (partition, topic_id), saved, missing_end, row)
+        if missing_end:
+            text = f"topic {log.topic}: readers of partition {log.partition} wait where its tier has lost records"
+            self.result.notes.append(f"{text}, until you run `penstock backup create` with --skip-missing")
+        self.result.records += saved.end - saved.log_start
 
     async def _fill_partition(
-        self, writer: RestoreLogWriter, log: PartitionToRestore, reader: BackupReader, *, reads_all: bool
+        self,
+        writer: RestoreLogWriter,
+        log: PartitionToRestore,
+        restore: _Restore,
+        room: RestoreRoom | None,
+        start: int = 0,
     ) -> None:
-        """Append what the log does not have yet.
-
-        With `reads_all`, also read the segments that the log has, to report damage that an interrupted restore skipped.
-        """
-        partition = log.saved
+        """Append what the log does not have yet. A tier has the records below `start`."""
+        reader, first = restore.reader, max(start, log.saved.log_start)
         end = await writer.write([])
-        for filler in fillers(partition, end):  # empty batches up to the first segment, so records keep their offsets
+        # Empty batches up to the first segment keep the records at their offsets. They are trimmed in the end.
+        for filler in empty_batches(OffsetGap(end, reader.first_offset(log))):
             end = await writer.write([filler])
-        self.result.records += max(0, end - partition.log_start)
-        for segment in partition.segments if reads_all else missing(partition, end):
-            for portion in requests(await reader.batches(log, segment, end), end):
-                before = max(end, partition.log_start)
-                end = await writer.write(portion)
-                self.result.records += max(0, end - before)
-                size = sum(len(batch.kafka_batch or batch.batch) for batch in portion)
-                wait_ms = self._limiter.wait_ms(size, self._now_ms())
-                if wait_ms:
-                    await asyncio.sleep(wait_ms / 1000)
-        if end != partition.end:
-            raise BackupError(f"a log ends at {end} instead of {partition.end}: delete the topic, and restore it again")
+        self.result.records += max(0, end - first)
+        reads_from = start if restore.options.skips_damaged else end
+        async with contextlib.aclosing(reader.log_batches(log, end, reads_from)) as segments:
+            async for batches in segments:
+                for portion in requests(batches, end):
+                    size, before = sum(len(batch.kafka_batch or batch.batch) for batch in portion), max(end, first)
+                    if room is not None:
+                        await room.take(size)
+                    end = await writer.write(portion)
+                    self.result.records += max(0, end - before)
+                    if wait_ms := self._limiter.wait_ms(size, self._now_ms()):
+                        await asyncio.sleep(wait_ms / 1000)
+        if end != log.saved.end:
+            raise BackupError(f"a log ends at {end} instead of {log.saved.end}: delete the topic, and restore it again")
+
+    async def _trim(self, restore: _Restore) -> None:
+        for topic, name in restore.topics:
+            starts = {at: one.log_start for at, one in enumerate(topic.partitions) if one.log_start}
+            for (_, at), start in (one for one in sorted(restore.reader.deleted.items()) if one[0][0] == name):
+                deleted = LostOffsets(name, at, starts.get(at, 0), start - 1)
+                self.result.notes.append(f"topic {deleted}: deleted from the location while the restore ran")
+                starts[at] = start
+            for one in await self._cluster.trim_topic(name, starts) if starts else ():
+                if one.error:
+                    raise one.error
 
     # ---- groups
 
@@ -527,6 +447,10 @@ class RestoreJob:
             raise BackupError(f"{text}. The topics have their records, and stay closed to producers. {_WAYS_OUT}")
 
 
+_LARGER_THAN_DISKS = (
+    "a tiered topic leaves the disks during its restore if the nodes have a tier.location and its backup service runs: "
+    "start that, and run this again"
+)
 _WAYS_OUT = "Stop the consumers and run this again, or leave groups out with --skip-groups"
 
 
@@ -539,6 +463,8 @@ def _targets(
     existing = [name for _, name in selected if name in marks and marks[name].partition(" ")[0] != manifest.name]
     if existing and not options.skips_existing:
         text = f"nothing is overwritten, but these topics exist: {some(existing)}"
+        if left := [name for name in existing if marks[name]]:
+            text += f". The restore of {left[0]} from {marks[left[0]].partition(' ')[0]} is not complete: delete it"
         raise BackupError(f"{text}. Choose others (--topics), other names (--rename), or --skip-existing")
     to_restore = [target for target in selected if target.name not in existing]
     for topic, name in to_restore:

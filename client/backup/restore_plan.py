@@ -40,11 +40,22 @@ class PartitionToRestore(NamedTuple):
     topic: str
     partition: int
     saved: PartitionBackup
+    topic_id: str = ""
+    """The topic's id in the backup."""
 
 
 def logs_of(found: Iterable[TopicToRestore]) -> list[PartitionToRestore]:
     """Return all partitions of the topics."""
-    return [PartitionToRestore(name, index, one) for topic, name in found for index, one in enumerate(topic.partitions)]
+    return [
+        PartitionToRestore(name, index, one, topic.topic_id)
+        for topic, name in found
+        for index, one in enumerate(topic.partitions)
+    ]
+
+
+def has_tier(topic: TopicBackup) -> bool:
+    """Return whether a topic is saved as a tier, which a restore can attach."""
+    return topic.is_tier or any(partition.index for partition in topic.partitions)
 
 
 def mark_of(backup: str, *, skips_damaged: bool, attaches: bool = False) -> str:

@@ -39,6 +39,8 @@ class BackupEnds(NamedTuple):
     """The reason why this is no restore point."""
     held_up: Sequence[LogId] = ()
     """The logs that may lack outputs for the positions which the caller has read."""
+    unread: Mapping[LogId, PenstockError] = {}
+    """The logs whose leaders have not answered. They have no end."""
 
 
 class RestorePointFinder:
@@ -50,15 +52,18 @@ class RestorePointFinder:
         self._leaders = leaders
         self._clock = leaders.session.clock
         self._choose = choose
+        self._unread: dict[LogId, PenstockError] = {}
 
     async def find(self) -> BackupEnds:
-        """Return the best ends that can be had. Raises PenstockError if a chosen partition has no leader."""
+        """Return the best ends that can be had."""
         reason = OLDER_NODES
         for wait_ms in WAITS_MS:
             await self._clock.sleep_ms(wait_ms * self._leaders.session.rng.uniform(0.75, 1.25))
             await self._leaders.refresh()
             # Elections are awaited and connections are opened here, so that no commit waits for them.
-            ends = await self._leaders.ends(logs_of(self._topics()))
+            ends = await self._leaders.ends(logs_of(self._topics()), unread=self._unread)
+            if self._unread:
+                return await self._without_pause(f"{self._leaders.name_of(min(self._unread))} could not be read")
             if any(one.is_of_older_node for one in ends.values()):
                 return await self._without_pause(OLDER_NODES)
             try:
@@ -153,21 +158,24 @@ class RestorePointFinder:
         leaders = self._leaders
         await leaders.refresh_to_latest()
         topics, began_ms = self._topics(), self._clock.monotonic_ms()
-        first = await leaders.ends(logs_of(topics))
+        first = await leaders.ends([log for log in logs_of(topics) if log not in self._unread], unread=self._unread)
         ends, held_up = dict(first), [*first]
         for wait_ms in (min(SHORT_TRANSACTION_MS, leaders.timeout_ms), leaders.timeout_ms):
             while held_up := [
                 log
                 for log in held_up
-                if log.topic_id in leaders.topics and ends[log].stable < first[log].high_watermark
+                if log.topic_id in leaders.topics
+                and log not in self._unread
+                and ends[log].stable < first[log].high_watermark
             ]:
                 if self._clock.monotonic_ms() >= began_ms + wait_ms:
                     harmless = await self._with_only_open_transactions(held_up)
                     ends, held_up = ends | harmless, [log for log in held_up if log not in harmless]
                     break
                 await self._clock.sleep_ms(LOOK_MS)
-                ends |= await leaders.ends(held_up)
-        return BackupEnds([one for one in topics if one.topic_id in leaders.topics], ends, (), reason, held_up)
+                ends |= await leaders.ends(held_up, unread=self._unread)
+        unread = {log: error for log, error in self._unread.items() if log.topic_id in leaders.topics}
+        return BackupEnds([one for one in topics if one.topic_id in leaders.topics], ends, (), reason, held_up, unread)
 
     async def _with_only_open_transactions(self, logs: Sequence[LogId]) -> dict[LogId, LogEnd]:
         """Return the ends that leave out only transactions which are still open. No position depends on those."""
@@ -177,5 +185,5 @@ class RestorePointFinder:
             for one in await self._leaders.open_transactions()
             if one.coordinator == coordinators[one.producer_id % len(coordinators)]
         }
-        ends = await self._leaders.ends(logs)
+        ends = await self._leaders.ends(logs, unread=self._unread)
         return {log: end for log, end in ends.items() if await self._leaders.leaves_out_only(log, end, still_open)}

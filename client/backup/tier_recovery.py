@@ -1,13 +1,13 @@
-"""Rescues the records that a lost cluster wrote to tiered storage (its "tiers") after its last complete backup.
+"""Rescues the records that versions before catalogs have put into tiers after their last complete backup.
 
-They may have been deleted from its disks, so the object store (the "location") has their only copy. No backup's
-manifest names them, and the next cluster's pruning would delete them (rule 105 in docs/replication-rules/tiers.md).
+They may have left the disks, so the object store (the "location") has their only copy, and no manifest names them. A
+location whose last backup has a catalog has no such records (rule 93 in docs/replication-rules/tiers.md).
 
 A schema id in those records keeps its meaning: its schema is rescued too, or else the id is used up.
 """
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from contextlib import suppress
 from dataclasses import replace
 
@@ -32,7 +32,7 @@ from penstock.client.backup.metadata_plan import MetadataEntries
 from penstock.client.backup.repository import OBJECTS_AT_ONCE, BackupRepository
 from penstock.client.backup.schema_ids import SchemaIdFinder
 from penstock.client.backup.schema_plan import later_schemas, reservation
-from penstock.client.backup.tier_format import parse_name, sequence_of
+from penstock.client.backup.tier_format import SPARE, parse_name, sequence_of, spare_of
 from penstock.client.backup.tier_job import read_index
 from penstock.v1.backup_service_pb2 import RestoreMetadataRequest
 
@@ -43,17 +43,28 @@ MAX_LATER_IDS = 2**21
 """A record that names an id further above the last known one is binary data. A promotion skips a million ids."""
 
 
-async def save_later_records(repository: BackupRepository, cluster_uuid: str, now_ms: int) -> list[str]:
-    """Before a new cluster takes over a location, write a backup that includes those records, if there are any.
+async def save_later_records(
+    repository: BackupRepository, cluster_uuid: str, now_ms: int, topic_ids: Set[bytes] | None = None
+) -> list[str]:
+    """Write a backup that includes those records, if there are any. Return messages for the operator.
 
-    But for their schemas, all else in it is copied from the last one. Return messages for the operator.
+    But for their schemas, all else in it is copied from the last one. For the location's own cluster, it is about the
+    topics that are deleted: those that are not among `topic_ids`.
     """
-    if (owner := await repository.owner()) is None or owner == cluster_uuid:
+    if (owner := await repository.owner()) is None or (owner == cluster_uuid and topic_ids is None):
         return []
-    manifests, _ = await repository.manifests()
-    last = manifests[-1] if manifests else BackupManifest("", now_ms, "", name_of(b""), (), ())
+    last, known_ids = await _last_backup(repository)
+    has_backup, last = last is not None, last or BackupManifest("", now_ms, "", name_of(b""), (), ())
+    if last.catalog or (
+        owner == cluster_uuid and {one.topic_id for one in last.topics} <= {*map(bytes.hex, topic_ids or ())}
+    ):
+        return []
     indexes = await _latest_indexes(repository)
-    unknown_ids = indexes.keys() - {topic.topic_id for manifest in manifests for topic in manifest.topics}
+    if owner == cluster_uuid:
+        indexes = {
+            one: indexes[one] for one in indexes.keys() & known_ids if bytes.fromhex(one) not in (topic_ids or ())
+        }
+    unknown_ids = indexes.keys() - known_ids
     added = [TopicBackup(f"recovered-{one}", one, 3, _UNKNOWN_CONFIG, ()) for one in sorted(unknown_ids)]
     extended = [await _extended(repository, one, indexes.get(one.topic_id, {})) for one in (*last.topics, *added)]
     topics = [topic for topic in extended if topic.topic_id not in unknown_ids or _has_own_records(topic)]
@@ -61,7 +72,7 @@ async def save_later_records(repository: BackupRepository, cluster_uuid: str, no
     if not changed:
         return []
     manifest = replace(last, name=name_at(last.created_ms + 1), created_ms=last.created_ms + 1, topics=tuple(topics))
-    if not manifests:
+    if not has_backup:
         await repository.store.write(METADATA + last.metadata, b"")
     metadata, losses = await _save_later_schemas(repository, owner, last, topics)
     later = f"topic {changed[0]!r} has later records than {last.name}"
@@ -70,6 +81,19 @@ async def save_later_records(repository: BackupRepository, cluster_uuid: str, no
     await repository.write_checked(path_of(manifest.name), encode_manifest(manifest))
     text = f"has records that no complete backup had: {manifest.name} has them now"
     return [f"topic {name} {text}" for name in changed] + [f"warning: {one}" for one in losses]
+
+
+async def _last_backup(repository: BackupRepository) -> tuple[BackupManifest | None, set[str]]:
+    """Return the last readable backup. Unless that has a catalog, also return the ids of the topics of all backups."""
+    last, topic_ids = None, set[str]()
+    for name in reversed(await repository.names()):
+        with suppress(DamagedObjectError):
+            manifest = await repository.manifest(name)
+            last = last or manifest
+            if last.catalog:
+                break
+            topic_ids.update(topic.topic_id for topic in manifest.topics)
+    return last, topic_ids
 
 
 async def _save_later_schemas(
@@ -145,10 +169,11 @@ def _has_own_records(topic: TopicBackup) -> bool:
 
 
 async def _latest_indexes(repository: BackupRepository) -> dict[str, dict[int, str]]:
-    """Return the latest index in the location, by topic id and partition."""
-    latest = defaultdict[str, dict[int, str]](dict)
+    """Return the latest index of format 1 in the location, by topic id and partition."""
+    latest, spares = defaultdict[str, dict[int, str]](dict), await repository.store.list(SPARE)
     for path in sorted(await repository.store.list(TIER), key=sequence_of):
-        if (name := parse_name(path)) is not None and name.is_index:
+        # Only an index of format 2 has a second copy.
+        if (name := parse_name(path)) is not None and name.is_index and name.topic_id and spare_of(path) not in spares:
             latest[name.topic_id.hex()][name.partition] = path
     return latest
 

@@ -9,7 +9,7 @@ import signal
 import sys
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Annotated, Any
 
 import typer
@@ -17,13 +17,15 @@ import typer
 from penstock.client.backup import prune_job
 from penstock.client.backup.backup_format import BackupManifest, LostOffsets
 from penstock.client.backup.backup_job import BackupJob, BackupProgress
+from penstock.client.backup.backup_run import PruneError, back_up
 from penstock.client.backup.cluster import BackupAdmin
 from penstock.client.backup.errors import BackupError
 from penstock.client.backup.prune_job import KeptBackups
 from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.repository import BackupRepository, DamagedObject, damaged_objects
+from penstock.client.backup.repository import BackupRepository
 from penstock.client.backup.restore_job import RestoreJob, RestoreOptions, RestoreProgress
 from penstock.client.backup.state_kinds import STATE_KINDS
+from penstock.client.backup.verify_job import Damage, VerifyJob
 from penstock.client.cli.common.arguments import bytes_option
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, EXIT_UNHEALTHY, Cell, OutputTable, say, show
 from penstock.client.cli.common.terminal import ProgressBar
@@ -131,8 +133,9 @@ def create(  # noqa: PLR0913  the options of the command
     """Back up topics, committed offsets of groups, queues, schemas, users, ACLs and limits.
 
     Only what PLACE does not have yet is written. The cluster stays in use. If it is interrupted, run it again. If PLACE
-    is the nodes' tier.location, old records of topics with remote_storage may then leave the disks. Exit code 10: the
-    backup is made, but a tier has lost records.
+    is the nodes' tier.location, old records of topics with remote_storage may then leave the disks. If a partition
+    cannot be read, the others are saved, and the exit code is 1. Exit code 10: the backup is made, but a tier has lost
+    records.
 
     \b
     Examples:
@@ -145,22 +148,27 @@ def create(  # noqa: PLR0913  the options of the command
 
     async def once(cluster: BackupAdmin) -> int:
         job = BackupJob(cluster, repository, pace, now_ms)
-        progress = job.progress
-        try:
-            with ProgressBar(lambda: (progress.read_records, f"{size_text(progress.read_bytes)} read"), None):
-                manifest = await job.run(topics or (), takes_over=take_over, skips_missing=skip_missing)
-        finally:
+        progress, bar = job.progress, ExitStack()
+
+        def show_outcome() -> None:
+            bar.close()
             for note in progress.notes:
                 say(note)
-        _warn_if_inexact(manifest)
-        _show_created(settings, manifest, progress, is_service=every_ms is not None)
-        if kept is not None and progress.is_overtaken:
-            say("--keep deletes no backup this time: an older one may have what this one lacks")
-        elif kept is not None:
-            try:
-                await prune_job.prune(repository, cluster, kept, _wall_ms(), validate_only=False)
-            except (BackupError, PenstockError) as error:
-                raise BackupError(f"backup {manifest.name} is complete, but --keep failed: {error}") from error
+            if job.manifest is not None:
+                _warn_if_inexact(job.manifest)
+
+        def show_created(manifest: BackupManifest) -> None:
+            show_outcome()
+            _show_created(settings, manifest, progress, is_service=every_ms is not None)
+            if kept is not None and progress.is_overtaken:
+                say("--keep keeps one more backup this time: the one before may have what this one lacks")
+
+        with bar:
+            bar.enter_context(
+                ProgressBar(lambda: (progress.read_records, f"{size_text(progress.read_bytes)} read"), None)
+            )
+            run = job.run(topics or (), takes_over=take_over, skips_missing=skip_missing)
+            await back_up(job, run, kept, on_made=show_created, on_failed=show_outcome)
         return EXIT_UNHEALTHY if progress.lost else EXIT_OK
 
     return with_cluster(settings, once) if every_ms is None else asyncio.run(_repeat(settings, once, every_ms))
@@ -190,6 +198,8 @@ async def _repeat(settings: Settings, once: Callable[[BackupAdmin], Awaitable[in
                 async with settings.admin(BackupAdmin) as cluster:
                     await settings.check_identity(cluster)
                     await once(cluster)
+            except PruneError as error:  # another backup would not help
+                say(f"penstock: {error}")
             except (BackupError, PenstockError, OSError) as error:
                 due_ms = min(due_ms, now_ms() + RETRY_MS)
                 say(f"penstock: the backup failed, and is tried again: {error}")
@@ -257,42 +267,26 @@ def verify(settings: Settings, place: Place, *, name: Name = None) -> int:
     """
 
     async def once() -> int:
-        repository = BackupRepository(place)
-        manifests, damaged = ([await repository.find(name)], []) if name else await repository.manifests()
-        if not manifests and not damaged:
-            raise BackupError(f"{place} has no backup")
-        read_bytes = 0
-
-        def done(size: int) -> None:
-            nonlocal read_bytes
-            read_bytes += size
-
-        total = sum({one.name: one.size for manifest in manifests for one in manifest.segments}.values())
-        with ProgressBar(lambda: (read_bytes, f"{size_text(read_bytes)} read"), total):
-            unreadable = await damaged_objects(repository, manifests, done)
-        if unreadable:  # a service may have pruned some of the backups meanwhile
-            remaining = {*await repository.names(), *(copy.name for copy in (await repository.copies()).values())}
-            manifests = [manifest for manifest in manifests if manifest.name in remaining]
-            needed = {path for manifest in manifests for path in manifest.objects}
-            damaged += [one for one in unreadable if one.name in needed]
-            if not manifests:
-                raise BackupError("all that was to be verified has been pruned meanwhile: name a backup that stays")
-        names = {one.name for one in damaged}
-        intact = [manifest.name for manifest in manifests if names.isdisjoint(manifest.objects)]
+        job = VerifyJob(BackupRepository(place), name)
+        with ProgressBar(lambda: (job.read_bytes, f"{size_text(job.read_bytes)} read"), await job.open()):
+            damaged = await job.run()
+        for note in job.notes:
+            say(note)
+        intact = sorted(job.backups.keys() - {backup for one in damaged for backup in one.backups})
         document = {
-            "backups": [manifest.name for manifest in manifests],
-            "bytes": read_bytes,
+            "backups": [*job.backups],
+            "bytes": job.read_bytes,
             "damaged": [
                 {"object": one.name, "problem": one.problem, "lost": [lost._asdict() for lost in one.lost]}
-                for one in damaged
+                for one, _ in damaged
             ],
             "newest_whole": intact[-1] if intact else None,
         }
         newest = f"damaged; the newest whole one is {intact[-1]}" if intact else "damaged; none is whole"
-        summary = f"{count_text(len(manifests), 'backup')}, {size_text(read_bytes)}: " + (
+        summary = f"{count_text(len(job.backups), 'backup')}, {size_text(job.read_bytes)}: " + (
             newest if damaged else "no damage"
         )
-        show(settings, document, *([_damage_table(damaged, manifests)] if damaged else []), summary)
+        show(settings, document, *([_damage_table(damaged)] if damaged else []), summary)
         return EXIT_FAILED if damaged else EXIT_OK
 
     return asyncio.run(once())
@@ -330,17 +324,13 @@ def prune(
     return with_cluster(settings, once) if code is None else code
 
 
-def _damage_table(damaged: list[DamagedObject], manifests: list[BackupManifest]) -> OutputTable:
+def _damage_table(damaged: Sequence[Damage]) -> OutputTable:
     """Return a row for each damaged object, or for each range of offsets that is lost with it."""
     rows: list[tuple[Cell, ...]] = []
-    for one in damaged:
-        row = one.name, one.problem, ", ".join(_backups_with(one.name, manifests))
+    for one, backups in damaged:
+        row = one.name, one.problem, ", ".join(backups)
         rows += [(*row, *lost) for lost in one.lost] or [(*row, *NOTHING)]
     return OutputTable(("object", "problem", "backups", *LostOffsets._fields), rows)
-
-
-def _backups_with(name: str, manifests: list[BackupManifest]) -> list[str]:
-    return [manifest.name for manifest in manifests if name in manifest.objects]
 
 
 def _row(manifest: BackupManifest) -> tuple[str | int, ...]:
@@ -455,6 +445,13 @@ def restore(  # noqa: PLR0913  the options of the command
     async def once(cluster: BackupAdmin) -> int:
         repository = BackupRepository(place)
         job = RestoreJob(cluster, repository, pace, now_ms)
+        said: list[str] = []
+
+        def say_now(text: str) -> None:
+            said.append(text)
+            say(text)
+
+        job.say = say_now
         manifest = await job.find_backup(name, options, validate_only=settings.dry_run)
         _warn_if_inexact(manifest)
         result = job.result
@@ -473,7 +470,7 @@ def restore(  # noqa: PLR0913  the options of the command
             "topics": result.topics,
             "groups": result.groups,
             "queues": result.queues,
-            "notes": result.notes,
+            "notes": [*said, *result.notes],
             "lost": [one._asdict() for one in result.lost],
             "lacks_metadata": result.lacks_metadata,
             "lost_queues": result.lost_queues,

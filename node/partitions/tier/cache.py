@@ -1,7 +1,7 @@
 """The read cache of tiered storage: loads byte ranges of objects from the location (a bucket or folder).
 
-A range is a block of batches, a segment's table of its blocks, or a partition's index of segments. A block is "held" if
-it is pinned for a reader that has not taken it yet. Loop thread only.
+A range is a block of batches, a segment's table of its blocks, an index of segments, or a catalog of indexes. A block
+is "held" if it is pinned for a reader that has not taken it yet. Loop thread only.
 
 Invariants (rule 99 of docs/replication-rules.md):
 `get` never waits. What is loaded or being loaded fits into the limit, unless that is too small
@@ -30,8 +30,8 @@ REQUEST_S, SLOWEST_BYTES_PER_S = 10.0, 256 * 1024
 """A request times out after REQUEST_S, plus the time that its bytes need at this rate."""
 RETRY_S = 1.0
 """How long a failed load is remembered, and its error returned, before it is tried again."""
-DIRECTORY_BYTES = 8 * 1024 * 1024
-"""The memory for indexes and tables, in addition to the limit. It holds the tables of about 4,000 segments."""
+DIRECTORY_BYTES = 32 * 1024 * 1024
+"""The memory for indexes and tables, in addition to the limit. It holds those for 200 partitions' oldest records."""
 HELD_SHARE = 0.75
 """The share of the limit that may be held for readers. The rest is for searches and single reads."""
 
@@ -99,6 +99,8 @@ class TierCache:
         self._requests = asyncio.Semaphore(REQUESTS_AT_ONCE)
         self._tasks: set[asyncio.Task[None]] = set()
         self.requests = self.failed_requests = self.loaded_bytes = 0
+        self.answered_s = float("-inf")
+        """When the location has last answered."""
         self.is_silent = False
         """Whether a request has timed out waiting for the location, which has not answered since."""
 
@@ -197,7 +199,7 @@ class TierCache:
                 if isinstance(error, BackupError):
                     raise
                 raise BackupError(f"the location has not answered for {timeout_s:.0f} s") from None
-        self.is_silent = False
+        self.is_silent, self.answered_s = False, loop_s()
         self.loaded_bytes += len(data)
         if len(data) != length:
             raise DamagedObjectError(path, f"it ends before byte {position + length}")

@@ -16,17 +16,25 @@ from dataclasses import dataclass
 from itertools import islice, takewhile
 
 from penstock.client.backup.errors import BackupError
-from penstock.client.backup.tier_format import MAX_INDEX_BYTES, TierIndex, parse_name
+from penstock.client.backup.tier_format import (
+    MAX_INDEX_BYTES,
+    SEGMENT_MS,
+    IndexEntry,
+    TierIndex,
+    parse_name,
+    sequence_of,
+)
 from penstock.internal.v1 import controller_pb2
 from penstock.internal.v1.metadata_pb2 import SetTiers, TierChange
 from penstock.node.cluster.forwarding import after_write
 from penstock.node.partitions import Partition
-from penstock.node.partitions.cleanup.cleaner import AT_ONCE, RetentionClock, retention_of
-from penstock.node.partitions.cleanup.policy import choose_log_start
+from penstock.node.partitions.cleanup.cleaner import RetentionClock, retention_of
+from penstock.node.partitions.cleanup.policy import RetentionPolicy, choose_log_start
 from penstock.node.partitions.tier.cache import TierCache
-from penstock.node.partitions.tier.partition_tier import PartitionTier, index_part
+from penstock.node.partitions.tier.partition_tier import PartitionTier
 from penstock.node.process.clock import loop_s, monotonic_ms
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.health_advice import ATTACHING
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import TopicInfo
 from penstock.raft.metadata.view import MetadataCache
@@ -37,8 +45,9 @@ ROUND_MS = 400
 CHANGE_TIMEOUT_S = 5.0
 CHANGES_AT_ONCE = 500
 """The most pointers in one command, and the most partitions that are examined in one step of the event loop."""
-CHECK_MS, FAILED_CHECK_MS = 600_000, 5_000
-"""How often a leader checks that it can read a tier, and how often after a failure."""
+CHECK_MS, FAILED_CHECK_MS = 300_000, 5_000
+"""How often a node checks that it can read one of its tiers, and how often it checks one that has failed. Requests cost
+money, so the others are checked that often only while one fails."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +75,10 @@ class TierManager:
         """The changes that retention has decided on since the last round."""
         self._checks: dict[Partition, float] = {}
         """When the last check of each tier has ended. It is infinite while one runs."""
+        self._check_ms = float("-inf")
+        """When the last check of a tier without a failure has begun."""
+        self._searches: dict[Partition, tuple[RetentionPolicy, int]] = {}
+        """With which retention and when a segment of format 1 was last searched for expired records."""
         self._due_ms = 0.0
 
     def tier_of(self, partition: Partition, topic: TopicInfo) -> PartitionTier | None:
@@ -122,7 +135,7 @@ class TierManager:
 
     def describe(self, partition: Partition) -> pb.DescribeTierResponse:
         """Return what a backup needs to continue a tier."""
-        pointer, log = _tier(partition).pointer, partition.shell.leading().log
+        pointer, log, failure = _tier(partition).pointer, partition.shell.leading().log, _tier(partition).failure
         return pb.DescribeTierResponse(
             last_stable_offset=partition.latest(None, ISOLATION_READ_COMMITTED).offset,
             location=self.location,
@@ -134,34 +147,29 @@ class TierManager:
             epochs=[
                 pb.LeaderEpochStart(leader_epoch=epoch, start_offset=start) for epoch, start in log.epochs.starts()
             ],
+            unreadable_offset=None if failure is None else failure.offset,
         )
 
     async def attach(self, partition: Partition, request: pb.AttachTierRequest, timeout_s: float) -> None:
         """Make an index the partition's tier, if this node can read it and it continues the log (rules 95, 96)."""
-        deadline_s, name = loop_s() + timeout_s, parse_name(request.index)
-        is_own = name is not None and name.is_index and (name.topic_id, name.partition) == partition.key
-        if name is None or not is_own or name.sequence <= request.former_sequence:
-            raise PenstockError(Reason.INVALID_ARGUMENT, "index is not the name of a later index of this partition")
-        if not 0 < request.index_size_bytes <= MAX_INDEX_BYTES:
-            raise PenstockError(Reason.INVALID_ARGUMENT, f"index_size_bytes is not in 1..{MAX_INDEX_BYTES}")
-        loaded_index = _tier(partition).loaded_index() if _tier(partition).pointer.index == request.index else None
-        index = loaded_index or await self._read_index(request)
-        await self._change(partition, lambda: self._with_index(partition, request, name.sequence, index), deadline_s)
+        deadline_s = loop_s() + timeout_s
+        _check_request(partition, request)
+        index = await self._read_index(partition, request)
+        await self._change(partition, lambda: self._with_index(partition, request, index), deadline_s)
         _tier(partition).keep_index(index)
         # A restore has filled the log with empty batches, which stand for the tier's records: drop them.
         if request.HasField("restored_start_offset"):
             await partition.trim_log(index.end, deadline_s - loop_s())
 
-    async def _read_index(self, request: pb.AttachTierRequest) -> TierIndex:
-        part = index_part(request.index, request.index_size_bytes)
+    async def _read_index(self, partition: Partition, request: pb.AttachTierRequest) -> TierIndex:
         try:
-            return (await part.parse(await self.cache.fetch(part.path, 0, part.length)))[0]
+            return await _tier(partition).load_index(request.index, request.index_size_bytes)
         except BackupError as error:
             text = f"the leader cannot read the index from its tier.location {self.location!r}: {error}"
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text) from None
 
     def _with_index(
-        self, partition: Partition, request: pb.AttachTierRequest, sequence: int, index: TierIndex
+        self, partition: Partition, request: pb.AttachTierRequest, index: TierIndex
     ) -> pb.TierPointer | None:
         """Return the new pointer that attaches an index, or None if the metadata has it already."""
         old_pointer = _tier(partition).pointer
@@ -172,12 +180,23 @@ class TierManager:
         if request.HasField("restored_start_offset") and not self._topic(partition).config.restoring:
             raise PenstockError(Reason.INVALID_ARGUMENT, f"topic {partition.topic_name!r} is not being restored")
         pointer = self._with_start(partition, request.restored_start_offset)
-        if problem := _misfit(partition, pointer, request.former_sequence, index):
+        if problem := self._stale_part(partition, pointer, request) or _misfit(partition, pointer, index):
             raise PenstockError(Reason.EXPECTED_OFFSET_MISMATCH, f"partition {partition.name}: {problem}")
+        sequence = request.catalog_sequence or sequence_of(request.index)
         pointer.index, pointer.index_size_bytes, pointer.sequence = request.index, request.index_size_bytes, sequence
         pointer.end_offset, pointer.end_epoch = index.end, index.end_epoch
         pointer.size_bytes, pointer.max_timestamp_ms = index.size_between(0, index.end), index.max_time_ms
         return _with_backup_status(pointer, request)
+
+    def _stale_part(self, partition: Partition, pointer: pb.TierPointer, request: pb.AttachTierRequest) -> str:
+        """Return why the request comes too late, or "" (rules 96, 112)."""
+        committed = self._node.view.image.tier_location.sequence
+        if request.catalog_sequence > committed:
+            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the leader has not heard of this catalog yet")
+        if request.catalog_sequence < committed and ATTACHING not in self._topic(partition).config.restoring:
+            return "a later backup, or one of a later version, has been made"
+        is_replaced = not request.catalog_sequence and pointer.sequence != request.former_sequence
+        return "another backup has changed its tier" if is_replaced else ""
 
     # ---- changes of the metadata
 
@@ -241,6 +260,9 @@ class TierManager:
             if count % CHANGES_AT_ONCE == 0:
                 await asyncio.sleep(0)
         self._checks = {one: ended_ms for one, ended_ms in self._checks.items() if one.is_leader}
+        self._searches = {one: last for one, last in self._searches.items() if one.is_leader}
+        if self._node.is_serving():
+            self._start_checks([one for one in tiered if one.is_leader])
         while self._wanted:
             changes = {one: self._wanted.pop(one) for one in list(islice(self._wanted, CHANGES_AT_ONCE))}
             with contextlib.suppress(PenstockError):  # retention decides again
@@ -249,17 +271,28 @@ class TierManager:
                 partition.wake_readers()
 
     def _look(self, partition: Partition, tier: PartitionTier) -> None:
-        """Move the log start up to the pointer's, apply retention, and start a check of the tier if one is due."""
+        """Move the log start up to the pointer's, and apply retention."""
         if self._has_start(partition) and tier.pointer.start_offset > partition.local_start:
             partition.move_start(tier.pointer.start_offset)
-        start, local_start = partition.log_start_offset, partition.local_start
-        if start < local_start:
+        if partition.log_start_offset < partition.local_start:
             self._apply_retention(partition, tier)
-        pause_ms = CHECK_MS if tier.failure is None else FAILED_CHECK_MS
-        is_due = partition not in self._checks or monotonic_ms() >= self._checks[partition] + pause_ms
-        if is_due and (start < local_start or tier.failure is not None):
+
+    def _start_checks(self, led: Sequence[Partition]) -> None:
+        """Check the tiers that have failed, and of the others the one whose turn it is."""
+        now_ms, tiers = monotonic_ms(), {one: one.tier for one in led if one.tier is not None}
+
+        def ended_ms(partition: Partition) -> float:
+            return self._checks.get(partition, float("-inf"))
+
+        failed = [one for one, tier in tiers.items() if tier.failure is not None]
+        others = [one for one, tier in tiers.items() if tier.failure is None and one.log_start_offset < one.local_start]
+        others = [one for one in others if now_ms >= ended_ms(one) + CHECK_MS]
+        if not failed:
+            others = sorted(others, key=ended_ms)[:1] if now_ms >= self._check_ms + CHECK_MS else []
+        self._check_ms = now_ms if others else self._check_ms
+        for partition in [*others, *(one for one in failed if now_ms >= ended_ms(one) + FAILED_CHECK_MS)]:
             self._checks[partition] = float("inf")
-            self._node.spawn(self._check(partition, tier))
+            self._node.spawn(self._check(partition, tiers[partition]))
 
     async def _check(self, partition: Partition, tier: PartitionTier) -> None:
         try:
@@ -275,11 +308,14 @@ class TierManager:
             return
         # `end` is the offset up to which the tier and the log have the same records.
         start, end = partition.log_start_offset, index.common_end(tier.epoch_end)
+        if (first := tier.first_segments(index, start)) is None:
+            return
         state, now_ms = log.state, self._node.wall.trusted_ms()
+        segments = [*takewhile(lambda one: one.start < state.log_start_offset, first.segments)]
 
         def expire(below: int, other_bytes: int) -> None:
-            entries = takewhile(lambda one: one.start < state.log_start_offset, islice(index.entries(start), AT_ONCE))
-            choice = choose_log_start(entries, index.size_between(start, below) + other_bytes, below, retention, now_ms)
+            size_bytes = max(0, index.size_between(start, below) - first.deleted_bytes) + other_bytes
+            choice = choose_log_start(segments, size_bytes, below, retention, now_ms)
             if choice.log_start_offset is not None:
                 self.expire(partition, choice.log_start_offset)
 
@@ -289,6 +325,27 @@ class TierManager:
         expire(end, 0)
         if state.log_end_offset <= partition.high_watermark and partition not in self._wanted:
             expire(min(end, state.log_start_offset), state.size_bytes)
+        if segments and not segments[0].saved_ms and now_ms is not None and partition not in self._wanted:
+            self._search_daily(partition, segments[0], retention, now_ms)
+
+    def _search_daily(self, partition: Partition, segment: IndexEntry, retention: RetentionPolicy, now_ms: int) -> None:
+        """Expire the old records of a segment of format 1, whose times may span years."""
+        last_retention, last_ms = self._searches.get(partition, (None, 0))
+        if retention.retention_ms is None or (last_retention == retention and now_ms < last_ms + SEGMENT_MS):
+            return
+        self._searches[partition] = retention, now_ms
+        end, first_kept_ms = min(segment.end, partition.local_start), now_ms - retention.retention_ms
+
+        async def search() -> None:
+            leader_epoch = partition.leader_epoch
+            try:
+                found = await _tier(partition).find(partition.log_start_offset, end, first_kept_ms)
+                if partition.leader_epoch == leader_epoch and retention_of(self._topic(partition).config) == retention:
+                    self.expire(partition, end if found is None else found[0])
+            except PenstockError:
+                self._searches[partition] = retention, now_ms - SEGMENT_MS + CHECK_MS
+
+        self._node.spawn(search())
 
 
 def _tier(partition: Partition) -> PartitionTier:
@@ -304,11 +361,25 @@ def _with_backup_status(old_pointer: pb.TierPointer, request: pb.AttachTierReque
     return pointer
 
 
-def _misfit(partition: Partition, pointer: pb.TierPointer, former_sequence: int, index: TierIndex) -> str:
+def _check_request(partition: Partition, request: pb.AttachTierRequest) -> None:
+    """Raise INVALID_ARGUMENT unless a request names an index that may be the partition's. It may have none now."""
+    if request.catalog_sequence and not request.index:
+        return
+    name = parse_name(request.index)
+    is_own = name is not None and name.is_index and (name[:2] == partition.key or not name.topic_id)
+    if (
+        name is None
+        or not is_own
+        or not request.former_sequence < name.sequence <= (request.catalog_sequence or name.sequence)
+    ):
+        raise PenstockError(Reason.INVALID_ARGUMENT, "index is not the name of a later index of this partition")
+    if not 0 < request.index_size_bytes <= MAX_INDEX_BYTES:
+        raise PenstockError(Reason.INVALID_ARGUMENT, f"index_size_bytes is not in 1..{MAX_INDEX_BYTES}")
+
+
+def _misfit(partition: Partition, pointer: pb.TierPointer, index: TierIndex) -> str:
     """Return why an index cannot replace the attached one, or "". `pointer` already has its new start offset."""
     tier, start = _tier(partition), pointer.start_offset
-    if pointer.sequence != former_sequence:
-        return "another backup has changed its tier"
     if index.start > start or max(index.end, start) < partition.announced_start:
         return f"the index lacks a part of offsets {start} to {partition.announced_start - 1}"
     if index.common_end(tier.epoch_end) < index.end:

@@ -302,6 +302,8 @@ class TierServiceReport(_message.Message):
     VERIFY_CURSOR_FIELD_NUMBER: _builtins.int
     LIST_CURSOR_FIELD_NUMBER: _builtins.int
     DAMAGED_FIELD_NUMBER: _builtins.int
+    LIST_BEGAN_MS_FIELD_NUMBER: _builtins.int
+    LIST_DEBT_FIELD_NUMBER: _builtins.int
     reported_ms: _builtins.int
     failure: _builtins.str
     """why the run has made no complete backup; empty: it has"""
@@ -317,6 +319,10 @@ class TierServiceReport(_message.Message):
     """where that pass goes on"""
     list_cursor: _builtins.str
     """where the listing of the location goes on"""
+    list_began_ms: _builtins.int
+    """when the present pass of the listing began"""
+    list_debt: _builtins.int
+    """the requests that it has made beyond the share of the runs so far"""
     @_builtins.property
     def damaged(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """some needed objects that are damaged, archived or missing"""
@@ -333,10 +339,12 @@ class TierServiceReport(_message.Message):
         verify_cursor: _builtins.bytes = ...,
         list_cursor: _builtins.str = ...,
         damaged: _abc.Iterable[_builtins.str] | None = ...,
+        list_began_ms: _builtins.int = ...,
+        list_debt: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["damaged", b"damaged", "failure", b"failure", "list_cursor", b"list_cursor", "prune_failure", b"prune_failure", "pruned_ms", b"pruned_ms", "reported_ms", b"reported_ms", "verified_ms", b"verified_ms", "verify_began_ms", b"verify_began_ms", "verify_cursor", b"verify_cursor"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["damaged", b"damaged", "failure", b"failure", "list_began_ms", b"list_began_ms", "list_cursor", b"list_cursor", "list_debt", b"list_debt", "prune_failure", b"prune_failure", "pruned_ms", b"pruned_ms", "reported_ms", b"reported_ms", "verified_ms", b"verified_ms", "verify_began_ms", b"verify_began_ms", "verify_cursor", b"verify_cursor"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -485,7 +493,7 @@ class DescribeTierResponse(_message.Message):
     LAST_STABLE_OFFSET_FIELD_NUMBER: _builtins.int
     LOG_END_OFFSET_FIELD_NUMBER: _builtins.int
     EPOCHS_FIELD_NUMBER: _builtins.int
-    IS_UNREADABLE_FIELD_NUMBER: _builtins.int
+    UNREADABLE_OFFSET_FIELD_NUMBER: _builtins.int
     location: _builtins.str
     """the setting tier.location of the leader"""
     start_offset: _builtins.int
@@ -496,8 +504,8 @@ class DescribeTierResponse(_message.Message):
     """the base offset of the batch that has it"""
     last_stable_offset: _builtins.int
     log_end_offset: _builtins.int
-    is_unreadable: _builtins.bool
-    """the leader cannot read a part of the tier"""
+    unreadable_offset: _builtins.int
+    """the leader has failed to read it from the tier"""
     @_builtins.property
     def tier(self) -> Global___TierPointer:
         """absent: the partition has none yet"""
@@ -517,13 +525,15 @@ class DescribeTierResponse(_message.Message):
         last_stable_offset: _builtins.int = ...,
         log_end_offset: _builtins.int = ...,
         epochs: _abc.Iterable[Global___LeaderEpochStart] | None = ...,
-        is_unreadable: _builtins.bool = ...,
+        unreadable_offset: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["tier", b"tier"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_unreadable_offset", b"_unreadable_offset", "tier", b"tier", "unreadable_offset", b"unreadable_offset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["epochs", b"epochs", "is_unreadable", b"is_unreadable", "last_stable_offset", b"last_stable_offset", "local_base_offset", b"local_base_offset", "local_start_offset", b"local_start_offset", "location", b"location", "log_end_offset", b"log_end_offset", "start_offset", b"start_offset", "tier", b"tier"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_unreadable_offset", b"_unreadable_offset", "epochs", b"epochs", "last_stable_offset", b"last_stable_offset", "local_base_offset", b"local_base_offset", "local_start_offset", b"local_start_offset", "location", b"location", "log_end_offset", b"log_end_offset", "start_offset", b"start_offset", "tier", b"tier", "unreadable_offset", b"unreadable_offset"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__unreadable_offset: _TypeAlias = _typing.Literal["unreadable_offset"]  # noqa: Y015
+    _WhichOneofArgType__unreadable_offset: _TypeAlias = _typing.Literal["_unreadable_offset", b"_unreadable_offset"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__unreadable_offset) -> _WhichOneofReturnType__unreadable_offset | None: ...
 
 Global___DescribeTierResponse: _TypeAlias = DescribeTierResponse  # noqa: Y015
 
@@ -561,6 +571,7 @@ class AttachTierRequest(_message.Message):
     RESTORED_START_OFFSET_FIELD_NUMBER: _builtins.int
     MISSING_END_OFFSET_FIELD_NUMBER: _builtins.int
     IS_BACKUP_FAILING_FIELD_NUMBER: _builtins.int
+    CATALOG_SEQUENCE_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
     partition: _builtins.int
     former_sequence: _builtins.int
@@ -572,6 +583,10 @@ class AttachTierRequest(_message.Message):
     missing_end_offset: _builtins.int
     """These two replace the pointer's fields of the same names, even if it already has this index."""
     is_backup_failing: _builtins.bool
+    catalog_sequence: _builtins.int
+    """The sequence of the catalog that has this index, which must be the last one committed. It becomes the pointer's
+    sequence, and former_sequence is ignored. It is 0 for a restore, and before the first catalog.
+    """
     def __init__(
         self,
         *,
@@ -583,10 +598,11 @@ class AttachTierRequest(_message.Message):
         restored_start_offset: _builtins.int | None = ...,
         missing_end_offset: _builtins.int = ...,
         is_backup_failing: _builtins.bool = ...,
+        catalog_sequence: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_restored_start_offset", b"_restored_start_offset", "restored_start_offset", b"restored_start_offset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_restored_start_offset", b"_restored_start_offset", "former_sequence", b"former_sequence", "index", b"index", "index_size_bytes", b"index_size_bytes", "is_backup_failing", b"is_backup_failing", "missing_end_offset", b"missing_end_offset", "partition", b"partition", "restored_start_offset", b"restored_start_offset", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_restored_start_offset", b"_restored_start_offset", "catalog_sequence", b"catalog_sequence", "former_sequence", b"former_sequence", "index", b"index", "index_size_bytes", b"index_size_bytes", "is_backup_failing", b"is_backup_failing", "missing_end_offset", b"missing_end_offset", "partition", b"partition", "restored_start_offset", b"restored_start_offset", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__restored_start_offset: _TypeAlias = _typing.Literal["restored_start_offset"]  # noqa: Y015
     _WhichOneofArgType__restored_start_offset: _TypeAlias = _typing.Literal["_restored_start_offset", b"_restored_start_offset"]  # noqa: Y015
