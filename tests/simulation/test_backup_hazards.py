@@ -362,7 +362,7 @@ MUTANTS = {
         test_rule_108_a_backup_begins_again_if_as_many_records_replace_the_last_ones,
         LogSaver,
         "_misfit",
-        "at.last_epoch not in {None, saved.segments[-1].leader_epoch}",
+        "at.last_epoch not in {None, last_epoch}",
         "False",
     ),
     "replaced records are not told": SourceMutant(
@@ -376,8 +376,8 @@ MUTANTS = {
         test_rule_108_the_next_backup_reuses_no_records_that_were_replaced,
         LogSaver,
         "_misfit",
-        "if saved.segments and",
-        "if not is_reused and saved.segments and",
+        "if (last_epoch :=",
+        "if not is_reused and (last_epoch :=",
     ),
     "tombstones not confirmed": SourceMutant(
         test_rule_110_a_backup_reads_again_if_tombstones_go_meanwhile,

@@ -8,6 +8,7 @@ from penstock.client.backup.backup_format import METADATA, batches_in
 from penstock.protocol.payload import check_payload
 from penstock.storage import LogBatch, PartitionKey
 from penstock.v1.queue_service_pb2 import QueueStatePage
+from tests.simulation.backups import stored
 from tests.simulation.cluster.checks import records_of
 
 
@@ -62,25 +63,30 @@ class Contents:
 
 def of_backup(manifest, objects):
     contents = Contents(positions={(one.group, one.topic, one.partition): one.offset for one in manifest.offsets})
+    rows = stored.rows_of(objects, manifest.catalog)
     for topic in manifest.topics:
         contents.ids[topic.name], contents.configs[topic.name] = bytes.fromhex(topic.topic_id), topic.config
         for index, saved in enumerate(topic.partitions):
             contents.starts[topic.name, index], contents.ends[topic.name, index] = saved.log_start, saved.end
-            contents.logs[topic.name, index] = {
-                known.offset: Record(known.key, known.value)
-                for segment in saved.segments
-                for batch in batches_in(objects[segment.path])
-                for known in _records_of(batch)
-                if known.offset >= saved.log_start
-            }
+            batches = [batch for segment in saved.segments for batch in batches_in(objects[segment.path])]
+            if (row := rows.get((contents.ids[topic.name], index))) is not None:
+                entries = stored.segments_of(objects, row, index)
+                batches += [batch for entry in entries for batch in stored.batches_of(objects, entry, index)]
+            contents.logs[topic.name, index] = records_in(batches, saved.log_start)
     for queue in manifest.queues:
         contents.add_queue(queue.name, QueueStatePage.FromString(objects[METADATA + queue.state]))
     return contents
 
 
-def _records_of(stored):
-    payload = stored.kafka_batch or stored.batch
-    return records_of(LogBatch(stored.base_offset, stored.last_offset, 0, 0, check_payload(payload), payload))
+def records_in(batches, log_start):
+    """Return the records of stored batches from an offset on, by offset and in order."""
+    found = (known for batch in sorted(batches, key=lambda one: one.base_offset) for known in _records_of(batch))
+    return {known.offset: Record(known.key, known.value) for known in found if known.offset >= log_start}
+
+
+def _records_of(batch):
+    payload = batch.kafka_batch or batch.batch
+    return records_of(LogBatch(batch.base_offset, batch.last_offset, 0, 0, check_payload(payload), payload))
 
 
 async def read_to_end(consumer, places):

@@ -22,7 +22,7 @@ PAGE = 5
 
 
 class Location:
-    """The objects, and the faults that hosts meet. `on_change(name)` is called after each write and each deletion."""
+    """The objects, and the faults that hosts meet."""
 
     def __init__(self, world):
         self._world = world
@@ -30,10 +30,11 @@ class Location:
         self.objects = {}
         self.torn = {}
         """The names of the objects of which only half is there."""
-        self.on_change = lambda name: None
+        self.watchers = []
+        """Each is called with an object's name after its write or its deletion."""
         self.before_request = lambda host: None
-        self.has_hidden = False
-        """Whether an object was ever missing by a fault."""
+        self.harmed = set()
+        """The names of the objects that `hide` or the like has ever met."""
         self._hidden = set()
         self._modified_ms = {}
         self._faults = Counter()
@@ -51,7 +52,7 @@ class Location:
     def hide(self, name):
         """Let an object be missing until `heal`."""
         self._hidden.add(name)
-        self.has_hidden = True
+        self.harmed.add(name)
 
     def heal(self):
         self._faults.clear()
@@ -124,7 +125,7 @@ class Location:
             content, self.torn[name] = content[: len(content) // 2], None
         self.objects[name], self._modified_ms[name] = content, int(1000 * (EPOCH_S + self._world.scheduler.now))
         self._world.trace(host, "writes", name, len(content))
-        self.on_change(name)
+        self._tell(name)
 
     def create(self, host, name, content):
         """A hidden object is in the way too, so that `heal` can bring it back."""
@@ -138,7 +139,11 @@ class Location:
         if self.objects.pop(name, None) is not None:
             self._world.trace(host, "deletes", name)
             self._world.checks.count("objects deleted")
-            self.on_change(name)
+            self._tell(name)
+
+    def _tell(self, name):
+        for watcher in self.watchers:
+            watcher(name)
 
 
 def _answer(future, result):

@@ -5,9 +5,10 @@ import asyncio
 from penstock.client import PenstockError
 from penstock.client.backup.backup_format import backup_at, decode_manifest
 from penstock.client.backup.backup_job import BackupJob
+from penstock.client.backup.backup_run import back_up
 from penstock.client.backup.cluster import BackupAdmin
 from penstock.client.backup.errors import BackupError
-from penstock.client.backup.prune_job import KeptBackups, prune
+from penstock.client.backup.prune_job import KeptBackups
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository
 from penstock.protocol.reasons import Reason
@@ -26,7 +27,7 @@ class AuditedStore(LocationClient):
     async def write(self, name, content):
         self._backups.objects[name] = content
         if backup_at(name) and self._process.began is not None:
-            self._backups.on_manifest(decode_manifest(name, content), self._process.began)
+            self._backups.on_manifest(decode_manifest(name, content), self._process.began_for_manifest())
         await super().write(name, content)
 
 
@@ -49,6 +50,14 @@ class BackupService(ClientProcess):
         self.succeeded_at = 0.0
         """When the last run began that has both saved and pruned."""
         self.error = ""
+        self.job = self._former = None
+
+    def began_for_manifest(self):
+        """Return what its backup must have. Of a log that it cannot read, that is what the last one had (rule 115)."""
+        unread = self.job._attempt.carried if self.job._attempt.unread else ()
+        former = {} if self._former is None else self._former.stable_ends
+        ends = tuple((key, former.get(key, 0) if key in unread else end) for key, end in self.began.stable_ends)
+        return self.began._replace(stable_ends=ends)
 
     def admin(self):
         return BackupAdmin(self.site.bootstrap, timeout_ms=self.rng.choice((1_000, 4_000)))
@@ -60,7 +69,7 @@ class BackupService(ClientProcess):
         repository = repository_of(self, self._backups)
         while True:
             cluster, began, self.began = self.admin(), self.now, self._backups.backup_audit.now()
-            cluster._dependencies = self.dependencies()
+            cluster._dependencies, self._former = self.dependencies(), self._backups.newest()
             try:
                 async with cluster:
                     await self._once(cluster, repository)
@@ -76,14 +85,15 @@ class BackupService(ClientProcess):
             await asyncio.sleep(self.every_s * self.rng.uniform(0.5, 1.5) * (4 if self._backups.is_healed else 1))
 
     async def _once(self, cluster, repository):
-        clock = LoopClock(self.loop)
-        job = BackupJob(cluster, repository, ByteRateLimiter(None), clock.monotonic_ms)
-        try:
-            manifest = await job.run(())
-        finally:
-            if job.progress.lost and not self._backups.location.has_hidden:
+        job = self.job = BackupJob(cluster, repository, ByteRateLimiter(None), LoopClock(self.loop).monotonic_ms)
+
+        def on_ended(manifest=None):
+            self.trace("backup", job.manifest and job.manifest.name, job.progress.notes)
+            if job.progress.lost and not self._backups.location.harmed:
                 self._backups.fail(Violation(f"NoFalseLoss: a backup says {job.progress.notes}"))
-        self.trace("backup", manifest.name, job.progress.notes)
-        self.on_run(manifest)
-        if not job.progress.is_overtaken:
-            await prune(repository, cluster, self._kept, clock.wall_ms(), validate_only=False)
+            if manifest is not None:
+                self.on_run(manifest)
+
+        await back_up(job, job.run(()), self._kept, on_made=on_ended, on_failed=on_ended)
+        if job.has_tiers and (listing := job.location.inspection.listing) is not None and listing.end:
+            self._backups.checks.count("listings of a part")

@@ -42,6 +42,9 @@ class Command(Program):
     began = Moment()
     """A manifest that it writes must not be older than this. With None, it is not of the first cluster."""
 
+    def began_for_manifest(self):
+        return self.began
+
     async def work(self):
         while not await self.attempt():  # noqa: ASYNC110  an operator tries again
             await asyncio.sleep(0.1)
@@ -196,9 +199,9 @@ class Restoring(RestoreCommand):
             forces_access=self.world.traits.asks_for_users,
         )
         job = self.job(admin)
-        # Of two backups side by side, the slower one may end after the other has pruned its objects.
-        is_doubtful = self.world.backups[1].incarnation or any(one.kind == TEARS for one in self.world.plan)
-        earlier = () if is_doubtful else await self.repository().names()
+        # Only the objects of tiers are read back, and the loss may have kept a run from withdrawing a late manifest.
+        names = () if any(one.kind == TEARS for one in self.world.plan) else await self.repository().names()
+        earlier = [name for name in names if name not in self.world.backup_part.late]
         name = self._name or self.rng.choice([None, None, *earlier])
         manifest = await job.find_backup(name, options, validate_only=False)
         self._name = manifest.name

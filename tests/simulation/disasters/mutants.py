@@ -124,7 +124,7 @@ MUTANTS = [
         109,
         "an attach leaves the tail out",
         "the records behind an open transaction are not restored",
-        Edit(RestoreJob, "_fill", "tail := log.saved.segments[len(saved.segments) :]", "tail := ()"),
+        Edit(RestoreJob, "_fill", "log.saved.stable_end is not None", "False"),
         "attached",
         ("Kept",),
     ),

@@ -223,7 +223,7 @@ class Disaster(Part):
         for machine in self.machines.values():
             machine.is_out = True
             self.lose(machine, silently=True)
-        self.location.on_change = lambda name: None
+        self.location.watchers.clear()
 
     # ---- the recovery
 

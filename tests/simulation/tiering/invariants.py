@@ -1,8 +1,12 @@
 """The invariants of tiers. They look at the pointers, the disks and the location whenever one of these changes."""
 
-from penstock.client.backup.backup_format import batches_in, name_of
-from penstock.client.backup.tier_format import TierIndex, parse_name
+from itertools import pairwise
+
+from penstock.client.backup.backup_format import TIER, backup_at
+from penstock.client.backup.tier_format import SPARE
 from penstock.storage import MoveStart, PartitionKey, ResetLog
+from tests.simulation.backups import stored
+from tests.simulation.backups.part import Backups
 from tests.simulation.cluster import kept
 from tests.simulation.cluster.checks import Invariant
 
@@ -97,8 +101,16 @@ def _range(pointer):
     return f"[{pointer.start_offset}, {pointer.end_offset})"
 
 
+def _flaw_of(world, name):
+    """Return what is wrong with an object, unless a fault has taken it. Only those of tiers are read back."""
+    if name not in world.location.objects:
+        return "" if name in world.location.harmed else "missing"
+    is_torn = name in world.location.torn and name.startswith((TIER, SPARE))
+    return "damaged" if is_torn and name not in world.location.harmed else ""
+
+
 class TiersAreWhole(Invariant):
-    """The location always has each pointer's index, and its segments from the start on (rules 95, 97 and 100).
+    """The location always has each pointer's indexes twice, and its segments from the start on (rules 95, 100, 113).
 
     These have exactly the committed batches, without the records of aborted transactions.
     """
@@ -111,49 +123,94 @@ class TiersAreWhole(Invariant):
 
     def on_image(self, old, new):
         for key, former, pointer in _changed_pointers(old, new):
-            if pointer.index and (former is None or former.index != pointer.index):
+            if not pointer.index:
+                self._needed.pop(key, None)
+            elif former is None or former.index != pointer.index:
                 self.checks.count("indexes attached")
                 self._check(key, pointer)
 
     def on_change(self, name):
         """An object was written or deleted."""
-        found = parse_name(name)
-        key = found and PartitionKey(found.topic_id, found.partition)
-        pointer = key and pointer_of(self.checks.image, key)
-        if pointer and self._needed.get(key, {}).get(name, 0) > pointer.start_offset:
-            self._content(key, name)
+        for key in self._needed:
+            self._check_object(key, name)
 
-    def _content(self, key, name):
-        content = self.checks.world.location.objects.get(name)
-        if content is None or name_of(content) != name[-64:]:
-            self.breach(f"{key}: its tier needs {name}, which is {'missing' if content is None else 'damaged'}")
-            return None
-        return content
+    def _check_object(self, key, name):
+        pointer = pointer_of(self.checks.image, key)
+        is_needed = pointer is not None and self._needed[key].get(name, 0) > pointer.start_offset
+        if is_needed and (flaw := _flaw_of(self.checks.world, name)):
+            self.breach(f"{key}: its tier needs {name}, which is {flaw}")
 
     def _check(self, key, pointer):
-        if (content := self._content(key, pointer.index)) is None:
-            return
-        index = TierIndex(pointer.index, content)
-        if index.end > pointer.start_offset and index.start > pointer.start_offset:
-            self.breach(f"{key}: the index begins at {index.start}, and the partition at {pointer.start_offset}")
-        segments = {entry.path(key.partition): entry.end for entry in index.entries(pointer.start_offset)}
-        self._needed[key] = {pointer.index: index.end, **segments}
-        for name in segments:
-            if (content := self._content(key, name)) is not None and name not in self._compared:
-                self._compared.add(name)
-                self._compare(key, batches_in(content), pointer.start_offset)
+        objects, start = self.checks.world.part(Backups).objects, pointer.start_offset
+        self._needed[key] = stored.needed_by_index(objects, pointer.index, key)
+        for name in self._needed[key]:
+            self._check_object(key, name)
+        segments = stored.segments_of(objects, stored.row_of(objects, pointer.index, key), key.partition)
+        segments = [one for one in segments if one.end > start]
+        is_gapless = all(one.end == later.start for one, later in pairwise(segments))
+        if segments and not (is_gapless and segments[0].start <= start and segments[-1].end == pointer.end_offset):
+            self.breach(f"{key}: the tier is {_range(pointer)}, and its index has {[one[:2] for one in segments]}")
+        for entry in segments:
+            if (key, entry) not in self._compared:
+                self._compared.add((key, entry))
+                self._compare(key, entry, stored.batches_of(objects, entry, key.partition), start)
 
-    def _compare(self, key, batches, start):
+    def _compare(self, key, entry, batches, start):
         truth, records = self.checks.truth(key), self.checks.world.backup_audit.records[key]
+        if [entry.start, *(one.last_offset + 1 for one in batches)] != [
+            *(one.base_offset for one in batches),
+            entry.end,
+        ]:
+            self.breach(f"{key}: the batches of its segment do not cover {entry.start} to {entry.last_offset}")
         for batch in batches:
             offsets = range(max(start, batch.base_offset), batch.last_offset + 1)
             if offsets and batch.last_offset >= records.stable_end:
                 self.breach(f"{key}: its tier has {batch.last_offset}, and {records.stable_end} is not decided")
             elif any(offset in records.jobs for offset in offsets):
                 committed = truth.batches[truth.places.get(batch.base_offset, -1)]
-                found = batch.base_offset, batch.last_offset, batch.leader_epoch, batch.kafka_batch or batch.batch
+                found = batch.base_offset, batch.last_offset, entry.leader_epoch, batch.kafka_batch or batch.batch
                 if found != (*committed[:3], committed.payload):
                     self.breach(f"{key}: its tier has another batch at {batch.base_offset} than was committed")
 
 
-TIER_INVARIANTS = (StartsMoveForAReason, TiersAreWhole, kept.TrimsLast, kept.ProducersAreKnown)
+class GoneIsSaved(Invariant):
+    """The newest backup in the location is whole, and has each record that has left a disk undeleted (rule 93)."""
+
+    def __init__(self, checks):
+        super().__init__(checks)
+        self._local_starts = {}
+        """For each tiered partition, the highest start that a disk has had."""
+
+    def on_commit(self, machine, outcomes):
+        for write, log, error in (outcome[:3] for outcome in outcomes):
+            is_moved = isinstance(write, MoveStart | ResetLog) and log is not None and error is None
+            if is_moved and log.state.log_start_offset > self._local_starts.get(log.key, 0):
+                self._local_starts[log.key] = log.state.log_start_offset
+                self._check_records(log.key, self.checks.world.part(Backups).newest())
+
+    def on_change(self, name):
+        """An object was written or deleted."""
+        world = self.checks.world
+        if backup_at(name) or _flaw_of(world, name):
+            newest = world.part(Backups).newest()
+            for needed in (
+                () if newest is None else sorted(newest.needed) if backup_at(name) else newest.needed & {name}
+            ):
+                if flaw := _flaw_of(world, needed):
+                    self.breach(f"the newest backup {newest.manifest.name} needs {needed}, which is {flaw}")
+            for key in self._local_starts if backup_at(name) else ():
+                self._check_records(key, newest)
+
+    def _check_records(self, key, newest):
+        if pointer_of(self.checks.image, key) is None:
+            return
+        truth, name = self.checks.truth(key), self.checks.image.topics[key.topic_id].name
+        committed = self.checks.world.backup_audit.records[key].jobs
+        is_saved = newest is not None and newest.contents.ids.get(name) == key.topic_id
+        saved = newest.contents.logs.get((name, key.partition), {}) if is_saved else {}
+        gone = range(max(truth.start, truth.trim_asked), self._local_starts[key])
+        if lost := [at for at in gone if at in committed and saved.get(at) != committed[at][:2]]:
+            self.breach(f"{key}: {lost[:5]} have left a disk, and are not in {newest and newest.manifest.name}")
+
+
+TIER_INVARIANTS = (StartsMoveForAReason, TiersAreWhole, GoneIsSaved, kept.TrimsLast, kept.ProducersAreKnown)

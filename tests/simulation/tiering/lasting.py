@@ -3,9 +3,10 @@
 import asyncio
 
 from penstock.client import TopicPartition
-from penstock.client.backup.tier_format import TierIndex
 from penstock.storage import PartitionKey
+from tests.simulation.backups import stored
 from tests.simulation.backups.location import FAILS, HANGS
+from tests.simulation.backups.part import Backups
 from tests.simulation.cluster.workload import TOPICS
 from tests.simulation.lasting.clients import WRITE_S, Writer
 from tests.simulation.lasting.demands import HEALTHY_AFTER_S
@@ -120,11 +121,11 @@ class LastingTierFault:
         world.location.begin(HANGS if "hang" in kind else FAILS, hosts)
 
     def _lose_segment(self):
-        world, found = self._world, []
+        world, objects, found = self._world, self._world.part(Backups).objects, []
         for key in filter(self._has_left_disks, world.checks.partitions(internal=False)):
             pointer, local_start = pointer_of(world.checks.image, key), self._partition(key).local_start
-            entries = TierIndex(pointer.index, world.location.objects[pointer.index]).entries(pointer.start_offset)
-            found += [(key, entry) for entry in entries if entry.end <= local_start]
+            entries = stored.segments_of(objects, stored.row_of(objects, pointer.index, key), key.partition)
+            found += [(key, entry) for entry in entries if pointer.start_offset < entry.end <= local_start]
         if found:
             key, entry = found[int(self._value * len(found))]
             self._missing_ends[key] = entry.end

@@ -2,6 +2,7 @@
 
 import inspect
 
+from penstock.client.backup.segment_writer import SegmentWriter
 from penstock.node.services.health import tier_health
 from tests.mutation import Edit, Mutant, failures
 from tests.node.partitions.tier.test_rules import MUTANTS as OF_RULES
@@ -23,7 +24,13 @@ MUTANTS = [
     _of_rules("local retention passes the tier", "records leave the disks before a backup has them", 13),
     _of_rules("clients hear the local start", "the records of the tier count as deleted", 13),
     _of_rules("searches ignore the tier", "a search by time finds only records on the disks", 13),
-    _of_rules("segments are not read back", "a torn segment is attached", 11),
+    _mutant(
+        95,
+        "segments are not read back",
+        "a torn segment is attached",
+        Edit(SegmentWriter, "write_checked", "await self._repository.read(path)", "pass"),
+        first_seed=11,
+    ),
     _of_rules("any pointer may be replaced", "retention, a trim and a backup undo each other's changes", 31),
     _of_rules("a trim leaves the pointer", "trimmed records are still read from the tier", 26),
     _of_rules("a backup brings its own start", "an attach brings deleted records back", 13),

@@ -7,6 +7,8 @@ from penstock.node.partitions.tier.partition_tier import PartitionTier
 from penstock.node.requests.queues.leader_reads import METHOD
 from penstock.node.settings.config import Endpoint
 from tests.mutation import applied
+from tests.simulation.backups import stored
+from tests.simulation.backups.part import Backups
 from tests.simulation.cluster.invariants import ElectableHoldAllCommitted
 from tests.simulation.cluster.parts import Part
 from tests.simulation.cluster.workload import TOPICS
@@ -15,7 +17,7 @@ from tests.simulation.lasting.machines import METRICS_PORT, PageListener
 from tests.simulation.queues.queueing.clients import JOBS
 from tests.simulation.queues.queueing.part import Queues
 from tests.simulation.tiering.clients import HistoryReader
-from tests.simulation.tiering.invariants import TIER_INVARIANTS, TiersAreWhole
+from tests.simulation.tiering.invariants import TIER_INVARIANTS, GoneIsSaved, TiersAreWhole
 from tests.simulation.tiering.lasting import UNSAVED_MS, LastingTierFault, TierOracle
 from tests.simulation.tiering.plan import STAYS, draw_config
 
@@ -27,7 +29,10 @@ class Tiers(Part):
 
     def join(self, world):
         super().join(world)
-        self.location.on_change = self.checks.invariant(TiersAreWhole).on_change
+        self.location.watchers += [self.checks.invariant(kind).on_change for kind in (TiersAreWhole, GoneIsSaved)]
+        self.part(Backups).checks_of_backups.append(self._count_layout)
+        self._packed = set()
+        """Where the packed segments of all catalogs begin."""
         if self.folder is not None:  # it reads whole logs for each batch, which takes too long in the real store
             self.checks._on_extended.remove(self.checks.invariant(ElectableHoldAllCommitted).on_extended)
         self.demands, self.nodes, self.topics = Demands(self), self.machines, TOPICS
@@ -50,6 +55,22 @@ class Tiers(Part):
 
         machine.pages = None
         machine.adjustments.append(configured)
+
+    def _count_layout(self, manifest, *_):
+        objects = self.part(Backups).objects
+        for log, row in stored.rows_of(objects, manifest.catalog).items():
+            entries = list(stored.below(objects, row.entries, log.partition))
+            facts = {
+                "rows with merged segments": any(one.is_merged for one in entries),
+                "rows that have left packs": any(
+                    not one.is_packed and (log, one.start) in self._packed for one in entries
+                ),
+                "rows with trees of two levels": any(one.height > 1 for one in entries),
+                "purged rows": row.purged_offset > 0 and bool(entries),
+            }
+            self._packed.update((log, one.start) for one in entries if one.is_packed)
+            for fact in filter(facts.get, facts):
+                self.checks.count(fact)
 
     def start_client(self, client):
         self._later_programs.append(client)

@@ -5,8 +5,18 @@ import random
 from dataclasses import replace
 from unittest import mock
 
-from penstock.client.backup import backup_format, backup_plan, tier_format, tier_job
-from penstock.node.partitions.tier import manager
+from penstock.client.backup import (
+    backup_format,
+    backup_plan,
+    catalog_writer,
+    index_tree,
+    inspection,
+    pack_plan,
+    segment_writer,
+    tier_format,
+    tier_listing,
+)
+from penstock.node.partitions.tier import manager, partition_tier
 from tests.simulation.cluster import plan as every_plan
 from tests.simulation.cluster.plan import WARM_UP_S, Action
 from tests.simulation.queues import queueing
@@ -37,6 +47,8 @@ STAYS = "stays:"
 """The kind of such an action begins with this."""
 CHECK_MS = 2_000
 """A leader checks so often that it can read a tier."""
+VERIFY_MS = 10_000
+"""Backups read all that they have in about this time."""
 
 
 def has_real_store(seed):
@@ -94,17 +106,33 @@ def draw_config(rng, tiered_share=0.85):
 
 @contextlib.contextmanager
 def in_small(seed):
-    """While this lasts, a few batches fill a block, a few blocks a segment, and a few segments are attached at once."""
+    """A few batches fill a block, a few blocks a segment, and a few segments an index. A day lasts for seconds."""
     rng = random.Random(f"{seed} tier limits")
-    least = rng.choice((1, 300, 1_000))
+    least, fanout, day_ms = rng.choice((1, 300, 1_000, 3_000)), rng.choice((2, 2, 3, 8)), rng.choice((1_500, 4_000))
     limits = (
-        *((module, "MIN_SEGMENT_BYTES", least) for module in (backup_format, backup_plan, tier_job)),
+        *((module, "MIN_SEGMENT_BYTES", least) for module in (backup_format, backup_plan)),
         (backup_format, "MEAN_SEGMENT_BYTES", least + 300),
         (backup_format, "MAX_SEGMENT_BYTES", 2 * least + 500),
         (tier_format, "BLOCK_BYTES", rng.choice((200, 1_000))),
         (tier_format, "BLOCK_BATCHES", rng.choice((2, 1_000))),
-        (tier_job, "ATTACH_BYTES", rng.choice((300, 1 << 27))),
-        (tier_job, "ATTACH_INDEXES", 0),
+        (tier_format, "SEGMENT_MS", day_ms),
+        *((module, "FANOUT", fanout) for module in (index_tree, catalog_writer, segment_writer)),
+        (index_tree, "REMEMBERED_BYTES", rng.choice((1, 1 << 23))),
+        *((module, "DAY_MS", day_ms) for module in (pack_plan, catalog_writer)),
+        (pack_plan, "PACKED_MS", day_ms),
+        (pack_plan, "PACK_BYTES", rng.choice((500, 1 << 24))),
+        (pack_plan, "MERGED_RUNS", rng.choice((2, 3))),
+        (pack_plan, "MERGES", rng.choice((2, 4))),
+        (pack_plan, "ROW_ENTRIES", rng.choice((1, 4))),
+        (pack_plan, "READ_BYTES", rng.choice((300, 1 << 25))),
+        (pack_plan, "GAP_BYTES", rng.choice((0, 1 << 18))),
+        (inspection, "LIST_COST", rng.choice((2, 40))),
+        (inspection, "LIST_MS", day_ms),
+        (inspection, "VERIFIED_SEGMENTS", rng.choice((1, 4))),
+        (inspection, "VERIFIED_BYTES", rng.choice((500, 1 << 25))),
+        (inspection, "VERIFY_MS", VERIFY_MS),
+        (tier_listing, "MAX_OBJECTS", rng.choice((10, 50_000))),
+        (partition_tier, "FIRST_SEGMENTS", rng.choice((1, 32))),
         (manager, "CHECK_MS", CHECK_MS),
     )
     with contextlib.ExitStack() as stack:
