@@ -10,10 +10,11 @@ from itertools import count
 
 from penstock.client.backup import backup_format, pack_plan
 from penstock.client.backup.backup_format import SegmentWithContent, name_of
+from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import BackupError, DamagedObjectError
 from penstock.client.backup.index_tree import FANOUT, IndexWriter
 from penstock.client.backup.log_end import LogId
-from penstock.client.backup.repository import BackupRepository
+from penstock.client.backup.repository import PROBES_AT_ONCE, BackupRepository
 from penstock.client.backup.tier_format import (
     INDEX_SUFFIX,
     IndexEntry,
@@ -26,6 +27,8 @@ from penstock.client.backup.tier_format import (
 from penstock.client.backup.tier_listing import list_prefixes
 from penstock.internal.v1.data_pb2 import StoredBatch
 
+FIRST_BYTES = 32
+"""These bytes of a segment have the offsets of its first batch."""
 Write = Callable[[str, bytes], Awaitable[None]]
 
 
@@ -44,8 +47,8 @@ class SegmentWriter:
         self._places: dict[bytes, tuple[bytes, int, int]] = {}
         """For each such number: the checksum and the size of the pack, and the segment's position."""
         self._packing = asyncio.Lock()
-        self._left: dict[LogId, dict[int, str]] = {}
-        """The segments that an interrupted run has written, by their sizes."""
+        self._left: dict[LogId, dict[tuple[int, bytes], str]] = {}
+        """The segments that an interrupted run has written, by their sizes and their first bytes."""
 
     async def write_checked(self, path: str, content: bytes) -> None:
         """Write an object, and read it back (rule 95). A damaged one gets a new name next time, and is pruned."""
@@ -91,14 +94,24 @@ class SegmentWriter:
     async def _write_alone(self, log: LogId, cut: SegmentWithContent, *, is_last: bool) -> IndexEntry:
         entry, content = with_table(cut, log.topic_id, self.sequence, self._repository.nonce)
         if not is_last and log not in self._left:
-            left = await list_prefixes(self._repository.store, [f"{prefix_of(*log)}{self.sequence}."])
-            self._left[log] = {one.size: path for path, one in left.items() if INDEX_SUFFIX not in path}
-        if (path := self._left.get(log, {}).get(len(content))) is not None:
+            self._left[log] = await self._left_of(log)
+        if (path := self._left.get(log, {}).get((len(content), content[:FIRST_BYTES]))) is not None:
             with suppress(DamagedObjectError):
                 if (await self._repository.read(path)).startswith(cut.content):
                     return entry._replace(sha256=bytes.fromhex(path[-64:]), saved_ms=self.now_ms)
         await self.write_checked(entry.path(log.partition), content)
         return entry._replace(saved_ms=self.now_ms)
+
+    async def _left_of(self, log: LogId) -> dict[tuple[int, bytes], str]:
+        store, left = self._repository.store, dict[tuple[int, bytes], str]()
+        listed = await list_prefixes(store, [f"{prefix_of(*log)}{self.sequence}."])
+
+        async def look(path: str) -> None:
+            with suppress(DamagedObjectError):
+                left[listed[path].size, await store.read_range(path, 0, FIRST_BYTES, retries=True)] = path
+
+        await for_each([path for path in listed if INDEX_SUFFIX not in path], look, PROBES_AT_ONCE)
+        return left
 
     async def _pack(self, log: LogId, cut: SegmentWithContent, merged_ms: int | None) -> IndexEntry:
         entry, content = with_table(cut, b"", self.sequence, b"")

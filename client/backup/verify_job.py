@@ -18,6 +18,8 @@ from penstock.client.backup.stored_segments import SavedLogs, StoredSegment
 from penstock.client.backup.tier_format import IndexEntry, sequence_of, spare_of
 
 LOGS_AT_ONCE = 4
+ROUNDS = 10
+"""The most rounds in which the backups are pruned before their catalogs are read."""
 
 
 class Damage(NamedTuple):
@@ -54,7 +56,7 @@ class VerifyJob:
             await self._add(await self._repository.find(self._name))
         else:
             await self._refresh()
-        if not self.backups and not self._unopened:
+        if not self.backups and not self._unopened and not await self._repository.names():
             raise BackupError(f"{self._repository.address} has no backup")
         manifests = [one.manifest for one in self.backups.values()]
         listed = {one.name: one.size for manifest in manifests for one in manifest.segments}
@@ -62,11 +64,18 @@ class VerifyJob:
 
     async def run(self) -> list[Damage]:
         """Return the damage. If backups are pruned meanwhile, what their successors have added is read too."""
-        first = [*self.backups.values()]
-        await self._verify(0)
-        await self._refresh(only_if_pruned=True)
-        if any(one.manifest.name not in self.backups for one in first):
-            await self._verify(sequence_of(first[-1].manifest.catalog))
+        sequence = 0
+        for is_first in (True, *[False] * (ROUNDS - 1)):
+            verified = [*self.backups.values()]
+            await self._verify(sequence)
+            sequence = max([sequence, *(one.catalog.name.sequence for one in verified if one.catalog is not None)])
+            if not is_first and verified and (verified[-1].catalog is not None or not verified[-1].manifest.catalog):
+                break
+            await self._refresh(only_if_pruned=bool(verified))
+            if (verified or self._unopened) and all(one.manifest.name in self.backups for one in verified):
+                break
+        else:
+            raise BackupError("backups are pruned faster than they can be opened: name one that stays")
         if self._damaged or self._single_copies:
             await self._refresh(only_if_pruned=True)
         damage = [Damage(one, ()) for one in self._unopened.values()]

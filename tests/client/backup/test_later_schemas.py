@@ -1,7 +1,5 @@
 """A take-over brings the records that failed backups have added to a tier. Their schema ids keep their meaning."""
 
-from types import SimpleNamespace
-
 import pytest
 
 from penstock.client.backup.backup_format import (
@@ -13,7 +11,6 @@ from penstock.client.backup.backup_format import (
     name_of,
     path_of,
 )
-from penstock.client.backup.backup_job import BackupJob
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.restore_job import RestoreJob, RestoreOptions
 from penstock.client.backup.tier_recovery import save_later_records
@@ -60,7 +57,7 @@ class LostCluster:
     async def take_over(self, *ids, options=WHOLE):
         """Add records with these ids to the tier, and restore. Return the new cluster and the warnings."""
         self.tier.write(*(head_of(one).decode() + "x" for one in ids))
-        await self.tier.save()
+        await self.tier.save_in_format_1(with_manifest=False)
         await self.repository.claim(self.world.image.cluster_uuid)
         notes, target = await save_later_records(self.repository, "new", 2000), NewCluster()
         job = RestoreJob(target, self.repository, ByteRateLimiter(None), float)
@@ -121,25 +118,10 @@ async def test_the_dry_run_of_a_take_over_plans_the_later_records_and_writes_not
     register(lost.world, "b", "b")
     await lost.save_metadata()
     lost.tier.write(head_of(2).decode() + "x")
-    await lost.tier.save()
+    await lost.tier.save_in_format_1(with_manifest=False)
     await lost.repository.claim(lost.world.image.cluster_uuid)
     target.location, files = lost.repository.address, sorted(tmp_path.rglob("*"))
     job, options = RestoreJob(target, lost.repository, ByteRateLimiter(None), float), RestoreOptions(takes_over=True)
     await job.run(await job.find_backup(None, options, validate_only=True), options, validate_only=True)
     assert (job.result.total_records, len(job.result.added["schemas"])) == (1, 2)
     assert sorted(tmp_path.rglob("*")) == files
-
-
-async def test_a_backup_that_saves_only_tiers_saves_their_schemas(tmp_path):
-    lost = LostCluster(tmp_path, "")
-    await lost.back_up()
-    job = BackupJob(lost, lost.repository, ByteRateLimiter(None), float)
-
-    async def save_tier(*_):
-        register(lost.world, "a", "a")
-
-    job.save_tier, job._tiered = save_tier, {KEY.topic_id}
-    partitions = [SimpleNamespace(partition=0, leader=1)]
-    await job._save_tiers_alone([SimpleNamespace(name="orders", topic_id=KEY.topic_id, partitions=partitions)])
-    new, warnings = await lost.take_over(1)
-    assert (live(new), warnings) == ({"a": [(1, 1)]}, [])

@@ -5,20 +5,29 @@ import inspect
 import shutil
 import sys
 from dataclasses import replace
+from unittest import mock
 
 import pytest
 
-from penstock.client.backup import backup_plan, tier_format
+from penstock.client.backup import backup_plan, pack_plan, tier_format
+from penstock.client.backup.backup_format import name_of
 from penstock.client.backup.cluster import LogChangedError
 from penstock.client.backup.errors import BackupError
+from penstock.client.backup.index_tree import IndexReader
+from penstock.client.backup.inspection import TierInspection
+from penstock.client.backup.prune_job import PruneJob
 from penstock.client.backup.repository import BackupRepository
-from penstock.client.backup.tier_format import TierIndex, TierObjectName
-from penstock.client.backup.tier_job import TierWriter, index_object, read_index
+from penstock.client.backup.segment_writer import SegmentWriter
+from penstock.client.backup.tier_catalog import IndexRow, encode_indexes
+from penstock.client.backup.tier_format import TierObjectName
+from penstock.client.backup.tier_job import TierWriter, index_object
+from penstock.client.backup.tier_location import TierLocation
 from penstock.client.backup.tier_recovery import save_later_records
 from penstock.internal.v1 import controller_pb2
 from penstock.internal.v1.metadata_pb2 import SetTiers, TierChange
 from penstock.node.partitions import Partition, PartitionReadRequest
-from penstock.node.partitions.tier import manager
+from penstock.node.partitions.cleanup.cleaner import local_retention
+from penstock.node.partitions.tier import manager, partition_tier
 from penstock.node.partitions.tier.cache import WINDOW, Part, TierCache, _Pool
 from penstock.node.partitions.tier.partition_tier import PartitionTier
 from penstock.protocol.reasons import Reason
@@ -26,7 +35,7 @@ from penstock.raft.metadata import apply_tiers
 from penstock.v1.backup_service_pb2 import AttachTierRequest, ListTiersResponse, TierPointer
 from tests.mutation import mutant_of
 from tests.node.partitions.replica import COMMITTED, KEY, request
-from tests.node.partitions.tier.world import PLACE, World
+from tests.node.partitions.tier.world import LOG, PLACE, World
 
 WAITS = Reason.LEADER_NOT_AVAILABLE
 
@@ -55,15 +64,13 @@ async def forked(folder):
     return world, former
 
 
-async def attach_entries(world, entries, former_sequence):
-    path, content = index_object(TierObjectName(*KEY, former_sequence + 1), entries)
+async def attach_entries(world, entries):
+    sequence, content = world.view.image.tier_location.sequence, encode_indexes({LOG: IndexRow(entries)}, bytes(8))
+    path = TierObjectName(*KEY, max(1, sequence), is_index=True).path(name_of(content))
     await world.repository.store.write(path, content)
-    asked = AttachTierRequest(former_sequence=former_sequence, index=path, index_size_bytes=len(content))
-    await world.attach_tier(PLACE, asked)
-
-
-async def entries_of(world):
-    return [*(await read_index(world.repository, world.partition.tier.pointer.index)).entries()]
+    await world.attach_tier(
+        PLACE, AttachTierRequest(index=path, index_size_bytes=len(content), catalog_sequence=sequence)
+    )
 
 
 async def of_two_epochs(folder):
@@ -103,9 +110,12 @@ async def test_rule_93_nothing_goes_while_the_tier_cannot_be_read(tmp_path):
 
 
 async def test_rule_93_the_disks_keep_their_part_of_a_missing_segment(tmp_path):
-    world = await saved(tmp_path, "a")
-    world.write("b")
-    (tmp_path / (await world.save()).segments[0].path).unlink()
+    world = World(tmp_path)
+    world.write("a", "b")
+    await world.save()
+    local_retention().move(world.partition, 1)
+    world.settle_start()
+    (tmp_path / (await world.segments())[0].path(0)).unlink()
     await world.save()
     await world.free_disk()
     await world.save(skips_missing=True)
@@ -122,9 +132,7 @@ async def test_rule_94_clients_hear_the_start_of_the_tier(tmp_path):
 
 async def test_rule_94_retention_by_size_counts_only_committed_records(tmp_path):
     world = await saved(tmp_path, "a")
-    topic = world.view.image.topics[KEY.topic_id]
-    topic = replace(topic, config=replace(topic.config, retention_bytes=1_000))
-    world._publish(replace(world.view.image, version=world.view.image.version + 1, topics={KEY.topic_id: topic}))
+    world.configure(retention_bytes=1_000)
     world.replica.send(request(value=bytes(2_000)))
     world.replica.flush()
     world.manager._apply_retention(world.partition, world.partition.tier)
@@ -136,8 +144,8 @@ async def test_rule_94_retention_by_size_counts_only_committed_records(tmp_path)
 
 async def test_rule_95_a_torn_manifest_or_notice_does_not_stay(tmp_path):
     repository = BackupRepository(str(tmp_path))
-    write = repository.store.write
-    repository.store.write = lambda name, content: write(name, content[:9])
+    create = repository.store.create
+    repository.store.create = lambda name, content: create(name, content[:9])
     with pytest.raises(BackupError, match="does not return what was written"):
         await repository.claim("first")
     assert await repository.owner() is None
@@ -146,7 +154,9 @@ async def test_rule_95_a_torn_manifest_or_notice_does_not_stay(tmp_path):
 async def test_rule_95_what_the_location_has_not_kept_is_not_attached(tmp_path):
     world = World(tmp_path)
     write = world.repository.store.write
-    world.repository.store.write = lambda name, content: write(name, content if ".index." in name else content[:9])
+    world.repository.store.write = lambda name, content: write(
+        name, content[:9] if "tier/" in name and ".index." not in name else content
+    )
     world.write("a")
     with pytest.raises(BackupError, match="does not return what was written"):
         await world.save()
@@ -156,35 +166,36 @@ async def test_rule_95_what_the_location_has_not_kept_is_not_attached(tmp_path):
 async def test_rule_95_an_index_that_lacks_the_beginning_is_refused(tmp_path):
     world = await of_two_epochs(tmp_path)
     with pytest.raises(LogChangedError, match="lacks a part"):
-        await attach_entries(world, (await entries_of(world))[1:], 1)
+        await attach_entries(world, (await world.segments())[1:])
 
 
 async def test_rule_95_an_index_of_another_history_is_refused(tmp_path):
     world, _ = await forked(tmp_path)
     with pytest.raises(LogChangedError, match="other records"):
-        await attach_entries(world, await entries_of(world), 1)
+        await attach_entries(world, await world.segments())
 
 
 async def test_rule_96_a_tier_does_not_become_shorter(tmp_path):
     world = await of_two_epochs(tmp_path)
     with pytest.raises(LogChangedError, match="ends before"):
-        await attach_entries(world, (await entries_of(world))[:1], 1)
+        await attach_entries(world, (await world.segments())[:1])
 
 
 async def test_rule_96_of_two_backups_only_one_continues_an_index(tmp_path):
+    """That is how backups before catalogs attach."""
     world = World(tmp_path)
     world.write("a")
-    slow = await world.writer()
-    await world.save()
-    world.write("b")
+    await world.save_in_format_1()
+    path, content = index_object(TierObjectName(*KEY, 1), await world.segments(), b"another ")
+    await world.repository.store.write(path, content)
     with pytest.raises(LogChangedError, match="another backup"):
-        await slow.save(2)
+        await world.attach_tier(PLACE, AttachTierRequest(index=path, index_size_bytes=len(content)))
 
 
 async def test_rule_96_a_change_names_leader_settings_and_pointer(tmp_path):
     world = await saved(tmp_path, "a")
     pointer = world.partition.tier.pointer
-    earlier = TierPointer(topic_id=KEY.topic_id, version=pointer.version - 1)
+    earlier = TierPointer(topic_id=KEY.topic_id, version=pointer.version - 1, index=pointer.index)
     changes = [
         TierChange(tier=pointer, leader_epoch=0),
         TierChange(tier=pointer, leader_epoch=1, config_epoch=1),
@@ -199,25 +210,26 @@ async def test_rule_97_a_later_index_uses_no_object_that_was_abandoned(tmp_path)
     world = World(tmp_path)
     world.write("a")
     log = world.copy_of_log()
-    first = await world.save()
+    await world.save()
+    first = await world.segments()
     world.elect()
     world.write("x")
     await world.save()
     world.elect(log)
-    assert {one.name for one in (await world.save()).segments}.isdisjoint(one.name for one in first.segments)
+    await world.save()
+    assert {one.path(0) for one in await world.segments()}.isdisjoint(one.path(0) for one in first)
 
 
 async def test_rule_97_a_slow_backup_harms_no_object_of_another(tmp_path):
     world = World(tmp_path)
     world.write("a")
-    slow = await world.writer()
-    slow._run.repository = other = BackupRepository(str(tmp_path))
+    slow = await world.begin(repository=(other := BackupRepository(str(tmp_path))))
     write = other.store.write
     other.store.write = lambda name, content: write(name, content[:9])
     await world.save()
     await world.free_disk()
     with pytest.raises(BackupError, match="does not return what was written"):
-        await slow.save(1)
+        await slow.finish(1)
     world.elect(world.copy_of_log())  # the cache is empty again
     assert await world.values() == ["a"]
 
@@ -228,14 +240,15 @@ async def test_rule_98_a_trim_holds_against_a_backup_that_began_before(tmp_path)
     await world.save()
     await world.free_disk()
     world.write("d")
-    slow = await world.writer()
+    slow = await world.begin()
     assert await world.trim(2) == 2
-    await slow.save(4)
+    await slow.finish(4)
     assert await world.values() == ["c", "d"]
 
 
 async def test_rule_99_a_stream_does_not_wait_for_the_location(tmp_path):
     world = await saved(tmp_path, "a")
+    world.elect(world.copy_of_log())
     woken, asked = asyncio.Event(), PartitionReadRequest(0, 100, COMMITTED, reader="stream")
     world.partition.on_progress(woken.set)
     attempts = 1
@@ -243,7 +256,7 @@ async def test_rule_99_a_stream_does_not_wait_for_the_location(tmp_path):
         await woken.wait()
         woken.clear()
         attempts += 1
-    assert (attempts, world.cache.requests) == (3, 3)  # the index, the table and the block
+    assert (attempts, world.cache.requests) == (3, 2)  # the catalog, and the small segment with its table
 
 
 async def test_rule_99_the_cache_keeps_its_limit_and_each_reader_its_window(tmp_path):
@@ -266,11 +279,12 @@ async def test_rule_99_the_cache_keeps_its_limit_and_each_reader_its_window(tmp_
 
 
 async def test_rule_99_a_reader_finds_its_block_in_a_full_cache(tmp_path):
-    world = await saved(tmp_path, "a")
-    world.partition.tier._cache = cache = TierCache(world.repository.store, 1)
-    for _ in range(3):
-        found = await world.partition.read(PartitionReadRequest(0, 100, COMMITTED, reader="stream"))
-        await asyncio.gather(*cache._tasks)
+    with mock.patch.object(tier_format, "BLOCK_BYTES", 1):  # or else the segment is read without its table
+        world = await saved(tmp_path, "a")
+        world.partition.tier._cache = cache = TierCache(world.repository.store, 1)
+        for _ in range(3):
+            found = await world.partition.read(PartitionReadRequest(0, 100, COMMITTED, reader="stream"))
+            await asyncio.gather(*cache._tasks)
     assert len(found) == 1
 
 
@@ -314,6 +328,10 @@ async def test_rule_100_an_object_goes_only_for_a_reason_that_stays_true(tmp_pat
     assert backup_plan.unneeded_in_tiers(stored, {needed}, cluster) == [abandoned, of_gone_topic]
     cluster.is_restoring = True
     assert backup_plan.unneeded_in_tiers(stored, {needed}, cluster) == []
+    cluster.state.sequence = 2
+    assert backup_plan.unneeded_in_tiers(stored, {needed}, cluster) == [abandoned, of_new_partition]
+    cluster.is_attaching = True
+    assert backup_plan.unneeded_in_tiers(stored, {needed}, cluster) == []
     left = f"{running}-0123abcd.unfinished"
     old = dict.fromkeys([running, of_new_partition, left], backup_plan.StoredObjectInfo(1, 0))
     assert backup_plan.pruning([], 1, old, 10**12).objects == (left,)
@@ -351,8 +369,9 @@ async def test_rule_101_a_backup_gives_up_no_offset_by_itself(tmp_path):
 async def test_rule_101_a_tier_that_is_gone_can_be_given_up(tmp_path):
     world = await saved(tmp_path, "a")
     shutil.rmtree(tmp_path / "tier")
+    shutil.rmtree(tmp_path / "spare")
     world.write("b")
-    with pytest.raises(BackupError, match=r"has lost its index, and .* --skip-missing"):
+    with pytest.raises(BackupError, match=r"offsets 0 to 0 of partition 0 .* --skip-missing"):
         await world.save()
     await world.save(skips_missing=True)
     assert await world.values() == ["b"]
@@ -389,25 +408,25 @@ async def test_rule_101_a_missing_segment_of_a_forgotten_epoch_can_be_given_up(t
     world = World(tmp_path)
     for value in "abc":
         world.write(value)
+        await world.save()
         world.elect(world.copy_of_log())
-    first = (await world.save()).segments[0]
+    first = (await world.segments())[0]
     await world.free_disk()
     world.elect(world.copy_of_log())
-    (tmp_path / first.path).unlink()
+    (tmp_path / first.path(0)).unlink()
     await world.save(skips_missing=True)
     assert await world.values() == ["b", "c"]
 
 
 async def test_rule_103_a_pointer_that_went_back_loses_nothing(tmp_path):
     world = await saved(tmp_path, "a")
-    earlier = world.view.image.tiers
+    earlier = world.view.image
     world.write("b")
     await world.save()
     await world.free_disk()
-    world._publish(replace(world.view.image, tiers=earlier))
+    world._publish(replace(world.view.image, tiers=earlier.tiers, tier_location=earlier.tier_location))
     world.elect(world.copy_of_log())
     world.write("c")
-    world.previous = None
     assert await world.values() == ["a", WAITS]
     await world.save()
     assert await world.values() == ["a", "b", "c"]
@@ -415,12 +434,12 @@ async def test_rule_103_a_pointer_that_went_back_loses_nothing(tmp_path):
 
 async def test_rule_103_a_cluster_on_snapshots_keeps_its_own_records(tmp_path):
     world = await saved(tmp_path, "a")
-    snapshot, tiers, index = world.copy_of_log(), world.view.image.tiers, world.partition.tier.pointer.index
+    snapshot, earlier = world.copy_of_log(), world.view.image
     world.elect(snapshot)
     world.write("lost")
     await world.save()
-    (tmp_path / index).unlink()  # it was pruned
-    world._publish(replace(world.view.image, tiers=tiers))
+    await world.prune()
+    world._publish(replace(world.view.image, tiers=earlier.tiers, tier_location=earlier.tier_location))
     world.leader_epoch -= 1
     world.elect(snapshot)
     world.write("new")
@@ -430,28 +449,44 @@ async def test_rule_103_a_cluster_on_snapshots_keeps_its_own_records(tmp_path):
 
 
 @pytest.mark.parametrize("lost", [1, 2])
-async def test_a_lost_index_is_made_again(tmp_path, lost):
-    world = await saved(tmp_path, "a")
-    world.elect(world.copy_of_log())
-    world.write("b")
-    await world.save()
+async def test_a_lost_index_of_format_1_is_made_again(tmp_path, lost):
+    world = World(tmp_path)
+    for value in "ab":
+        world.elect(world.copy_of_log())
+        world.write(value)
+        await world.save_in_format_1()
     await world.free_disk()
-    entries = await entries_of(world)
+    entries = await world.segments()
     for path in sorted((tmp_path / "tier").glob("*.index.*"))[-lost:]:
         path.unlink()
     await world.partition.tier.check(0, 2)
     assert "missing" in world.partition.tier.failure.text
     await world.save()
-    assert (await entries_of(world), await world.values()) == (entries, ["a", "b"])
+    assert [one.segment(0) for one in await world.segments()] == [one.segment(0) for one in entries]
+    assert await world.values() == ["a", "b"]
+
+
+async def test_rule_103_a_later_index_of_format_1_is_found(tmp_path):
+    world = World(tmp_path)
+    world.write("a")
+    await world.save_in_format_1()
+    earlier = world.view.image.tiers
+    world.write("b")
+    await world.save_in_format_1(with_manifest=False)
+    await world.free_disk()
+    world._publish(replace(world.view.image, tiers=earlier))
+    world.elect(world.copy_of_log())
+    await world.save()
+    assert await world.values() == ["a", "b"]
 
 
 async def test_rule_104_batches_have_the_epoch_of_their_entry(tmp_path):
     lost = await saved(tmp_path, "a", "b")
-    entries = [entry._replace(leader_epoch=2) for entry in await entries_of(lost)]
+    entries = [entry._replace(leader_epoch=2) for entry in await lost.segments()]
     world = World(tmp_path)
     world.elect()
     world.write("", "")
-    await attach_entries(world, entries, 0)
+    await attach_entries(world, entries)
     await world.free_disk()
     batches = await world.partition.read(PartitionReadRequest(0, 1_000, COMMITTED))
     assert ([batch.leader_epoch for batch in batches], await world.values()) == ([2, 2], ["a", "b"])
@@ -467,11 +502,114 @@ async def test_rule_105_one_cluster_writes_a_location(tmp_path):
 
 
 async def test_a_take_over_makes_no_topic_of_what_a_restore_has_attached(tmp_path):
-    world = await saved(tmp_path, "a")
-    await world.repository.store.write(*index_object(TierObjectName(b"r" * 16, 0, 1), await entries_of(world)))
+    world = World(tmp_path)
+    world.write("a")
+    await world.save_in_format_1(with_manifest=False)
+    await world.repository.store.write(*index_object(TierObjectName(b"r" * 16, 0, 1), await world.segments()))
     await world.repository.claim("first")
     await save_later_records(world.repository, "second", 0)
     assert [topic.topic_id for topic in (await world.repository.find(None)).topics] == [KEY.topic_id.hex()]
+
+
+async def test_rule_105_of_two_clusters_that_claim_at_once_one_is_refused(tmp_path):
+    first, second = BackupRepository(str(tmp_path)), BackupRepository(str(tmp_path))
+
+    async def owner():
+        del second.owner
+        await first.claim("first")
+
+    second.owner = owner
+    with pytest.raises(BackupError, match="of cluster first"):
+        await second.claim("second")
+
+
+async def test_rule_112_of_two_runs_only_one_commits(tmp_path):
+    world = World(tmp_path)
+    world.write("a")
+    slow = await world.begin(repository=BackupRepository(str(tmp_path)))
+    await world.save()
+    with pytest.raises(BackupError, match="another backup"):
+        await slow.commit()
+
+
+async def test_rule_112_only_the_last_catalog_is_attached(tmp_path):
+    world = World(tmp_path)
+    world.write("a")
+    await (slow := await world.begin()).commit()
+    await (await world.begin()).commit()
+    await slow.attach()
+    pointer = TierPointer(topic_id=KEY.topic_id, index=slow.manifest.catalog, sequence=1)
+    change = SetTiers(changes=[TierChange(tier=pointer, leader_epoch=1)])  # from a leader that has not heard of it
+    await world._change(controller_pb2.ChangeTiersRequest(change=change), 1)
+    assert not world.partition.tier.pointer.index
+
+
+async def test_rule_112_nothing_is_pruned_between_a_commit_and_its_manifest(tmp_path):
+    world = await saved(tmp_path, "a")
+    world.write("b")
+    await (run := await world.begin()).commit()
+    await world.prune()
+    await run.write_manifest()
+    await run.attach()
+    await world.free_disk()
+    assert await world.values() == ["a", "b"]
+
+
+async def test_rule_112_a_manifest_that_comes_after_a_later_one_is_withdrawn(tmp_path):
+    world = await saved(tmp_path, "a")
+    await (slow := await world.begin()).commit()
+    later = await world.save()
+    await world.prune()
+    await slow.write_manifest()
+    with pytest.raises(BackupError, match="has overtaken"):
+        await slow.job._finish(slow.manifest)
+    assert await world.repository.names() == [later.manifest.name]
+
+
+async def with_index(folder):
+    """Return a world whose first record is in a segment of its own, below an index."""
+    world = await saved(folder, "a")
+    world.time_ms += pack_plan.PACKED_MS
+    await world.save()
+    await world.prune()
+    world.elect(world.copy_of_log())
+    return world
+
+
+async def test_rule_113_a_lost_copy_of_an_index_is_written_again(tmp_path):
+    world = await with_index(tmp_path)
+    index = world.partition.tier.pointer.index
+    for lost in (world.view.image.tier_location.catalog, index, tier_format.spare_of(index)):
+        content = (tmp_path / lost).read_bytes()
+        (tmp_path / lost).unlink()
+        run = await world.save()
+        assert (not run.job.progress.lost, await world.values()) == (True, ["a"])
+        assert (tmp_path / lost).read_bytes() == content
+
+
+async def test_rule_114_a_run_finds_damage_and_tells_it_until_it_is_mended(tmp_path):
+    world = await with_index(tmp_path)
+    (segment,) = segments(tmp_path)
+    content = segment.read_bytes()
+    segment.write_bytes(content.replace(b"a", b"b"))
+    for _ in range(2):
+        assert [one[2:] for one in (await world.save()).job.progress.lost] == [(0, 0)]
+        assert world.view.image.tier_location.report.damaged == [f"tier/{segment.name}"]
+    segment.write_bytes(content)
+    assert not (await world.save()).job.progress.lost
+    assert not world.view.image.tier_location.report.damaged
+
+
+async def test_rule_114_one_garbled_read_is_no_damage(tmp_path):
+    world = await with_index(tmp_path)
+    read, garbled = world.repository.store.read, set()
+
+    async def garbling(name):
+        garbled.symmetric_difference_update({name})
+        return await read(name) + b"!" * (name in garbled and name.startswith("tier/"))
+
+    world.repository.store.read = garbling
+    assert not (await world.save()).job.progress.lost
 
 
 # The rule, where the function is, its name, and what its module says rightly and wrongly.
@@ -500,7 +638,13 @@ MUTANTS = {
         "if self.tier is None:\n            return None",
         "return None",
     ),
-    "segments are not read back": (95, TierWriter, "_write_checked", "await self._run.repository.read(path)", "pass"),
+    "segments are not read back": (
+        95,
+        SegmentWriter,
+        "write_checked",
+        "await self._repository.read(path)\n        except",
+        "pass\n        except",
+    ),
     "an index may begin late": (95, manager, "_misfit", "index.start > start or ", ""),
     "an index may have other records": (
         95,
@@ -510,7 +654,13 @@ MUTANTS = {
         "False",
     ),
     "a tier may become shorter": (96, manager, "_misfit", "max(index.end, start) < pointer.end_offset", "False"),
-    "any sequence may be replaced": (96, manager, "_misfit", "pointer.sequence != former_sequence", "False"),
+    "any sequence may be replaced": (
+        96,
+        manager.TierManager,
+        "_stale_part",
+        "pointer.sequence != request.former_sequence",
+        "False",
+    ),
     "a former leader changes a tier": (
         96,
         apply_tiers,
@@ -520,13 +670,13 @@ MUTANTS = {
     ),
     "former settings change a tier": (96, apply_tiers, "_stale_part", "!= change.config_epoch", "< 0"),
     "any pointer may be replaced": (96, apply_tiers, "_stale_part", 'else "tier has"', 'else ""'),
-    "segments have no sequence": (97, TierWriter, "_write", "self._topic_id, self._sequence,", "self._topic_id, 1,"),
+    "segments have no sequence": (97, TierLocation, "open", "self._repository, sequence + 1,", "self._repository, 1,"),
     "two writers share names": (
         97,
-        TierWriter,
-        "_write",
-        "self._sequence, self._run.repository.nonce)",
-        "self._sequence)",
+        SegmentWriter,
+        "flush",
+        "[self._repository.nonce, *",
+        "[bytes(8), *",
     ),
     "retention counts uncommitted bytes": (
         94,
@@ -561,35 +711,52 @@ MUTANTS = {
         "is None:\n                break",
     ),
     "tiers are pruned by age": (100, backup_plan, "pruning", " and parse_name(name) is None", ""),
-    "a running backup is pruned": (100, backup_plan, "unneeded_in_tiers", "name.sequence <= ", "0 <= "),
-    "pruning ignores a restore": (100, backup_plan, "unneeded_in_tiers", "if cluster.is_restoring:", "if False:"),
+    "a running backup is pruned": (100, backup_plan, "unneeded_in_tiers", "name.sequence <= cluster", "0 <= cluster"),
+    "pruning ignores a restore": (100, backup_plan, "unneeded_in_tiers", "if cluster.is_attaching if", "if False if"),
     "blocks are not checked": (101, tier_format, "batches_of", "google_crc32c.value(data) != block.crc", "False"),
     "a missing segment is left out": (
         101,
         TierWriter,
-        "_take_missing",
+        "_take_lost",
         "self._entries.append(entry)\n        self._m",
         "self._m",
     ),
     "a backup writes gaps unasked": (101, TierWriter, "_empty", "and not self._run.skips_missing:", "and False:"),
-    "the tier is served to its end": (102, TierIndex, "common_end", "return max(common, log_end or 0)", "pass"),
+    "the tier is served to its end": (
+        102,
+        partition_tier,
+        "agreed_end",
+        "min(entry.end, epoch_end(entry.leader_epoch) or 0)",
+        "entry.end",
+    ),
     "forgotten epochs are another history": (102, PartitionTier, "epoch_end", "end_for_consumer(", "end_of("),
     "a later index is not looked for": (
         103,
         TierWriter,
-        "_former_index",
-        "for path in self._own_indexes():",
-        "for path in ():",
+        "_other_row",
+        "await self._of_format_1()",
+        "attached",
     ),
     "a substitute is trusted above the local start": (
         103,
         TierWriter,
-        "save",
-        "if former.path != self._index:",
+        "_check",
+        "if not is_trusted:",
         "if False:",
     ),
     "stored epochs are served": (104, PartitionTier, "_read", "batch.leader_epoch == found.leader_epoch and ", ""),
     "any cluster may write": (105, BackupRepository, "claim", "if not takes_over:", "if False:"),
+    "a claim overwrites another": (
+        105,
+        BackupRepository,
+        "claim",
+        "self.store.create(NOTICE, notice)",
+        "self.store.write(NOTICE, notice) is None",
+    ),
+    "an earlier catalog is attached": (112, apply_tiers, "_stale_part", "if is_attach and", "if False and"),
+    "pruning passes a commit": (112, PruneJob, "_unneeded_in_tiers", "if tiers.state.catalog != catalog:", "if False:"),
+    "an index has one copy": (113, IndexReader, "_content", "read(spare_of(path))", "read(path)"),
+    "a run reads nothing": (114, TierInspection, "verify_part", "for_each(chosen,", "for_each((),"),
 }
 
 
@@ -607,6 +774,6 @@ async def test_the_tests_of_its_rule_find_a_mutant(name, tmp_path, monkeypatch):
             (tmp_path / test_name).mkdir()
             try:
                 await test(tmp_path / test_name)
-            except (AssertionError, BackupError, pytest.fail.Exception):
+            except (AssertionError, BackupError, FileNotFoundError, pytest.fail.Exception):
                 failed += 1
     assert failed

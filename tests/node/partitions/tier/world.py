@@ -2,13 +2,31 @@
 
 import asyncio
 from dataclasses import replace
+from types import SimpleNamespace
 
 from penstock.client import TopicPartition
+from penstock.client.backup.backup_format import (
+    METADATA,
+    BackupManifest,
+    BackupSegmentBuilder,
+    PartitionBackup,
+    TopicBackup,
+    encode_manifest,
+    name_at,
+    name_of,
+    path_of,
+)
 from penstock.client.backup.backup_job import BackupJob
+from penstock.client.backup.backup_plan import ResumePosition
 from penstock.client.backup.cluster import LogChangedError
+from penstock.client.backup.errors import BackupError
+from penstock.client.backup.index_tree import IndexReader
+from penstock.client.backup.log_end import LogId
+from penstock.client.backup.prune_job import KeptBackups, prune
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository
-from penstock.client.backup.tier_job import TierWriter
+from penstock.client.backup.tier_format import TierObjectName, with_table
+from penstock.client.backup.tier_job import TierWriter, index_object
 from penstock.internal.v1 import controller_pb2, metadata_pb2
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.node.partitions import PartitionReadRequest
@@ -19,13 +37,53 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.payload import record_batch_of, record_set_data
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata import state
-from penstock.raft.metadata.command import TIER_LEVEL, encode
+from penstock.raft.metadata.command import CATALOG_LEVEL, encode
 from penstock.raft.metadata.image import MetadataImage, PartitionInfo, TopicConfig, TopicInfo
 from penstock.raft.metadata.view import MetadataCache
+from penstock.v1 import backup_service_pb2 as pb
 from penstock.v1.record_pb2 import RecordSet
 from tests.node.partitions.replica import COMMITTED, KEY, FollowerSlot, Replica, request
 
-PLACE = TopicPartition("t", 0)
+PLACE, LOG = TopicPartition("t", 0), LogId(*KEY)
+UUID = "own"
+CONFIG = {"cleanup_policy": "delete", "min_insync_replicas": 1}
+
+
+class Run:
+    """The steps of one backup of the world's partition."""
+
+    def __init__(self, world, repository, skips_missing):
+        self._world = world
+        self.job = BackupJob(world, repository, ByteRateLimiter(None), float)
+        self.job.skips_missing = skips_missing
+
+    async def begin(self):
+        job, world = self.job, self._world
+        await job.repository.claim(UUID)
+        job._former_manifest = await job._former("c")
+        await job._open_location(job._former_manifest)
+        job._leaders = SimpleNamespace(topics={})
+        self._writer = TierWriter(job, PLACE, KEY.topic_id, world.describe(), job._previous(PLACE, KEY.topic_id))
+        return self
+
+    async def commit(self, end=None):
+        saved = await self._writer.save(self._world.partition.high_watermark if end is None else end)
+        await self.job.write(METADATA + name_of(b""), b"")
+        topic = TopicBackup("t", KEY.topic_id.hex(), 1, CONFIG, (saved,), is_tier=True)
+        manifest = BackupManifest("", 0, "c", name_of(b""), (topic,), (), inexact=())
+        self.manifest = await self.job._commit(self.job.location, manifest)
+
+    async def write_manifest(self):
+        await self.job.repository.write_checked(path_of(self.manifest.name), encode_manifest(self.manifest))
+
+    async def attach(self):
+        assert not await self.job.location.attach(lambda _: 1)
+
+    async def finish(self, end=None):
+        await self.commit(end)
+        await self.write_manifest()
+        await self.attach()
+        return self
 
 
 class World:
@@ -33,9 +91,11 @@ class World:
 
     def __init__(self, folder):
         self.repository = BackupRepository(str(folder))
-        self.view = MetadataCache(MetadataImage(1, "c", TIER_LEVEL))
+        self.view = MetadataCache(MetadataImage(1, "c", CATALOG_LEVEL))
         self.attached = []
-        self.previous = None
+        self.time_ms = 1_700_000_000_000
+        self.config = TopicConfig(remote_storage=True)
+        self.tasks = []
         self.leader_epoch = 0
         self.elect()
 
@@ -43,15 +103,24 @@ class World:
         """Let a node with an empty cache lead, on a log from `copy_of_log` or on an empty one."""
         self.leader_epoch += 1
         info = PartitionInfo(0, (1, 2), (1, 2), (), 1, self.leader_epoch, 0, 1)
-        topic = TopicInfo(KEY.topic_id, "t", TopicConfig(remote_storage=True), (info,))
+        topic = TopicInfo(KEY.topic_id, "t", self.config, (info,))
         self._publish(replace(self.view.image, version=self.view.image.version + 1, topics={KEY.topic_id: topic}))
         image, mark = log or (None, 0)
         self.replica = Replica(image, self.leader_epoch, mark=mark)
         self.partition, self.cache = self.replica.partition, TierCache(self.repository.store, 1 << 26)
-        needs = (self.view, lambda: [self.partition], self._change, RetentionClock(int, bool), lambda: True, None)
+        clock, spawn = (
+            RetentionClock(self.now_ms, lambda: True),
+            lambda work: self.tasks.append(asyncio.create_task(work)),
+        )
+        needs = (self.view, lambda: [self.partition], self._change, clock, lambda: True, spawn)
         self.manager = self.replica.tiers = TierManager("here", self.cache, TierManagerDependencies(*needs))
         self.partition.tier = self.manager.tier_of(self.partition, topic)
         self.replica.replicate()
+
+    def configure(self, **settings):
+        self.config, image = replace(self.config, **settings), self.view.image
+        topic = replace(image.topics[KEY.topic_id], config=self.config)
+        self._publish(replace(image, version=image.version + 1, topics={KEY.topic_id: topic}))
 
     def copy_of_log(self):
         return self.replica.disk.image, self.partition.high_watermark
@@ -109,21 +178,72 @@ class World:
             found.append(error.reason)
         return found
 
-    async def writer(self, skips_missing=False):
-        """Return the writer of a backup that has just begun."""
-        job = BackupJob(self, self.repository, ByteRateLimiter(None), float)
-        job.skips_missing = skips_missing
-        job.present = {name: one.size for name, one in (await self.repository.objects()).items()}
-        return TierWriter(job, PLACE, KEY.topic_id, self.manager.describe(self.partition), self.previous)
+    async def expire(self):
+        """Let retention delete all that it may."""
+        while True:
+            before = self.partition.log_start_offset, self.cache.requests
+            await self.manager._round()
+            await asyncio.gather(*self.cache._tasks, *self.tasks)
+            self.settle_start()
+            if before == (self.partition.log_start_offset, self.cache.requests) and not self.manager._wanted:
+                return self.partition.log_start_offset
+
+    async def begin(self, skips_missing=False, repository=None):
+        """Return a backup that has just begun."""
+        return await Run(self, repository or self.repository, skips_missing).begin()
 
     async def save(self, skips_missing=False):
-        self.previous = await (await self.writer(skips_missing)).save(self.partition.high_watermark)
-        return self.previous
+        return await (await self.begin(skips_missing)).finish()
+
+    async def save_in_format_1(self, with_manifest=True):
+        """Extend the tier by one segment, as versions before catalogs did."""
+        pointer, builder = self.partition.tier.pointer, BackupSegmentBuilder()
+        async for batch in self.read(ResumePosition(pointer.end_offset), self.partition.high_watermark):
+            builder.add(batch)
+        entry, content = with_table(builder.finish(), KEY.topic_id, pointer.sequence + 1)
+        await self.repository.store.write(entry.path(0), content)
+        entries = [*await self.segments(), entry]
+        path, content = index_object(TierObjectName(*KEY, entry.sequence), entries)
+        await self.repository.store.write(path, content)
+        asked = pb.AttachTierRequest(former_sequence=pointer.sequence, index=path, index_size_bytes=len(content))
+        await self.attach_tier(PLACE, asked)
+        if with_manifest:
+            await self.repository.claim(UUID)
+            await self.repository.store.write(METADATA + name_of(b""), b"")
+            saved = PartitionBackup(0, entry.end, tuple(one.segment(0) for one in entries), path)
+            topics = (TopicBackup("t", KEY.topic_id.hex(), 1, CONFIG, (saved,)),)
+            self.time_ms += 1
+            manifest = BackupManifest(name_at(self.time_ms), self.time_ms, "c", name_of(b""), topics, ())
+            await self.repository.write_checked(path_of(manifest.name), encode_manifest(manifest))
+
+    async def prune(self, keep=1):
+        return await prune(self.repository, self, KeptBackups(keep), self.time_ms, validate_only=False)
+
+    async def segments(self):
+        """Return the entries of all segments that the pointer has."""
+        indexes, path = IndexReader(self.repository), self.partition.tier.pointer.index
+        return await indexes.segments((await indexes.read(path)).row(LOG).entries, 0, 0) if path else []
+
+    def describe(self):
+        return self.manager.describe(self.partition)
 
     # ---- what a backup needs of its cluster
 
     def now_ms(self):
-        return 0
+        return self.time_ms
+
+    async def list_tiers(self, is_latest=False):
+        image = self.view.image
+        pointers = [one for tiers in image.tiers.values() for one in tiers.values()]
+        return pb.ListTiersResponse(
+            cluster_uuid=UUID, tiers=pointers, topic_ids=image.topics, state=image.tier_location
+        )
+
+    async def update_tier_location(self, former_sequence, state):
+        update = pb.UpdateTierLocationRequest(former_sequence=former_sequence, state=state)
+        answer = await self._change(controller_pb2.ChangeTiersRequest(change=metadata_pb2.SetTiers(location=update)), 1)
+        if answer.result.refusal:
+            raise BackupError("another backup writes to this location")
 
     def reader(self, *_):
         return self
