@@ -225,8 +225,15 @@ class BackupReader:
             return False
         if any(copy.name == name for copy in (await self._repository.copies()).values()):
             return False
-        self._latest = await SavedLogs.open(await self._repository.find(None), self._logs.indexes)
-        return True
+        while True:
+            latest = await self._repository.find(None)
+            try:
+                self._latest = await SavedLogs.open(latest, self._logs.indexes)
+            except DamagedObjectError:
+                if latest.name in await self._repository.names():
+                    raise
+            else:
+                return True
 
     async def _in_later(
         self, later: SavedLogs, log: PartitionToRestore, segment: StoredSegment, offset: int

@@ -80,11 +80,17 @@ class BackupRepository:
             raise BackupError(f"the location does not return what was written as {path}")
 
     async def has(self, path: str, content: bytes) -> bool:
-        """Return whether an object exists with this content. Two reads must deny it, since one may be garbled."""
+        """Return whether an object exists with this content. Two reads must agree to deny it."""
+
+        def compare(found: bytes) -> None:
+            if found != content:
+                raise DamagedObjectError(path, "it has other content")
+
         try:
-            return content == await self.store.read(path) or content == await self.store.read(path)
+            await confirmed(path, partial(self.store.read, path), compare)
         except DamagedObjectError:
             return False
+        return True
 
     async def names(self) -> list[str]:
         """Return the names of all backups, the oldest first."""
@@ -191,6 +197,8 @@ class BackupRepository:
         try:
             return await self.manifest(matching[-1])
         except DamagedObjectError as error:
+            if matching[-1] not in await self.names():  # it was just pruned
+                return await self.find(name)
             older = await self.newest_complete(matching[-1])
             text = "no older backup has all its objects" if older is None else f"use the one before: --backup {older}"
             raise BackupError(f"{error}. Without its manifest, nobody can read a backup: {text}") from error

@@ -20,6 +20,7 @@ from penstock.client.backup.tier_format import IndexEntry, sequence_of, spare_of
 LOGS_AT_ONCE = 4
 ROUNDS = 10
 """The most rounds in which the backups are pruned before their catalogs are read."""
+_TOO_FAST = "backups are pruned faster than they can be opened: name one that stays"
 
 
 class Damage(NamedTuple):
@@ -49,6 +50,8 @@ class VerifyJob:
         """An entry for each damaged segment or index of a single partition."""
         self._single_copies: dict[str, tuple[DamagedObjectError, IndexEntry | None, LogId | None]] = {}
         """The indexes and catalogs of which one copy is damaged. An index has its entry and its partition."""
+        self._undecided: set[str] = set()
+        """The backups that may need a damaged object, by a catalog or an index that cannot be read."""
 
     async def open(self) -> int:
         """Find the backups. Return about how many bytes they have."""
@@ -75,9 +78,22 @@ class VerifyJob:
             if (verified or self._unopened) and all(one.manifest.name in self.backups for one in verified):
                 break
         else:
-            raise BackupError("backups are pruned faster than they can be opened: name one that stays")
-        if self._damaged or self._single_copies:
-            await self._refresh(only_if_pruned=True)
+            raise BackupError(_TOO_FAST)
+        return await self._conclude()
+
+    async def _conclude(self) -> list[Damage]:
+        """Return what is damaged and still needed. A backup that was pruned before it could tell has no say."""
+        for _ in range(ROUNDS):
+            if is_doubtful := bool(self._damaged or self._single_copies):
+                await self._refresh(only_if_pruned=bool(self.backups))
+            self._undecided.clear()
+            damage = await self._needed_damage()
+            pruned = self._undecided and self._undecided - await self._existing(await self._repository.names())
+            if not is_doubtful or ((self.backups or self._unopened) and not pruned):
+                return damage
+        raise BackupError(_TOO_FAST)
+
+    async def _needed_damage(self) -> list[Damage]:
         damage = [Damage(one, ()) for one in self._unopened.values()]
         for found in sorted(self._damaged.values()):
             damage += await self._with_backups(found)
@@ -94,11 +110,14 @@ class VerifyJob:
         except DamagedObjectError:  # it is reported with the other objects that the manifest names
             self.backups[manifest.name] = SavedLogs(manifest, None, self._indexes)
 
+    async def _existing(self, names: Sequence[str]) -> set[str]:
+        """Return the names of the location's backups, with the copied ones if one of those may be meant."""
+        return {*names, *([one.name for one in (await self._repository.copies()).values()] if self._name else ())}
+
     async def _refresh(self, *, only_if_pruned: bool = False) -> None:
         """Forget the backups that are pruned, and take later ones."""
         names = await self._repository.names()
-        existing = {*names, *([one.name for one in (await self._repository.copies()).values()] if self._name else ())}
-        pruned = self.backups.keys() - existing
+        pruned = self.backups.keys() - await self._existing(names)
         if only_if_pruned and not pruned:
             return
         if self._name and pruned:
@@ -207,6 +226,8 @@ class VerifyJob:
         return [Damage(found._replace(lost=merged(lost)), [one.manifest.name for one in needing])] if needing else []
 
     async def _needs(self, backup: SavedLogs, path: str, entry: IndexEntry | None, log: LogId | None) -> bool:
+        if backup.catalog is None and backup.manifest.catalog:
+            self._undecided.add(backup.manifest.name)
         if entry is None or log is None:
             return path in backup.manifest.objects or (backup.catalog is not None and path in backup.catalog.packs)
         entered: list[IndexEntry] = []
@@ -219,6 +240,8 @@ class VerifyJob:
         async with aclosing(self._indexes.walk(row.entries, log.partition, entry.start, enters)) as segments:
             with suppress(StopAsyncIteration):
                 entered.append(await anext(segments))
+                if entered[-1].height:
+                    self._undecided.add(backup.manifest.name)
         return any(one.path(log.partition) == path for one in entered)
 
     async def _lost(self, backup: SavedLogs, entry: IndexEntry, log: LogId) -> list[LostOffsets]:
