@@ -542,6 +542,7 @@ class Broker:
             scrubber=self._scrubber,
             replicas=self._replicas,
             leaders=self._groups.leaders,
+            tier_times=self._groups.tier_times,
             unacknowledged=self._subscriptions.unacknowledged,
             transaction_coordinators=self._transactions.coordinators.all,
             queue_coordinators=self._queues.coordinators.all,

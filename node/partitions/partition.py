@@ -401,6 +401,12 @@ class Partition:
         leader = self.shell.leading().leader
         return leader is not None and leader.end_is_known
 
+    def may_search_tier(self, *, offset: int = 0, timestamp_ms: int = NO_MAXIMUM) -> bool:
+        """Return whether a search from this offset or time on may have to wait for the tier's location."""
+        if self.tier is None or max(offset, self.log_start_offset) >= self.local_start:
+            return False
+        return timestamp_ms <= self.tier.pointer.max_timestamp_ms
+
     async def find_timestamp(self, timestamp_ms: int, leader_epoch: int | None, isolation: int) -> TimestampAndOffset:
         """Return the first record at or after a time. If there is none, return the same as `latest`."""
         latest = self.latest(leader_epoch, isolation)
@@ -424,7 +430,7 @@ class Partition:
     async def find_offset(self, offset: int, leader_epoch: int | None, isolation: int) -> TimestampAndOffset:
         """Return the first record at or after an offset, with its time. If there is none, return the same as `latest`.
 
-        Raises OFFSET_ABOVE_END.
+        While the tier cannot be read, an offset in it is returned as it is, without a time. Raises OFFSET_ABOVE_END.
         """
         latest = self.latest(leader_epoch, isolation)
         if offset < 0:

@@ -36,6 +36,7 @@ from penstock.node.requests.copied_batches import CopiedBatchWriter
 from penstock.node.requests.copy_room import CopyRoomGuard
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.requests.offset_lookup import LeaderOffsetFetcher, LocalOffsetLookup
+from penstock.node.services.coordination.group_lag import TierTimeCache
 from penstock.node.services.coordination.group_router import GroupRequestRouter
 from penstock.node.services.coordination.group_service import GroupService
 from penstock.node.services.coordination.mirror_service import MirrorService
@@ -84,6 +85,7 @@ class ConsumerGroupSubsystem:
             node_id, dependencies.locator, LocalOffsetLookup(dependencies.locator), forwarder
         )
         """Looks up offsets in any partition."""
+        self.tier_times = TierTimeCache(lambda: dependencies.view.image)
         coordinator_dependencies = GroupCoordinatorDependencies(
             image=lambda: dependencies.view.image,
             ends=LogEndOffsetCache(self._high_watermark, self.leaders.find),
@@ -142,12 +144,14 @@ class ConsumerGroupSubsystem:
     def service(self, reader: MetadataReader) -> GroupService:
         """Return the service for callers at any node."""
         router = GroupRequestRouter(self.coordinators, self._forwarder)
-        return GroupService(self.coordinators, router, reader, self.leaders, self._dependencies.locator.owners)
+        return GroupService(
+            self.coordinators, router, reader, self.leaders, self.tier_times, self._dependencies.locator.owners
+        )
 
     def handlers(self, reader: MetadataReader) -> tuple[grpc.GenericRpcHandler, grpc.GenericRpcHandler]:
         """Return the service for the client listener, and the calls that other nodes forward to the peer listener."""
         peer_service = GroupService(
-            self.coordinators, GroupRequestRouter(self.coordinators, None), reader, self.leaders
+            self.coordinators, GroupRequestRouter(self.coordinators, None), reader, self.leaders, self.tier_times
         )
         return self.service(reader).handler(), peer_service.peer_handler()
 

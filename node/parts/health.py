@@ -34,6 +34,7 @@ from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.node.process.traffic_history import TrafficHistory
 from penstock.node.process.usage import PortConnectionCounter
 from penstock.node.requests.offset_lookup import LeaderOffsetFetcher
+from penstock.node.services.coordination.group_lag import TierTimeCache
 from penstock.node.services.health.cluster_health import (
     ClusterHealthReporter,
     ClusterHealthSources,
@@ -84,6 +85,7 @@ class HealthSubsystemDependencies:
     scrubber: Scrubber
     """Checks the store for damage in the background."""
     leaders: LeaderOffsetFetcher
+    tier_times: TierTimeCache
     unacknowledged: Callable[[], Iterable[tuple[str, int]]]
     """Returns the group of each subscriber that owes an acknowledgement, and since when (monotonic ms)."""
     transaction_coordinators: Callable[[], Iterable[BaseCoordinator]]
@@ -142,7 +144,9 @@ class HealthSubsystem:
             self._of_store,
         )
         self.vitals = NodeHealthMonitor(monitor_dependencies, EventLoopLagDetector(TICK_MS, limits.slow_loop_ms))
-        self.group_lags = GroupLagMonitor(node_id, lambda: parts.view.image, parts.group_coordinators, parts.leaders)
+        self.group_lags = GroupLagMonitor(
+            node_id, lambda: parts.view.image, parts.group_coordinators, parts.leaders, parts.tier_times
+        )
         self.traffic = TrafficHistory(parts.replicas.counters, monotonic_ms())
         self._progress = self._watch_progress()
         self.is_stalled = False

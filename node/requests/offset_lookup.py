@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Sequence
+from functools import partial
 
 import grpc
 
@@ -10,6 +11,7 @@ from penstock.node.cluster.forwarding import RETRIABLE, Effect, Forwarder, Owner
 from penstock.node.partitions import Partition, TimestampAndOffset
 from penstock.node.process.clock import loop_s
 from penstock.node.requests.locator import PartitionLocator
+from penstock.node.requests.tier_searches import TierSearches
 from penstock.protocol.errors import PenstockError, from_status, to_status
 from penstock.protocol.reasons import Outcome, Reason
 from penstock.v1 import common_pb2
@@ -24,33 +26,65 @@ OffsetOrError = pb.FoundOffset | PenstockError
 
 
 class LocalOffsetLookup:
-    """The lookup of offsets in the partitions that this node leads. Keeps no state."""
+    """The lookup of offsets in the partitions that this node leads."""
 
     def __init__(self, locator: PartitionLocator) -> None:
         self._locator = locator
+        self.tier_searches = TierSearches()
 
-    async def answer(self, request: pb.ListOffsetsRequest, timeout_s: float) -> pb.ListOffsetsResponse:
-        """Answer each query. A failed query does not affect the others."""
-        deadline = loop_s() + timeout_s
-        response = pb.ListOffsetsResponse()
-        for query in request.queries:
-            try:
-                found = await self._find(query, request.isolation, deadline)
-                compacted_below, tombstones_below = self._compacted_below(query)
-            except PenstockError as error:
-                explained = self._locator.explain(error, query.topic_id, query.partition)
-                response.results.add(error=to_status(explained))
-                continue
-            response.results.add(
-                found=pb.FoundOffset(
-                    offset=found.offset,
-                    timestamp_ms=found.timestamp_ms,
-                    leader_epoch=found.leader_epoch,
-                    compacted_below=compacted_below,
-                    tombstones_below=tombstones_below,
-                )
-            )
-        return response
+    async def answer(
+        self, request: pb.ListOffsetsRequest, timeout_s: float, tier_timeout_s: float
+    ) -> pb.ListOffsetsResponse:
+        """Answer each query. One that fails, or is slow because of its tier, does not affect the others.
+
+        It waits `timeout_s` for new leaders, and `tier_timeout_s` for the searches in tiers.
+        """
+        queries, find = request.queries, partial(self.find, isolation=request.isolation, deadline=loop_s() + timeout_s)
+        slow = {index: partial(find, query) for index, query in enumerate(queries) if self._may_search_tier(query)}
+        answers: dict[int, pb.OffsetResult] = {}
+
+        async def on_disks() -> None:
+            for index, query in enumerate(queries):
+                try:
+                    if index not in slow:
+                        answers[index] = _result(await find(query))
+                except PenstockError as error:
+                    answers[index] = _result(error)
+
+        if slow:
+            found, _ = await asyncio.gather(self.tier_searches.run([*slow.values()], tier_timeout_s), on_disks())
+            answers.update(zip(slow, map(_result, found), strict=True))
+        else:
+            await on_disks()
+        return pb.ListOffsetsResponse(results=(answers.pop(index) for index in range(len(queries))))
+
+    def _may_search_tier(self, query: pb.OffsetQuery) -> bool:
+        """Return whether the answer may have to wait for the location of a tier."""
+        position = query.WhichOneof("position")
+        if position not in {"timestamp_ms", "offset"}:
+            return False
+        try:
+            partition = self._locator.leader_of(query.topic_id, query.partition)
+        except PenstockError:
+            return False
+        if position == "offset":
+            return partition.may_search_tier(offset=query.offset)
+        return partition.may_search_tier(timestamp_ms=query.timestamp_ms)
+
+    async def find(self, query: pb.OffsetQuery, isolation: int, deadline: float) -> pb.FoundOffset:
+        """Answer one query, or raise its error. The deadline is for a new leader, on the clock of `loop_s`."""
+        try:
+            found = await self._find(query, isolation, deadline)
+            compacted_below, tombstones_below = self._compacted_below(query)
+        except PenstockError as error:
+            raise self._locator.explain(error, query.topic_id, query.partition) from None
+        return pb.FoundOffset(
+            offset=found.offset,
+            timestamp_ms=found.timestamp_ms,
+            leader_epoch=found.leader_epoch,
+            compacted_below=compacted_below,
+            tombstones_below=tombstones_below,
+        )
 
     def _compacted_below(self, query: pb.OffsetQuery) -> tuple[int, int]:
         if query.HasField("latest") and self._locator.topic_of(query.topic_id).config.compacts:
@@ -71,6 +105,12 @@ class LocalOffsetLookup:
                 await _wait(progress, deadline - loop_s())
             finally:
                 unsubscribe()
+
+
+def _result(answer: OffsetOrError) -> pb.OffsetResult:
+    if isinstance(answer, PenstockError):
+        return pb.OffsetResult(error=to_status(answer))
+    return pb.OffsetResult(found=answer)
 
 
 async def _find_in(partition: Partition, query: pb.OffsetQuery, isolation: int) -> TimestampAndOffset:
@@ -176,7 +216,7 @@ class LeaderOffsetFetcher:
             return any(info is not None and info.leader == node_id for info in infos)
 
         if node_id == self._node_id:
-            return await self._local.answer(request, timeout_s)
+            return await self._local.answer(request, timeout_s, timeout_s)
         owner = Owner(node_id, "the partition's leader", leads_any)
         return await self._forwarder.call(owner, send, loop_s() + timeout_s, Effect.NONE)
 

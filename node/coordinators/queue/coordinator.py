@@ -14,7 +14,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from penstock.node.coordinators.internal_log.coordinator import BaseCoordinator, CoordinatorState
 from penstock.node.coordinators.internal_log.log import LOG_LOST, READ_BYTES, UNCOMMITTED, append_request, known_end
@@ -43,6 +43,8 @@ from penstock.v1.producer_service_pb2 import PublishRequest
 
 LOG = logging.getLogger("penstock.node.coordinators.queue")
 Result = TypeVar("Result")
+START_SEARCH_MS = 300_000
+"""For how long a queue goes on with an unfinished search for its start."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +66,14 @@ class QueueCoordinatorDependencies:
     """The limit on records that are kept in memory for delivery, for all coordinators of the node together."""
     open_jobs: int
     """The limit on jobs that a cursor has passed and that are not finished, also for the whole node."""
+
+
+class _StartSearch(NamedTuple):
+    """The offsets of a time that are known so far, by partition. They are used until `until_ms` (monotonic)."""
+
+    time_ms: int
+    until_ms: int
+    found: dict[int, int]
 
 
 class QueueCoordinator(BaseCoordinator):
@@ -93,6 +103,7 @@ class QueueCoordinator(BaseCoordinator):
         self._timer_ms: int | None = None
         self._log_start_offset = 0  # the core no longer needs its log below this; `tick` trims it
         self._closed_by: PenstockError | None = None
+        self._start_searches: dict[tuple[int, bytes, int], _StartSearch] = {}  # by queue, topic and age
         self._stalls = StallAllowance(monotonic_ms())
         self._complaints = RateLimitedLogger(LOG)
         self._spawn(self._load())
@@ -223,9 +234,28 @@ class QueueCoordinator(BaseCoordinator):
             return ()
         if settings.start == v1.QUEUE_START_LATEST:
             return await self.offsets(partitions, timeout_s, latest=LatestOffset())
-        return await self.offsets(
-            partitions, timeout_s, timestamp_ms=max(0, self._time()[0] - settings.start_duration_ms)
+        return await self._offsets_by_age(info, topic, timeout_s)
+
+    async def _offsets_by_age(self, info: QueueInfo, topic: TopicInfo, timeout_s: float) -> list[int]:
+        """Return the offsets of the queue's start time. Raises the first error, and keeps what was found.
+
+        The searches of many partitions in tiered storage may take longer than one call has.
+        """
+        now_ms, age_ms = monotonic_ms(), info.settings.start_duration_ms
+        self._start_searches = {key: one for key, one in self._start_searches.items() if now_ms < one.until_ms}
+        key = info.queue_id, topic.topic_id, age_ms
+        search = self._start_searches.setdefault(
+            key, _StartSearch(max(0, self._time()[0] - age_ms), now_ms + START_SEARCH_MS, {})
         )
+        missing = [one.partition for one in topic.partitions if one.partition not in search.found]
+        queries = [OffsetQuery(topic_id=topic.topic_id, partition=one, timestamp_ms=search.time_ms) for one in missing]
+        answers = dict(zip(missing, await self.dependencies.find_offsets(queries, 0.8 * timeout_s), strict=True))
+        search.found.update({index: one.offset for index, one in answers.items() if isinstance(one, FoundOffset)})
+        for answer in answers.values():
+            if isinstance(answer, PenstockError):
+                raise answer
+        self._start_searches.pop(key, None)
+        return [search.found[one.partition] for one in topic.partitions]
 
     def _time(self) -> tuple[int, bool]:
         """Return the wall time, and whether it is known to be right (rule 52)."""

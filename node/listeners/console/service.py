@@ -181,6 +181,8 @@ def _size(spans: Sequence[pb.RecordSpan]) -> int:
 # ---- the service
 
 LOOKUP_S = 2.0
+TIER_LOOKUP_S = 10.0
+"""Replaces LOOKUP_S for a search by time in a topic with tiered storage."""
 MAX_PATIENT = 100
 """With more partitions than this, leaders that do not answer at once are not retried: that would keep the node busy."""
 QUERIES = 200
@@ -283,11 +285,11 @@ class ConsoleService:
             ]
         )
 
-    async def _ask(self, queries: Sequence[consumer.OffsetQuery]) -> list[OffsetOrError]:
+    async def _ask(self, queries: Sequence[consumer.OffsetQuery], timeout_s: float = LOOKUP_S) -> list[OffsetOrError]:
         """Ask the leaders, a part of the queries at a time, so that the event loop serves others meanwhile."""
         offsets: list[OffsetOrError] = []
         for at in range(0, len(queries), QUERIES):
-            offsets += await self._parts.leaders.ask(queries[at : at + QUERIES], LOOKUP_S, COMMITTED)
+            offsets += await self._parts.leaders.ask(queries[at : at + QUERIES], timeout_s, COMMITTED)
             await asyncio.sleep(0)
         return offsets
 
@@ -317,10 +319,11 @@ class ConsoleService:
         times = [bound.timestamp_ms for bound in (request.since, request.until) if bound.HasField("timestamp_ms")]
         positions = [EARLIEST, LATEST, *({"timestamp_ms": timestamp_ms} for timestamp_ms in times)]
         queries = [query_of(topic.topic_id, number, **position) for number in partitions for position in positions]
+        timeout_s = TIER_LOOKUP_S if times and topic.topic_id in self._parts.locator.image.tiers else LOOKUP_S
         if len(partitions) <= MAX_PATIENT:
-            offsets = await self._parts.leaders.find(queries, LOOKUP_S, COMMITTED)
+            offsets = await self._parts.leaders.find(queries, timeout_s, COMMITTED)
         else:
-            offsets = await self._ask(queries)
+            offsets = await self._ask(queries, timeout_s)
         spans, unread = [], []
         for at, number in enumerate(partitions):
             answers = offsets[len(positions) * at : len(positions) * (at + 1)]

@@ -266,7 +266,7 @@ def group_metrics(lags: GroupLagMonitor) -> Iterator[Metric]:
     records = [((group_id, lag.topic), lag.records) for group_id, lag in topic_lags]
     yield gauge("penstock_group_lag_records", text, _GROUP_TOPIC, records)
     text = "Age of the oldest record of a topic that a consumer group has not read yet"
-    seconds = [((group_id, lag.topic), lag.seconds) for group_id, lag in topic_lags]
+    seconds = [((group_id, lag.topic), lag.seconds) for group_id, lag in topic_lags if lag.seconds is not None]
     yield gauge("penstock_group_lag_seconds", text, _GROUP_TOPIC, seconds)
 
 

@@ -4,6 +4,8 @@ A change is answered after this node has applied it, so that the next read on th
 """
 
 import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 
 from google.rpc import status_pb2
@@ -13,7 +15,9 @@ from penstock.node.cluster.partition_admin import elect_preferred_leaders, led_b
 from penstock.node.guard.access.authorizer import PERMISSIONS
 from penstock.node.network.api_messages import topic_message
 from penstock.node.partitions import Partition
+from penstock.node.process.clock import loop_s
 from penstock.node.requests.locator import PartitionLocator
+from penstock.node.requests.tier_searches import TierSearches
 from penstock.node.requests.trims import log_trimmed
 from penstock.node.requests.validation import refuse_internal
 from penstock.node.services.rpc.metadata_reader import MetadataReader
@@ -38,6 +42,7 @@ class TopicService(services.TopicServiceServicer):
         self._locator = locator
         self._reader = reader
         self._controller = controller
+        self._tier_searches = TierSearches()
 
     async def CreateTopic(self, request: pb.CreateTopicRequest, context: Context) -> pb.CreateTopicResponse:  # noqa: N802
         """Create a topic. The controller places the replicas unless the request does."""
@@ -93,7 +98,10 @@ class TopicService(services.TopicServiceServicer):
             timeout_s = min(timeout_s, request.timeout.ToTimedelta().total_seconds())
         if timeout_s <= 0:
             raise PenstockError(Reason.INVALID_ARGUMENT, "timeout must be greater than 0")
-        results = await asyncio.gather(*(self._trim(trim, timeout_s) for trim in request.partitions))
+        began_s, found = loop_s(), await self._find_in_tiers(request.partitions, timeout_s / 2)
+        timeout_s -= min(loop_s() - began_s, timeout_s / 2) if found else 0
+        trims = enumerate(request.partitions)
+        results = await asyncio.gather(*(self._trim(trim, timeout_s, found.get(index)) for index, trim in trims))
         trimmed = [
             (trim, result.log_start_offset)
             for trim, result in zip(request.partitions, results, strict=True)
@@ -103,12 +111,33 @@ class TopicService(services.TopicServiceServicer):
             log_trimmed(topic.name, [(trim.partition, start) for trim, start in trimmed])
         return pb.TrimPartitionsResponse(results=results)
 
-    async def _trim(self, trim: pb.PartitionTrim, timeout_s: float) -> pb.PartitionTrimResult:
+    async def _find_in_tiers(
+        self, trims: Sequence[pb.PartitionTrim], timeout_s: float
+    ) -> dict[int, int | PenstockError | None]:
+        """Return the offsets of the trims whose time may be in a tier, by their index."""
+        searches = {}
+        for index, trim in enumerate(trims):
+            with suppress(PenstockError):  # `_trim` reports it
+                partition = self._locator.leader_of(trim.topic_id, trim.partition)
+                is_by_time = trim.HasField("before_timestamp_ms")
+                if is_by_time and partition.may_search_tier(timestamp_ms=trim.before_timestamp_ms):
+                    if not trim.HasField("leader_epoch"):  # the offset that is found holds only in this epoch
+                        trim.leader_epoch = partition.leader_epoch
+                    searches[index] = partial(_trim_position, partition, trim, trim.leader_epoch)
+        return dict(zip(searches, await self._tier_searches.run([*searches.values()], timeout_s), strict=True))
+
+    async def _trim(
+        self, trim: pb.PartitionTrim, timeout_s: float, found: int | PenstockError | None
+    ) -> pb.PartitionTrimResult:
+        """`found` is the result of the search in the tier, if there was one."""
         epoch = trim.leader_epoch if trim.HasField("leader_epoch") else None
         try:
             refuse_internal(self._locator.topic_of(trim.topic_id))
             partition = self._locator.leader_of(trim.topic_id, trim.partition)
-            start = await partition.trim(await _trim_position(partition, trim, epoch), epoch, timeout_s)
+            if isinstance(found, PenstockError):
+                raise found
+            offset = await _trim_position(partition, trim, epoch) if found is None else found
+            start = await partition.trim(offset, epoch, timeout_s)
         except PenstockError as error:
             explained = self._locator.explain(error, trim.topic_id, trim.partition)
             return pb.PartitionTrimResult(error=to_status(explained))

@@ -4,14 +4,21 @@ Lag counts from the next record that can be read. So transaction markers and abo
 count. Records of an undecided transaction do count, because a reader waits for them.
 """
 
-from collections.abc import Iterable, Sequence
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from penstock.node.requests.offset_lookup import COMMITTED, LeaderOffsetFetcher, OffsetOrError, query_of
 from penstock.protocol.errors import PenstockError, to_status
-from penstock.protocol.reasons import Reason
+from penstock.protocol.reasons import Outcome, Reason
+from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import consumer_service_pb2 as consumer
 from penstock.v1 import group_service_pb2 as pb
+
+MAX_REMEMBERED = 50_000
+"""The most positions in tiers whose times a node remembers."""
+KEPT_MS, KEPT_SHARE = 600_000, 0.1
+"""A group that moves keeps the time of an earlier position for so long, or until it has read this share of its lag."""
 
 
 class _LaggingPartition(NamedTuple):
@@ -21,24 +28,86 @@ class _LaggingPartition(NamedTuple):
     position: int
 
 
+class _SeenRecord(NamedTuple):
+    """The next record that a leader has found from a position on, and when (wall ms)."""
+
+    position: int
+    offset: int
+    timestamp_ms: int
+    seen_ms: int
+
+
+class TierTimeCache:
+    """The times of the records at which groups stand in tiered storage. Loop thread only.
+
+    The lag is measured again and again, and a search in a tier loads a block from the bucket. With this cache, a group
+    that rests costs one search, and one that moves costs few. The age of its next record may then be too high.
+    """
+
+    def __init__(self, image: Callable[[], MetadataImage]) -> None:
+        self._image = image
+        self._seen: OrderedDict[tuple[str, bytes, int], _SeenRecord] = OrderedDict()
+
+    def is_in_tier(self, row: pb.GroupPartition, offset: int) -> bool:
+        """Return whether the partition's tier has an offset. The disks may have it too."""
+        pointer = self._image().tiers.get(row.topic_id, {}).get(row.partition)
+        return pointer is not None and offset < pointer.end_offset
+
+    def get(self, group_id: str, behind: _LaggingPartition, now_ms: int) -> consumer.FoundOffset | None:
+        """Return what stands for the leader's answer, or None if the leader must be asked."""
+        row, position = behind
+        seen = self._seen.get(key := (group_id, row.topic_id, row.partition))
+        if seen is None or position < seen.position or not self.is_in_tier(row, position):
+            return None
+        is_near = position - seen.offset <= KEPT_SHARE * (row.log_end_offset - seen.offset)
+        if position > seen.offset and not (is_near and 0 <= now_ms - seen.seen_ms < KEPT_MS):
+            return None
+        self._seen.move_to_end(key)
+        return consumer.FoundOffset(offset=max(position, seen.offset), timestamp_ms=seen.timestamp_ms)
+
+    def put(self, group_id: str, behind: _LaggingPartition, found: consumer.FoundOffset, now_ms: int) -> None:
+        """Remember a leader's answer, if its position is in a tier."""
+        row, position = behind
+        if found.HasField("timestamp_ms") and self.is_in_tier(row, position):
+            key = group_id, row.topic_id, row.partition
+            self._seen[key] = _SeenRecord(position, found.offset, found.timestamp_ms, now_ms)
+            self._seen.move_to_end(key)
+            if len(self._seen) > MAX_REMEMBERED:
+                self._seen.popitem(last=False)
+
+
 async def add_lag(
-    rows: Sequence[pb.GroupPartition], leaders: LeaderOffsetFetcher, now_ms: int, timeout_s: float
+    group_id: str,
+    rows: Sequence[pb.GroupPartition],
+    leaders: LeaderOffsetFetcher,
+    times: TierTimeCache,
+    now_ms: int,
+    timeout_s: float,
 ) -> None:
     """Add log start and end to each row, and the lag if an offset is committed.
 
-    If a leader does not answer, the row gets an error. Asks the leaders up to three times, each for `timeout_s`.
+    If a leader does not answer, the row gets an error. If only a tier is slow or cannot be read, it lacks `lag_time`.
+    Asks the leaders up to three times, each for `timeout_s`.
     """
     bounds = await leaders.find([query for row in rows for query in _bound_queries(row)], timeout_s)
     behind: list[_LaggingPartition] = []
     for row, start, end in zip(rows, bounds[::2], bounds[1::2], strict=True):
         _add_bounds(row, start, end)
         if row.HasField("lag") and row.lag:
-            behind.append(_LaggingPartition(row, max(row.committed.offset, row.log_start_offset)))
+            lagging = _LaggingPartition(row, max(row.committed.offset, row.log_start_offset))
+            if (known := times.get(group_id, lagging, now_ms)) is not None:
+                _add_next(row, known, now_ms)
+            else:
+                behind.append(lagging)
         elif row.HasField("lag"):
             row.lag_time.FromMilliseconds(0)
     undecided = []
     next_records = await leaders.find([_query(lagging) for lagging in behind], timeout_s, COMMITTED)
     for lagging, answer in zip(behind, next_records, strict=True):
+        if not isinstance(answer, PenstockError):
+            times.put(group_id, lagging, answer, now_ms)
+        if _is_unanswered_by_tier(lagging, answer, times):
+            continue
         stable = _stable_end(lagging, answer)
         if stable is None:
             _add_next(lagging.row, answer, now_ms)
@@ -52,6 +121,14 @@ async def add_lag(
 
 def _query(behind: _LaggingPartition) -> consumer.OffsetQuery:
     return query_of(behind.row.topic_id, behind.row.partition, offset=behind.position)
+
+
+def _is_unanswered_by_tier(behind: _LaggingPartition, answer: OffsetOrError, times: TierTimeCache) -> bool:
+    """Return whether the search is late, or the leader has given back the offset because it cannot read its tier."""
+    if isinstance(answer, PenstockError):
+        return answer.outcome is Outcome.RETRIABLE and times.is_in_tier(behind.row, behind.position)
+    is_below_end = not answer.HasField("timestamp_ms") and answer.offset < behind.row.log_end_offset
+    return is_below_end and times.is_in_tier(behind.row, answer.offset)
 
 
 def _stable_end(behind: _LaggingPartition, answer: OffsetOrError) -> int | None:

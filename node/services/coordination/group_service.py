@@ -36,7 +36,7 @@ from penstock.node.process.clock import loop_s, wall_ms
 from penstock.node.requests.offset_lookup import LeaderOffsetFetcher, query_of
 from penstock.node.requests.validation import check_transactions
 from penstock.node.services.coordination.acl_filter import show_group, show_history, show_offsets
-from penstock.node.services.coordination.group_lag import add_lag
+from penstock.node.services.coordination.group_lag import TierTimeCache, add_lag
 from penstock.node.services.coordination.group_messages import in_order, member_message, partition_rows, summary
 from penstock.node.services.coordination.group_router import (
     GroupRequestRouter,
@@ -80,7 +80,7 @@ async def reset_offsets(
     coordinator: GroupCoordinator,
     image: MetadataImage,
     leaders: LeaderOffsetFetcher,
-    timeout_s: float,
+    left_s: float,
 ) -> pb.ResetOffsetsResponse:
     """Change the committed offsets; with validate_only, only return the new ones. Each partition has its own error."""
     if request.WhichOneof("to") is None:
@@ -89,6 +89,8 @@ async def reset_offsets(
     coordinator.check_unused(request.group_id)
     committed = coordinator.offsets(request.group_id)
     chosen = _chosen(request, image, committed)
+    is_slow = request.HasField("timestamp_ms") and any(topic_id in image.tiers for topic_id, _ in chosen)
+    timeout_s = TIER_SHARE * left_s if is_slow else min(LAG_TIMEOUT_S, LAG_SHARE * left_s)
     targets = await _targets(request, chosen, committed, leaders, timeout_s)
     if not request.validate_only:
         await _commit(request.group_id, targets, coordinator)
@@ -323,6 +325,8 @@ FIND_TIMEOUT_S = 10.0
 LAG_SHARE = 0.3
 """Share of a call's time for each round of questions to the leaders. The lag needs up to three."""
 LAG_TIMEOUT_S = 3.0
+TIER_SHARE = 0.7
+"""Share of a reset's time for searching tiers by time. The rest is for the commit."""
 SETTLED_SHARE = 0.9
 """Share of a call's time for waiting until a transaction has ended. The rest is for the answer."""
 # The effect says whether a forwarded call may be repeated. With `creates`, the call creates __offsets if need be.
@@ -345,12 +349,14 @@ class GroupService:
         calls: GroupRequestRouter,
         reader: MetadataReader,
         leaders: LeaderOffsetFetcher,
+        times: TierTimeCache,
         owners: ProducerIdOwnerCache = NO_OWNERS,
     ) -> None:
         self._coordinators = coordinators
         self._calls = calls
         self._reader = reader
         self._leaders = leaders
+        self._times = times
         self._owners = owners
 
     @property
@@ -515,7 +521,8 @@ class GroupService:
         group, image = self._group(request.group_id), self._image
         rows = partition_rows(group, coordinator.offsets(group.group_id), image.topics)
         if request.include_lag:
-            await add_lag(rows, self._leaders, wall_ms(), min(LAG_TIMEOUT_S, LAG_SHARE * left_s))
+            timeout_s = min(LAG_TIMEOUT_S, LAG_SHARE * left_s)
+            await add_lag(group.group_id, rows, self._leaders, self._times, wall_ms(), timeout_s)
         core = coordinator.client_assigned.find(group.group_id)
         if core is not None and core.member_count:
             entry = client_assigned_summary(group, core, image)
@@ -569,8 +576,7 @@ class GroupService:
         self, request: pb.ResetOffsetsRequest, coordinator: GroupCoordinator, left_s: float
     ) -> pb.ResetOffsetsResponse:
         self._group(request.group_id)
-        timeout_s = min(LAG_TIMEOUT_S, LAG_SHARE * left_s)
-        return await reset_offsets(request, coordinator, self._image, self._leaders, timeout_s)
+        return await reset_offsets(request, coordinator, self._image, self._leaders, left_s)
 
     async def DeleteGroup(self, request: pb.DeleteGroupRequest, context: Context) -> pb.DeleteGroupResponse:  # noqa: N802
         """Delete a group without members, and its offsets."""

@@ -14,7 +14,7 @@ from penstock.node.coordinators.group.local_coordinators import LocalGroupCoordi
 from penstock.node.process.clock import loop_s, wall_ms
 from penstock.node.process.scheduling import LoopWorkBudget
 from penstock.node.requests.offset_lookup import LeaderOffsetFetcher
-from penstock.node.services.coordination.group_lag import add_lag
+from penstock.node.services.coordination.group_lag import TierTimeCache, add_lag
 from penstock.node.services.coordination.group_messages import partition_rows
 from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.image import ConsumerGroupMetadata, MetadataImage
@@ -45,8 +45,8 @@ class TopicLag(NamedTuple):
     topic: str
     records: int
     """The lag in records, summed over all partitions."""
-    seconds: float
-    """Age of the oldest record that the group has not read."""
+    seconds: float | None
+    """Age of the oldest record that the group has not read, or None if a tier has not told the time of one."""
 
 
 class GroupLagMonitor:
@@ -58,11 +58,13 @@ class GroupLagMonitor:
         image: Callable[[], MetadataImage],
         coordinators: LocalGroupCoordinators,
         leaders: LeaderOffsetFetcher,
+        times: TierTimeCache,
     ) -> None:
         self._node_id = node_id
         self._image = image
         self._coordinators = coordinators
         self._leaders = leaders
+        self._times = times
         self._began_s = float("-inf")
         self._measured: dict[str, tuple[float, list[TopicLag]]] = {}
         """For each group when it was measured, and the result."""
@@ -139,7 +141,7 @@ class GroupLagMonitor:
         image = self._image()
         coordinator, group = self._coordinators.find(group_id), image.groups.get(group_id)
         rows = [] if group is None else partition_rows(group, coordinator.offsets(group_id), image.topics)
-        await add_lag(rows, self._leaders, wall_ms(), TIMEOUT_S)
+        await add_lag(group_id, rows, self._leaders, self._times, wall_ms(), TIMEOUT_S)
         return rows
 
 
@@ -149,6 +151,8 @@ def _by_topic(rows: Iterable[pb.GroupPartition]) -> list[TopicLag]:
     for row in rows:
         if row.HasField("lag") and not row.HasField("error"):
             before = lags.get(row.topic, TopicLag(row.topic, 0, 0.0))
-            seconds = max(before.seconds, row.lag_time.ToMilliseconds() / 1000)
+            seconds = None
+            if before.seconds is not None and row.HasField("lag_time"):
+                seconds = max(before.seconds, row.lag_time.ToMilliseconds() / 1000)
             lags[row.topic] = TopicLag(row.topic, before.records + row.lag, seconds)
     return list(lags.values())

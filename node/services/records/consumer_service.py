@@ -25,6 +25,7 @@ from penstock.node.partitions.batch_formats import BatchConversionCache
 from penstock.node.process.counters import GRPC, SAME_RACK, UNKNOWN_RACK
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.requests.offset_lookup import LocalOffsetLookup
+from penstock.node.requests.tier_searches import ANSWER_SHARE, DEFAULT_TIMEOUT_S
 from penstock.node.services.rpc.readdressing import LISTENER, readdressed
 from penstock.node.services.rpc.status import Context
 from penstock.node.settings.config import NodeLimits
@@ -469,9 +470,10 @@ class ConsumerService:
             await ConsumeStreamHandler(context, self._locator, self._limits, self.converted, meter).run()
 
     async def list_offsets(self, request: pb.ListOffsetsRequest, context: Context) -> pb.ListOffsetsResponse:
-        """Answer each query. A failed query does not affect the others."""
+        """Answer each query. It answers before the call's deadline, so that a late query does not cost the others."""
         check_isolation(request.isolation)
-        return await self._offsets.answer(request, min(KNOWN_END_WAIT_S, context.time_remaining() or KNOWN_END_WAIT_S))
+        timeout_s = ANSWER_SHARE * (context.time_remaining() or 0) or DEFAULT_TIMEOUT_S
+        return await self._offsets.answer(request, min(KNOWN_END_WAIT_S, timeout_s), timeout_s)
 
     def handler(self) -> grpc.GenericRpcHandler:
         """Return the service for a server. Responses of Consume are already serialized."""

@@ -1,6 +1,7 @@
 """Handles Kafka's offset lookups: ListOffsets, and OffsetForLeaderEpoch (KIP-320)."""
 
 import itertools
+from functools import partial
 
 from penstock.node.listeners.kafka.api import KafkaApi, RequestContext
 from penstock.node.listeners.kafka.errors import ErrorCode, code_of, expected
@@ -24,7 +25,9 @@ from penstock.node.listeners.kafka.messages.offset_for_leader_epoch import (
 )
 from penstock.node.listeners.kafka.topic_lookup import topic_of
 from penstock.node.partitions import Partition, TimestampAndOffset
-from penstock.protocol.errors import PenstockError, from_status
+from penstock.node.process.clock import loop_s
+from penstock.node.requests.tier_searches import ANSWER_SHARE, DEFAULT_TIMEOUT_S
+from penstock.protocol.errors import PenstockError
 from penstock.v1 import common_pb2 as common
 from penstock.v1 import consumer_service_pb2 as pb
 
@@ -40,19 +43,44 @@ NOTHING = -1
 async def list_offsets(request: ListOffsetsRequest, context: RequestContext) -> ListOffsetsResponse:
     """Find an offset in each partition. One that fails does not affect the others."""
     isolation = ISOLATIONS.get(request.isolation_level, common.ISOLATION_READ_COMMITTED)
-    topics, partition_count = [], itertools.count()
+    deadline = loop_s() + (ANSWER_SHARE * max(0, request.timeout_ms) / 1000 or DEFAULT_TIMEOUT_S)
+    answers: dict[int, ListOffsetsPartitionResponse | PenstockError] = {}
+    slow = {}
+    for number, (name, one) in enumerate((topic.name, one) for topic in request.topics for one in topic.partitions):
+        await context.connection.limits.heavy.pace(number)
+        try:
+            if _may_search_tier(name, one, context):
+                slow[number] = partial(_find, name, one, isolation, context)
+            else:
+                answers[number] = await _find(name, one, isolation, context)
+        except PenstockError as error:
+            answers[number] = _result(one.partition_index, error)
+    if slow:
+        found = await context.services.offset_lookup.tier_searches.run([*slow.values()], deadline - loop_s())
+        answers.update(zip(slow, found, strict=True))
+    topics, numbers = [], itertools.count()
     for topic in request.topics:
         results = []
-        for partition in topic.partitions:
-            await context.connection.limits.heavy.pace(next(partition_count))
-            try:
-                result = await _find(topic.name, partition, isolation, context)
-            except PenstockError as error:
-                code = expected("ListOffsets", error, code_of(error))
-                result = ListOffsetsPartitionResponse(partition.partition_index, code)
-            results.append(result)
+        for one, number in zip(topic.partitions, numbers, strict=False):
+            await context.connection.limits.heavy.pace(number)
+            results.append(_result(one.partition_index, answers.pop(number)))
         topics.append(ListOffsetsTopicResponse(topic.name, results))
     return ListOffsetsResponse(0, topics)
+
+
+def _result(index: int, answer: ListOffsetsPartitionResponse | PenstockError) -> ListOffsetsPartitionResponse:
+    if isinstance(answer, PenstockError):
+        return ListOffsetsPartitionResponse(index, expected("ListOffsets", answer, code_of(answer)))
+    return answer
+
+
+def _may_search_tier(name: str, requested: ListOffsetsPartition, context: RequestContext) -> bool:
+    if requested.timestamp < 0 and requested.timestamp != LARGEST_TIME:
+        return False
+    partition = context.services.locator.leader_of(topic_of(context, name).topic_id, requested.partition_index)
+    if requested.timestamp == LARGEST_TIME:
+        return partition.may_search_tier()
+    return partition.may_search_tier(timestamp_ms=requested.timestamp)
 
 
 async def _find(
@@ -78,14 +106,11 @@ async def _find(
         query.timestamp_ms = requested.timestamp
     else:
         return ListOffsetsPartitionResponse(index, ErrorCode.UNSUPPORTED_VERSION)
-    wanted = pb.ListOffsetsRequest(queries=[query], isolation=isolation)  # type: ignore[arg-type]  # a plain int
-    result = (await services.offset_lookup.answer(wanted, LOOKUP_TIMEOUT_S)).results[0]
-    if result.HasField("error"):
-        raise from_status(result.error)
-    time_ms = result.found.timestamp_ms if result.found.HasField("timestamp_ms") else None
+    result = await services.offset_lookup.find(query, isolation, loop_s() + LOOKUP_TIMEOUT_S)
+    time_ms = result.timestamp_ms if result.HasField("timestamp_ms") else None
     if requested.timestamp >= 0 and time_ms is None:
         return ListOffsetsPartitionResponse(index)
-    found = TimestampAndOffset(result.found.offset, time_ms, result.found.leader_epoch)
+    found = TimestampAndOffset(result.offset, time_ms, result.leader_epoch)
     return _answer(index, services.locator.leader_of(topic.topic_id, index), found)
 
 

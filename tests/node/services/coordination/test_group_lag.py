@@ -1,16 +1,18 @@
 """The lag of a group counts from the next record that can be read."""
 
 from collections.abc import Callable, Sequence
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from penstock.node.requests.offset_lookup import COMMITTED, UNCOMMITTED
-from penstock.node.services.coordination.group_lag import add_lag
+from penstock.node.services.coordination.group_lag import KEPT_MS, TierTimeCache, add_lag
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import consumer_service_pb2 as consumer
 from penstock.v1 import group_service_pb2 as pb
+from penstock.v1.backup_service_pb2 import TierPointer
 
 NOW_MS, WRITTEN_MS = 9_000, 4_000
 
@@ -39,6 +41,11 @@ class PlayedLog:
         return consumer.FoundOffset(offset=end if found is None else found, timestamp_ms=found and WRITTEN_MS)
 
 
+def times_of_tier(end: int) -> TierTimeCache:
+    image: Any = SimpleNamespace(tiers={bytes(16): {0: TierPointer(end_offset=end)}})
+    return TierTimeCache(lambda: image)
+
+
 @pytest.mark.parametrize(
     ("records", "committed", "lag"),
     [
@@ -55,7 +62,53 @@ class PlayedLog:
 async def test_lag_counts_from_the_next_record_that_can_be_read(records: str, committed: int, lag: int) -> None:
     row = pb.GroupPartition(topic_id=bytes(16), committed=pb.CommittedOffset(offset=committed))
     leaders: Any = PlayedLog(records)
-    await add_lag([row], leaders, NOW_MS, 1.0)
+    await add_lag("g", [row], leaders, times_of_tier(0), NOW_MS, 1.0)
     assert not row.HasField("error")
     assert (row.log_end_offset, row.lag) == (len(records), lag)
     assert row.lag_time.ToMilliseconds() == (NOW_MS - WRITTEN_MS if lag else 0)
+
+
+class TieredLog(PlayedLog):
+    """1,000 records whose times are their offsets, 900 of them in the tier. `trouble` answers for the tier."""
+
+    def __init__(self) -> None:
+        super().__init__("r" * 1_000)
+        self.times, self.searched = times_of_tier(900), list[int]()
+        self.trouble: consumer.FoundOffset | PenstockError | None = None
+
+    def _find(self, query: consumer.OffsetQuery, isolation: int) -> consumer.FoundOffset | PenstockError:
+        if not query.HasField("offset"):
+            return super()._find(query, isolation)
+        self.searched.append(query.offset)
+        return self.trouble or consumer.FoundOffset(offset=query.offset, timestamp_ms=query.offset)
+
+    async def lag(self, committed: int, now_ms: int = NOW_MS, group_id: str = "g") -> tuple[int, int | None]:
+        """Return the lag, and the time that it gives to the next record."""
+        row, leaders = pb.GroupPartition(topic_id=bytes(16), committed={"offset": committed}), self
+        await add_lag(group_id, [row], leaders, self.times, now_ms, 1.0)  # type: ignore[arg-type]  # it has `find`
+        assert not row.HasField("error")
+        return row.lag, now_ms - row.lag_time.ToMilliseconds() if row.HasField("lag_time") else None
+
+
+async def test_a_group_that_rests_in_the_tier_costs_one_search() -> None:
+    log = TieredLog()
+    assert [await log.lag(5, NOW_MS + step * KEPT_MS) for step in range(3)] == [(995, 5)] * 3
+    assert await log.lag(6, group_id="other") == (994, 6)
+    assert log.searched == [5, 6]
+
+
+async def test_a_group_that_moves_in_the_tier_costs_few_and_is_exact_beyond_it() -> None:
+    log = TieredLog()
+    lags = [await log.lag(position) for position in (0, 100, 101, 50, 899, 900, 901)]
+    assert lags == [(1000, 0), (900, 0), (899, 101), (950, 50), (101, 899), (100, 900), (99, 901)]
+    await log.lag(0)
+    assert [await log.lag(1, NOW_MS + ms) for ms in (KEPT_MS - 1, KEPT_MS)] == [(999, 0), (999, 1)]
+
+
+@pytest.mark.parametrize("answer", [consumer.FoundOffset(offset=5), PenstockError(Reason.LEADER_NOT_AVAILABLE, "late")])
+async def test_a_tier_that_does_not_answer_leaves_the_lag_without_a_time(answer: Any) -> None:
+    log = TieredLog()
+    log.trouble = answer
+    assert await log.lag(5) == (995, None)
+    log.trouble = None
+    assert await log.lag(5) == (995, 5)

@@ -24,7 +24,7 @@ class Lags(GroupLagMonitor):
 
     async def _rows(self, group_id: str) -> list[pb.GroupPartition]:
         self.measured += 1
-        return [pb.GroupPartition(topic=topic, lag=self.measured) for topic in ("t", "deleted")]
+        return [pb.GroupPartition(topic=topic, lag=self.measured, lag_time={}) for topic in ("t", "deleted")]
 
 
 async def test_who_reads_gets_figures_of_now_and_none_of_topics_that_are_gone(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -32,7 +32,7 @@ async def test_who_reads_gets_figures_of_now_and_none_of_topics_that_are_gone(mo
     world.create("t")
     monkeypatch.setattr(module, "loop_s", lambda: now_s[0])
     none: Any = None
-    lags = Lags(1, lambda: world.image, none, none)
+    lags = Lags(1, lambda: world.image, none, none, none)
     for expected, pause_s in ((1, 0.0), (1, 5.0), (2, 3600.0)):
         now_s[0] += pause_s
         await lags.refresh()
@@ -48,7 +48,7 @@ def uncommitted(*looks: tuple[int, int]) -> tuple[str, int] | None:
             return [pb.GroupPartition(topic="t", lag=lag, committed=pb.CommittedOffset(offset=offset))]
 
     none: Any = None
-    lags = Played(1, none, none, none)
+    lags = Played(1, none, none, none, none)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(module, "loop_s", lambda: module.WATCH_S * lags.measured)
         for lags.measured in range(len(looks)):

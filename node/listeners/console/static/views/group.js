@@ -28,7 +28,7 @@ export async function showGroup(main, state) {
     { name: "Next offset", class: "number", cell: (row) => (row.committed ? nextRecord(row) : "–") },
     { name: "End", class: "number", cell: (row) => (row.log_end_offset === undefined ? "unknown" : count(row.log_end_offset)) },
     { name: "Lag", class: "number", sort: (row) => Number(row.lag ?? -1), cell: (row) => (row.lag === undefined ? "–" : count(row.lag)) },
-    { name: "Waits for", class: "number", sort: (row) => milliseconds(row.lag_time ?? "0s"), cell: (row) => (Number(row.lag) ? duration(milliseconds(row.lag_time)) : "–") },
+    { name: "Waits for", class: "number", sort: (row) => milliseconds(row.lag_time ?? "0s"), cell: (row) => (Number(row.lag) && row.lag_time ? duration(milliseconds(row.lag_time)) : "–") },
     { name: "Member", cell: (row) => h("bdi", { class: "mono" }, row.member_id || "–") },
   ], { none: "This group has no partitions and no offsets." });
   const members = new Table(`Members of ${id}`, [
