@@ -134,18 +134,16 @@ async def test_rule_94_records_leave_the_disks_and_stay_at_their_offsets(tmp_pat
             assert copy["bytes"] > 5_000_000
             assert not (tmp_path / "second" / "tier").exists()
 
-            sent += await send(cluster, "t", ["in no manifest"])
             await admin.create_topic("young", 1, 1, TIERED)
-            young = await send(cluster, "young", ["in no manifest either"])
+            young = await send(cluster, "young", ["in a pack"])
             young_id = (await admin.describe_topic("young")).topic_id
-            last = (await backup(cluster, "create", location))["backup"]
-            (location / "backups" / f"{last}.json").unlink()  # as if the run had ended before it
+            await backup(cluster, "create", location)
 
     with tiered_cluster(tmp_path / "new", location) as cluster:
         assert "--take-over" in await backup(cluster, "prune", location, "--keep", 1, code=1)
         assert "--take-over" in await backup(cluster, "restore", location, "--attach", code=1)
         await backup(cluster, "restore", location, "--attach", "--take-over")
-        assert await read(cluster, f"recovered-{young_id.hex()}") == young
+        assert await read(cluster, "young") == young
         sent += await send(cluster, "t", ["after the restore"])
         for held in (location / "backups").glob("*.held"):
             held.unlink()
@@ -154,12 +152,12 @@ async def test_rule_94_records_leave_the_disks_and_stay_at_their_offsets(tmp_pat
         assert await asyncio.to_thread(read_by_kafka, cluster, "t", len(sent)) == sent
         async with Admin(cluster.bootstrap) as admin:
             assert sum(log.size_bytes for log in (await admin.list_logs(topics=["t"]))[0].logs) < 1_000
-            attached = await admin.describe_topic(f"recovered-{young_id.hex()}")
+            attached = await admin.describe_topic("young")
             assert attached.lineage.ancestors == (TopicAncestor(young_id, (len(young),)),)
             await admin.delete_topic("t")
-            await admin.delete_topic(f"recovered-{young_id.hex()}")
+            await admin.delete_topic("young")
         await backup(cluster, "create", location, "--keep", 1)
-        assert not [*(location / "tier").iterdir()]
+        assert [path.name.split(".")[::2] for path in (location / "tier").iterdir()] == [["shared", "index"]]
 
 
 async def test_rule_94_retention_begins_with_the_oldest_records_of_the_tier(tmp_path, location):
@@ -230,10 +228,10 @@ async def test_health_tells_what_only_a_backup_can_find(tmp_path, location):
             await admin.create_topic("t", 1, 1, {"remote_storage": True})
             await send(cluster, "t", range(3), size=900_000)
             location.mkdir()
-            (location / "metadata").touch()  # no backup gets to its manifest, but tiers are saved
+            (location / "metadata").touch()  # no backup gets to its manifest
             await backup(cluster, "create", location, code=1)
             (log,) = (await admin.list_logs(topics=["t"]))[0].logs
-            assert log.tier_bytes > 2_000_000
+            assert not log.tier_bytes  # rule 93
             await reasons_become(admin, {"TIER_NOT_SAVED"})
             (location / "metadata").unlink()
             await backup(cluster, "create", location)
