@@ -150,7 +150,10 @@ class TierWriter:
         """Return the partition's row in the last catalog, if the pointer comes from that catalog or an earlier one."""
         base = self._catalog.base
         is_known = self._run.location.is_trusted and base is not None and self._log.tier.sequence <= base.name.sequence
-        return self._catalog.former(self._id) if is_known or self._id in self._catalog.rows else None
+        row = self._catalog.former(self._id) if is_known or self._id in self._catalog.rows else None
+        # While a node is older, a backup of its version may have extended the tier beside the catalogs.
+        is_behind = row is not None and max(row.end, self._log.start_offset) < self._log.local_start_offset
+        return None if is_behind else row
 
     async def _other_row(self) -> tuple[IndexRow, bool]:
         """Return the attached index, or a substitute (rule 103), and whether it is the attached one."""

@@ -423,6 +423,12 @@ class _FoundBlock(NamedTuple):
     common_end: int
 
 
+def is_of_deleted_topic(path: str, image: MetadataImage) -> bool:
+    """Return whether the name of an object has a topic that the cluster lacks."""
+    name = tier_format.parse_name(path)
+    return name is not None and bool(name.topic_id) and name.topic_id not in image.topics
+
+
 def _segments_from(index: TierIndex, start: int) -> list[IndexEntry]:
     return [*islice(takewhile(lambda one: not one.height, index.entries(start)), FIRST_SEGMENTS)]
 

@@ -7,6 +7,7 @@ clock, and are only compared with each other. Its texts come from a client, so t
 import datetime as dt
 from collections.abc import Iterator
 
+from penstock.node.partitions.tier.partition_tier import is_of_deleted_topic
 from penstock.protocol.printable import printable
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1.backup_service_pb2 import TierServiceReport
@@ -52,9 +53,10 @@ def _findings(image: MetadataImage) -> Iterator[tuple[str, str]]:
             "TIER_NOT_SAVED",
             f"the last backup has failed, at {_time(report.reported_ms)}: {printable(report.failure)}",
         )
-    if report.damaged:
-        more = f" (and at least {len(report.damaged) - 1} more)" if len(report.damaged) > 1 else ""
-        yield "TIER_UNREADABLE", f"a backup has found object {report.damaged[0]!r}{more} damaged, archived or missing"
+    # If a restored topic needs an object of a deleted one, its leader reports that.
+    if damaged := [path for path in report.damaged if not is_of_deleted_topic(path, image)]:
+        more = f" (and at least {len(damaged) - 1} more)" if len(damaged) > 1 else ""
+        yield "TIER_UNREADABLE", f"a backup has found object {damaged[0]!r}{more} damaged, archived or missing"
     if unpruned := _unpruned(report):
         yield "TIER_NOT_PRUNED", unpruned
     read_ms = report.verified_ms or report.verify_began_ms
