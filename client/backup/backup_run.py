@@ -48,7 +48,8 @@ async def _prune(job: BackupJob, kept: KeptBackups) -> None:
     kept = kept._replace(last=kept.last + job.progress.is_overtaken)
     try:
         if job.has_tiers:
-            is_done = await prune_part(repository, cluster, kept, now_ms, job.location.inspection.listing)
+            listing, indexes = job.location.inspection.listing, job.location.indexes
+            is_done = await prune_part(repository, cluster, kept, now_ms, listing, indexes)
             await report(cluster, repository, prune_failure="", **({"pruned_ms": now_ms} if is_done else {}))
         else:
             await prune(repository, cluster, kept, now_ms, validate_only=False)

@@ -35,7 +35,7 @@ class IndexReader:
     async def read(self, path: str) -> StoredIndexes:
         """Read a catalog or an index. Raises DamagedObjectError if neither copy is intact."""
         if path not in self._remembered:
-            stored = StoredIndexes(path, await self._content(path))
+            stored = StoredIndexes(path, await self.content(path))
             self._remembered_bytes += 0 if path in self._remembered else stored.size_bytes
             self._remembered[path] = stored
         self._remembered.move_to_end(path)
@@ -43,7 +43,8 @@ class IndexReader:
             self._remembered_bytes -= self._remembered.popitem(last=False)[1].size_bytes
         return self._remembered[path]
 
-    async def _content(self, path: str) -> bytes:
+    async def content(self, path: str) -> bytes:
+        """Like `read`, but neither parse nor remember it."""
         try:
             return await self._repository.read(path)
         except DamagedObjectError as error:

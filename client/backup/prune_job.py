@@ -22,6 +22,9 @@ from penstock.client.backup.tier_format import SHARED, IndexEntry, parse_name, s
 from penstock.client.backup.tier_listing import TierListing, list_part, list_prefixes
 from penstock.v1.backup_service_pb2 import ListTiersResponse
 
+KEPT_CATALOG_BYTES = 16 * 1024 * 1024
+"""The memory for catalogs between two rounds. That is 250 of them for 1,000 slow partitions."""
+
 
 class KeptBackups(NamedTuple):
     """The backups to keep: the `last` newest ones, and each day's last one for the latest `days` days with a backup."""
@@ -40,7 +43,7 @@ async def prune(
     names, count, cursor = dict[str, None](), 0, ""
     while True:
         listing = await list_part(repository.store, cursor)
-        job = PruneJob(repository, cluster, kept, validate_only=validate_only)
+        job = PruneJob(repository, cluster, kept, IndexReader(repository), validate_only=validate_only)
         deleted, objects = await job.run(now_ms, listing.objects, with_others=not cursor)
         names, count, cursor = names | dict.fromkeys(deleted), count + objects, listing.end
         if not cursor:
@@ -48,13 +51,19 @@ async def prune(
 
 
 async def prune_part(
-    repository: BackupRepository, cluster: BackupAdmin, kept: KeptBackups, now_ms: int, listing: TierListing | None
+    repository: BackupRepository,
+    cluster: BackupAdmin,
+    kept: KeptBackups,
+    now_ms: int,
+    listing: TierListing | None,
+    indexes: IndexReader,
 ) -> bool:
     """Like `prune`, but of the partitions' objects only those in a listing that was made before.
 
-    Return False if a restore or another run has kept the objects of tiers from being deleted.
+    `indexes` is the run's reader, which has just read the indexes of those partitions. Return False if a restore or
+    another run has kept the objects of tiers from being deleted.
     """
-    job = PruneJob(repository, cluster, kept, validate_only=False)
+    job = PruneJob(repository, cluster, kept, indexes, validate_only=False)
     await job.run(now_ms, {} if listing is None else listing.objects, with_others=True)
     return not job.is_held_up
 
@@ -63,13 +72,21 @@ class PruneJob:
     """One round of pruning."""
 
     def __init__(
-        self, repository: BackupRepository, cluster: BackupAdmin | None, kept: KeptBackups, *, validate_only: bool
+        self,
+        repository: BackupRepository,
+        cluster: BackupAdmin | None,
+        kept: KeptBackups,
+        indexes: IndexReader,
+        *,
+        validate_only: bool,
     ) -> None:
         self._repository = repository
         self._cluster = cluster
         self._kept = kept
         self._validate_only = validate_only
-        self._indexes = IndexReader(repository)
+        self._indexes = indexes
+        self._catalogs: dict[str, bytes] = {}
+        """The catalogs that this round leaves to the next."""
         self._unneeded: dict[str, StoredObjectInfo] = {}
         """The listed objects that nothing is known to need so far."""
         self._listed: dict[LogId, list[str]] = defaultdict(list)
@@ -96,6 +113,7 @@ class PruneJob:
         if tiers is not None:
             repository.check_owner(owner, tiers.cluster_uuid)
         expired, catalog = await self._read_backups(held, tiers)
+        repository.kept_catalogs = self._catalogs
         if not self._validate_only:
             await repository.store.delete([path_of(name) for name in expired])
         objects = list(pruning((), 1, self._unneeded, now_ms).objects)
@@ -144,15 +162,25 @@ class PruneJob:
         return any(one.topic_id in lacking and not one.config.restoring for one in topics)
 
     async def _spare_backup(self, manifest: BackupManifest) -> None:
+        listed = self._unneeded.get(manifest.catalog)
         self._spare(manifest.objects)
         self._walked.update(manifest.indexes)  # a manifest lists all segments of an index of format 1
         if manifest.catalog:
             try:
-                catalog = await self._indexes.read(manifest.catalog)
+                catalog = await self._catalog(manifest.catalog, listed)
             except DamagedObjectError as error:
                 raise BackupError(f"{error}. Delete {path_of(manifest.name)} first if that backup is lost") from error
             self._spare(catalog.packs)
             await self._spare_rows(catalog, catalog.logs)
+
+    async def _catalog(self, path: str, listed: StoredObjectInfo | None) -> StoredIndexes:
+        """Read a catalog, unless the last round has, and the listing still shows it. Its name has its checksum."""
+        content = self._repository.kept_catalogs.get(path)
+        if content is None or listed is None or listed.size != len(content):
+            content = await self._indexes.content(path)
+        if sum(map(len, self._catalogs.values())) + len(content) <= KEPT_CATALOG_BYTES:
+            self._catalogs[path] = content
+        return StoredIndexes(path, content)
 
     # ---- tiers
 

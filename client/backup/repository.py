@@ -59,6 +59,8 @@ class BackupRepository:
     def __init__(self, address: str, unique: Callable[[], str] = dependencies.unique) -> None:
         self.address = address
         self.store: ObjectStore = open_store(address)
+        self.kept_catalogs: dict[str, bytes] = {}
+        """The catalogs that the last pruning has read, by path. The service needs most of them again in each run."""
         self._unique = unique
         self.renew_nonce()
 
