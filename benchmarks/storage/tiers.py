@@ -1,9 +1,16 @@
-"""Measures tiered storage on one real node: a topic of ten times its store, and what reading old records costs.
+"""Measures tiered storage on one real node: a topic of ten times its store, or years of many slow partitions.
 
     python -m benchmarks.tiers LOCATION [--store-megabytes 1000] [--rounds 3]
+    python -m benchmarks.tiers --aims [--days 365 3650] [--record-bytes 7000 1000 100] [--commands]
 
 LOCATION is an empty folder or prefix of a bucket. `backup create` saves to it every second while a producer writes.
 Then the node is restarted, and a consumer alternately reads from the tier and from a topic that is only on the disk.
+
+--aims has a bucket of its own on loopback, which counts requests and bytes. It generates the history that `backup
+create --every 5m --keep 3 --keep-days 14` leaves if each partition gets a record between two runs. Then the service
+makes the runs of one hour, which include a merge of the packs, with a clock that skips the waits. The first size of
+records is measured at each age, and the others at the first age. Last, `consume --offset -1d` reads from a bucket that
+answers after 60 ms. --commands adds `backup prune` and `backup restore --attach`, which go through the whole history.
 """
 
 import argparse
@@ -14,9 +21,12 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
 from benchmarks.common.procfs import usage
+from benchmarks.storage.tier_aims import measure_seek, measure_service
+from benchmarks.storage.tier_history import LEAST_DAYS, HistorySize
 from penstock.client import Admin, Consumer, Producer, TopicPartition
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
@@ -80,13 +90,35 @@ async def _measure(cluster: DevCluster, options: argparse.Namespace) -> None:
     print(f"the node's processor time for each MB: {tier:.1f} ms from the tier, {disk:.1f} ms from the disk")
 
 
-def main() -> None:
+def _measure_aims(options: argparse.Namespace) -> None:
+    first, *others = options.record_bytes
+    for days in options.days:
+        measure_service(HistorySize(options.partitions, days, first), with_commands=options.commands)
+    for record_bytes in others:
+        measure_service(HistorySize(options.partitions, options.days[0], record_bytes), with_commands=False)
+    if options.seek_partitions:
+        measure_seek(options.seek_partitions)
+
+
+def main(arguments: Sequence[str] | None = None) -> None:
     """Run the benchmark, and print its figures."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("location")
+    what = parser.add_mutually_exclusive_group(required=True)
+    what.add_argument("location", nargs="?")
+    what.add_argument("--aims", action="store_true")
     parser.add_argument("--store-megabytes", type=int, default=1_000)
     parser.add_argument("--rounds", type=int, default=3)
-    options = parser.parse_args()
+    parser.add_argument("--partitions", type=int, default=1_000)
+    parser.add_argument("--days", type=int, nargs="+", default=[365, 3_650])
+    parser.add_argument("--record-bytes", type=int, nargs="+", default=[7_000, 1_000, 100])
+    parser.add_argument("--seek-partitions", type=int, default=128, help="0 leaves the consumer out")
+    parser.add_argument("--commands", action="store_true")
+    options = parser.parse_args(arguments)
+    if min(options.days) < LEAST_DAYS:
+        parser.error(f"a history has at least {LEAST_DAYS} days")
+    if options.aims:
+        _measure_aims(options)
+        return
     limits = {"store_bytes": options.store_megabytes * MEGABYTE}
     plan = make_plan(free_ports(2), limits=limits, tier_location=options.location)
     with tempfile.TemporaryDirectory() as folder:
