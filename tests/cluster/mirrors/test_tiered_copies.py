@@ -19,8 +19,6 @@ from tests.cluster.conftest import CALM
 from tests.nodes import formatted, running
 from tests.waiting import poll_until
 
-pytestmark = pytest.mark.long
-
 TIERED = {"remote_storage": True, "local_retention_bytes": 1}
 SMALL_STORE = {"store_bytes": 48 << 20, "store_journal_bytes": 1 << 20}
 RECORDS, RECORD_BYTES = 320, 250_000
@@ -89,6 +87,14 @@ class Site:
             await poll_until(has_reported)
             return (await target.list_mirrors([topic]))[0]
 
+    async def follows(self, topic):
+        async with MirrorTarget(self.bootstrap) as target:
+
+            async def has_caught_up():
+                return (await target.list_mirrors([topic]))[0].status == pb.MIRROR_STATUS_FOLLOWING
+
+            await poll_until(has_caught_up)
+
     async def intact_offsets(self, topic):
         """Read all records, compare each with the one that was written, and return their offsets."""
         offsets, place = [], TopicPartition(topic, 0)
@@ -123,6 +129,7 @@ async def first_site(folder, records=RECORDS):
         yield first
 
 
+@pytest.mark.long
 async def test_a_small_second_site_follows_a_larger_topic_and_has_every_record_after_its_promotion(tmp_path):
     async with first_site(tmp_path / "first") as first:
         with site(tmp_path / "second", **SMALL_STORE) as second:
@@ -149,6 +156,7 @@ async def test_a_small_second_site_follows_a_larger_topic_and_has_every_record_a
             assert await second.intact_offsets("events") == list(range(RECORDS + 1))
 
 
+@pytest.mark.nightly
 async def test_without_a_tier_the_dry_run_refuses_and_the_status_names_the_full_store(tmp_path):
     async with first_site(tmp_path / "first") as first:
         with site(tmp_path / "second", has_location=False, **SMALL_STORE) as second:
@@ -163,6 +171,7 @@ async def test_without_a_tier_the_dry_run_refuses_and_the_status_names_the_full_
             assert "start `penstock mirror run`" not in status
 
 
+@pytest.mark.long
 async def test_what_the_source_deletes_leaves_the_tier_of_its_copy(tmp_path):
     async with first_site(tmp_path / "first", 20) as first, Admin(first.bootstrap) as admin:
         with site(tmp_path / "second") as second:
@@ -172,7 +181,7 @@ async def test_what_the_source_deletes_leaves_the_tier_of_its_copy(tmp_path):
                 with second.service(*mirror, *options):
                     await second.reaches("events", end)
                     await second.reaches("events", start, "earliest")
-                    await second.run("mirror", "status", "--wait", "--timeout", 60)
+                    await second.follows("events")
                 await second.run("backup", "create", second.location)
                 await second.disk_starts_at("events", end - 1)
                 assert await second.intact_offsets("events") == list(range(start, end))
@@ -186,6 +195,7 @@ async def test_what_the_source_deletes_leaves_the_tier_of_its_copy(tmp_path):
             await follow(25, 30, "--accept-gap")
 
 
+@pytest.mark.nightly
 async def test_the_way_back_keeps_the_old_tier_under_another_name(tmp_path):
     async with first_site(tmp_path / "first", 10) as first:
         with site(tmp_path / "second") as second:
@@ -208,6 +218,7 @@ async def test_the_way_back_keeps_the_old_tier_under_another_name(tmp_path):
             assert await first.intact_offsets("events-old") == list(range(13))
 
 
+@pytest.mark.long
 async def test_each_size_of_a_topic_counts_a_record_once_wherever_it_is(tmp_path):
     async with first_site(tmp_path, 20) as first:
         await first.run("topic", "alter", "events", "--config", f"local_retention_bytes={20 * RECORD_BYTES}")
@@ -222,3 +233,47 @@ async def test_each_size_of_a_topic_counts_a_record_once_wherever_it_is(tmp_path
         assert (keys["record_count"], keys["partitions"][0]["size_bytes"]) == (40, total)
         warning = await first.run("topic", "alter", "events", "--config", "retention_bytes=1", "--dry-run")
         assert f"of {(await first.log('events')).total_bytes:,} bytes" in warning
+
+
+@pytest.mark.nightly
+async def test_a_copy_keeps_the_tier_that_its_operator_or_its_source_has_given_it(tmp_path):
+    async with first_site(tmp_path / "first", 3) as first, Admin(first.bootstrap) as admin:
+        await admin.create_topic("young", 1, config=TIERED)
+        await first.append("young", [value_at(0), value_at(1)])
+        await first.append("orders", map(value_at, range(3)))
+        with site(tmp_path / "second") as second:
+            mirror = ("mirror", "run", "--from", first.bootstrap)
+            with second.service(*mirror):
+                for topic, end in (("events", 3), ("orders", 3), ("young", 2)):
+                    await second.reaches(topic, end)
+            async with Admin(second.bootstrap) as here:
+                await here.alter_topic("orders", TIERED)
+                await second.run("backup", "create", second.location)
+                await second.disk_starts_at("orders", 2)
+
+                untiered = {"remote_storage": False, "local_retention_bytes": 0, "retention_bytes": 1 << 40}
+                await admin.alter_topic("events", untiered)
+                await admin.alter_topic("orders", untiered)
+                await admin.alter_topic("young", untiered | {"cleanup_policy": "compact,delete"})
+                with second.service(*mirror):
+                    await second.reports("young", "has records in a tier, so it cannot have compaction")
+                for topic in ("events", "orders"):
+                    config = (await here.describe_topic(topic)).config
+                    assert (config.retention_bytes, config.remote_storage, config.local_retention_bytes) == (
+                        1 << 40,
+                        True,
+                        1,
+                    )
+                    assert await second.intact_offsets(topic) == [0, 1, 2]
+
+
+@pytest.mark.long
+async def test_a_topic_that_is_larger_than_the_store_is_restored_from_a_second_location(tmp_path):
+    async with first_site(tmp_path / "first") as first:
+        await first.run("backup", "create", tmp_path / "second copy")
+    with (
+        site(tmp_path / "new", **SMALL_STORE) as new,
+        new.service("backup", "create", new.location, "--every", "1s", "--keep", 2),
+    ):
+        await new.run("backup", "restore", tmp_path / "second copy")
+        assert await new.intact_offsets("events") == list(range(RECORDS))
