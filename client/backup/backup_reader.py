@@ -32,8 +32,8 @@ from penstock.client.backup.restore_plan import PartitionToRestore, TopicToResto
 from penstock.client.backup.schema_ids import SchemaIdFinder
 from penstock.client.backup.stored_segments import SavedLogs, StoredSegment
 from penstock.client.backup.tier_catalog import IndexRow
-from penstock.client.backup.tier_format import SHARED, parse_name, prefix_of
-from penstock.client.backup.tier_listing import list_prefixes
+from penstock.client.backup.tier_format import SHARED
+from penstock.client.backup.tier_listing import list_named, list_prefixes
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.protocol.empty_batch import EMPTY_PAYLOAD
 from penstock.v1.backup_service_pb2 import RestoreMetadataRequest
@@ -88,8 +88,7 @@ class BackupReader:
         async def check(log: PartitionToRestore) -> None:
             segments = [one async for one in self._segments(log, 0)]
             wanted = {one.path: one.object_bytes for one in segments if one.path not in listed}
-            prefixes = {prefix_of(*name[:2]) for name in map(parse_name, wanted) if name is not None}
-            found = await self._problems(wanted, await list_prefixes(self._repository.store, prefixes))
+            found = await self._problems(wanted, await list_named(self._repository.store, wanted))
             for segment in segments:
                 error = problems.get(segment.path) or found.get(segment.path)
                 error = error or (DamagedObjectError(segment.path, "it is damaged") if segment.is_index else None)

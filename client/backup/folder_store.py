@@ -45,6 +45,10 @@ class FolderObjectStore:
             objects |= self._files(prefix + entry.name for entry in entries)
         return objects
 
+    async def files(self, names: Iterable[str]) -> dict[str, StoredObjectInfo]:
+        """Return those of the names that are objects. Unlike a scan, it does not read all names of the folder."""
+        return await asyncio.to_thread(self._files, names)
+
     def _files(self, names: Iterable[str]) -> dict[str, StoredObjectInfo]:
         """Return those of the names that are files."""
         objects = {}
@@ -62,7 +66,7 @@ class FolderObjectStore:
         while True:
             names = await asyncio.to_thread(self._first_names, prefix, start, end, count)
             for at in range(0, len(names), PAGE_NAMES):
-                for item in (await asyncio.to_thread(self._files, names[at : at + PAGE_NAMES])).items():
+                for item in (await self.files(names[at : at + PAGE_NAMES])).items():
                     yield item
             if len(names) < count:
                 return

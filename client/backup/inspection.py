@@ -15,9 +15,9 @@ from penstock.client.backup.index_tree import IndexReader
 from penstock.client.backup.log_end import LogId
 from penstock.client.backup.repository import OBJECTS_AT_ONCE, BackupRepository
 from penstock.client.backup.stored_segments import SavedLogs, StoredSegment
-from penstock.client.backup.tier_catalog import IndexRow, StoredIndexes, sources_of
+from penstock.client.backup.tier_catalog import IndexRow, StoredIndexes
 from penstock.client.backup.tier_format import SHARED, IndexEntry, parse_name, prefix_of, spare_of
-from penstock.client.backup.tier_listing import TierListing, list_part, list_prefixes, share_before
+from penstock.client.backup.tier_listing import TierListing, list_named, list_part, list_prefixes, share_before
 from penstock.v1.backup_service_pb2 import TierServiceReport
 
 LIST_COST, LIST_MS = 40, 3 * DAY_MS
@@ -160,10 +160,9 @@ class TierInspection:
         self, log: LogId, segments: Sequence[IndexEntry], doubted_offset: int = -1
     ) -> dict[IndexEntry, DamagedObjectError]:
         """Return what is wrong with each of a partition's segments that cannot be read."""
-        topic_ids = sources_of(log, IndexRow(tuple(segments))) | {log.topic_id}
-        prefixes = [prefix_of(one, log.partition) for one in topic_ids] if segments else []
-        present = await list_prefixes(self._repository.store, prefixes) | self._shared
         paths = {entry: entry.path(log.partition) for entry in segments}
+        own = [path for entry, path in paths.items() if not entry.is_packed]
+        present = await list_named(self._repository.store, own) | self._shared
         needed = {path: present[path] for path in paths.values() if path in present}
         archived, found = set(await self._repository.archived(needed, needed)), dict[IndexEntry, DamagedObjectError]()
 

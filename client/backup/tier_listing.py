@@ -1,12 +1,13 @@
 """Lists the objects of tiers a few partitions at a time, since ten years of them fit neither a run nor its memory."""
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import aclosing
 from typing import NamedTuple
 
 from penstock.client.backup.backup_format import TIER
 from penstock.client.backup.backup_plan import StoredObjectInfo, is_own_object
+from penstock.client.backup.folder_store import FolderObjectStore
 from penstock.client.backup.object_store import ObjectStore
 from penstock.client.backup.tier_format import SHARED, parse_name, prefix_of
 
@@ -57,6 +58,17 @@ async def list_prefixes(store: ObjectStore, prefixes: Iterable[str]) -> dict[str
         async with aclosing(store.scan(prefix, prefix + _LAST)) as listing:
             objects |= {path: stored async for path, stored in listing if is_own_object(path)}
     return objects
+
+
+async def list_named(store: ObjectStore, paths: Collection[str]) -> dict[str, StoredObjectInfo]:
+    """Return those of these objects of tiers that exist.
+
+    A bucket lists their partitions. A folder would read the names of all partitions for that, so it looks at each file.
+    """
+    if isinstance(store, FolderObjectStore):
+        return await store.files(paths)
+    listed = await list_prefixes(store, {prefix_of(*name[:2]) for name in map(parse_name, paths) if name is not None})
+    return {path: listed[path] for path in paths if path in listed}
 
 
 async def highest_sequence(store: ObjectStore) -> int:
