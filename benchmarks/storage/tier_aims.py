@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.common.procfs import usage
-from benchmarks.common.quiet import wait_quiet
 from benchmarks.storage.tier_bucket import LOCATION, CountingBucket, Traffic, counting_bucket
 from benchmarks.storage.tier_history import CONFIG, KEPT, RUN_MS, TOPIC, HistoryOwner, HistorySize, HistoryWriter
 from penstock.client import Admin, Consumer, Producer, TopicPartition
@@ -36,7 +35,7 @@ RUNS_A_MONTH = 30 * 24 * 3_600_000 // RUN_MS
 CHECK_REQUESTS = 5
 """A node checks one tier every five minutes of its own clock: it reads two bytes, and at most three indexes."""
 SEEK_DELAY_S, SEEK_RECORDS, SEEK_RECORD_BYTES = 0.06, 20, 50_000
-CALLS_AT_ONCE, TIMEOUT_S = 32, 120
+CALLS_AT_ONCE, TIMEOUT_S, SETTLE_S = 32, 120, 10
 
 
 class ProcessCost(NamedTuple):
@@ -103,15 +102,16 @@ def _pid(cluster: DevCluster) -> int:
 
 
 def _restart(cluster: DevCluster, bucket: CountingBucket) -> ProcessCost:
-    """Restart the node, and return what it needs until it is idle."""
+    """Restart the node. Return the time until it serves, and all else that it needs up to SETTLE_S later."""
     cluster.stop()
     bucket.take_traffic()
     began_s = time.monotonic()
     cluster.start()
     cluster.wait_serving()
-    wait_quiet({NODE: _pid(cluster)})
+    seconds = time.monotonic() - began_s
+    time.sleep(SETTLE_S)
     used = usage(_pid(cluster))
-    return ProcessCost(time.monotonic() - began_s, used.cpu_s, used.rss_peak, bucket.take_traffic())
+    return ProcessCost(seconds, used.cpu_s, used.rss_peak, bucket.take_traffic())
 
 
 def _command(cluster: DevCluster, bucket: CountingBucket, line: str) -> ProcessCost:
@@ -217,7 +217,7 @@ def measure_service(size: HistorySize, *, with_commands: bool) -> CycleFigures:
             print(f"\n{title}: {len(bucket):,} objects with {latest.size / 10**9:,.1f} GB of records", flush=True)
             figures = _cycle(cluster, bucket, size, latest.created_ms)
             _print_cycle(figures)
-            print(f"  a node's restart, until it is idle: {_restart(cluster, bucket)}", flush=True)
+            print(f"  a node's restart: {_restart(cluster, bucket)}", flush=True)
             asyncio.run(_read_some(cluster, size))
             if with_commands:
                 line = f"backup prune {LOCATION} --keep {KEPT.last} --keep-days {KEPT.days}"
