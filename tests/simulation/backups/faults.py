@@ -1,10 +1,15 @@
 """The faults of the location and of backups, beside those of every world."""
 
+import asyncio
+
+from penstock.client.backup.tier_format import INDEX_SUFFIX, spare_of
 from tests.simulation.backups import location
 from tests.simulation.cluster.faults import Faults
 
 RUN_REQUESTS = 40
 """A backup makes about so many requests to the location."""
+STALLS = COMMIT, MANIFEST, ATTACH = "stall_before_commit", "stall_before_manifest", "stall_before_attach"
+"""The next run that comes to this step waits there. Chance would hardly find these moments (rules 93 and 112)."""
 
 
 class BackupFaults(Faults):
@@ -14,10 +19,12 @@ class BackupFaults(Faults):
         super().__init__(world)
         self._armed = {}
         """For the host of a backup: how many of its requests are left, and what happens then."""
+        self._stalls_s = {}
         world.location.before_request = self._before_request
 
     def disarm(self):
         self._armed.clear()
+        self._stalls_s.clear()
 
     # ---- backups
 
@@ -52,6 +59,26 @@ class BackupFaults(Faults):
 
         self._arm(value, freeze)
 
+    def _stall_before_commit(self, _, value):
+        self._stalls_s[COMMIT] = 3.0 * value
+
+    def _stall_before_manifest(self, _, value):
+        self._stalls_s[MANIFEST] = 3.0 * value
+
+    def _stall_before_attach(self, _, value):
+        self._stalls_s[ATTACH] = 3.0 * value
+
+    def stalled(self, step, call):
+        """Return an asynchronous call that first waits, if a stall of its step is due."""
+
+        async def later(*arguments):
+            if step in self._stalls_s:
+                self._world.checks.count("backups stalled")
+                await asyncio.sleep(self._stalls_s.pop(step))
+            return await call(*arguments)
+
+        return later
+
     def _second_backup(self, _, value):
         if not (second := self._world.backups[1]).incarnation:
             self._world.checks.count("second backups")
@@ -71,6 +98,18 @@ class BackupFaults(Faults):
     def _end(self, fault, hosts):
         if not self._world.is_healed:  # else a fault that is to stay would end
             self._world.location.end(fault, hosts)
+
+    def _lose_index_copy(self, _, value):
+        """Return the name of the copy, or None if the newest backup has no index of which both are whole."""
+        objects, newest = self._world.location.objects, self._world.newest()
+        pairs = [(name, spare_of(name)) for name in sorted(newest.needed if newest else ()) if INDEX_SUFFIX in name]
+        harmed = self._world.location.lost_copies | self._world.location.ever_torn
+        if not (whole := [pair for pair in pairs if {*pair} <= objects.keys() - harmed]):
+            return None
+        rng = self._rng(value)
+        self._world.location.lose_copy(name := rng.choice(rng.choice(whole)))
+        self._world.checks.count("lost copies of indexes")
+        return name
 
     def _location_hangs(self, machine, value):
         self._disturb_location(location.HANGS, machine, value)

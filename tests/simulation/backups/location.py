@@ -34,8 +34,10 @@ class Location:
         """Each is called with an object's name after its write or its deletion."""
         self.before_request = lambda host: None
         self.harmed = set()
-        """The names of the objects that `hide` or the like has ever met."""
-        self._hidden = set()
+        """The names that `hide` or `spoil` has ever met."""
+        self.lost_copies, self.ever_torn = set(), set()
+        """Those that `lose_copy` has met, and those that a write has torn."""
+        self._hidden, self._spoiled, self._garbled = set(), {}, set()
         self._modified_ms = {}
         self._faults = Counter()
         self._hanging = []
@@ -54,7 +56,22 @@ class Location:
         self._hidden.add(name)
         self.harmed.add(name)
 
+    def spoil(self, name, position):
+        """Let a byte of an object be wrong until `heal`."""
+        self._spoiled[name] = position
+        self.harmed.add(name)
+
+    def lose_copy(self, name):
+        """Delete one of the two copies of an index or a catalog."""
+        self.lost_copies.add(name)
+        self.delete("nobody", name)
+
+    def flawed(self):
+        """Return the names of the objects that are hidden, spoiled or lost now."""
+        return {*self._hidden, *self._spoiled, *(self.lost_copies - self.objects.keys())}
+
     def heal(self):
+        self._spoiled.clear()
         self._faults.clear()
         self._hidden.clear()
         self._go_on()
@@ -112,17 +129,24 @@ class Location:
     def read(self, host, name, part):
         if name not in self.objects or name in self._hidden:
             raise DamagedObjectError(name, "it is missing")
-        data = bytearray(self.objects[name][part])
+        whole = bytearray(self.objects[name])
+        if name in self._spoiled:
+            whole[self._spoiled[name]] ^= 0xFF
+        data = whole[part]
         if data and self._meets(GARBLES, host, GARBLED_SHARE):
             at = self._rng.randrange(len(data))
             data[at] ^= 1 << self._rng.randrange(8)
             data = data[:at] if self._rng.random() < 0.2 else data
+            if (name, bytes(data)) in self._garbled:  # nobody could tell that from damage (rule 114)
+                return bytes(whole[part])
+            self._garbled.add((name, bytes(data)))
         return bytes(data)
 
     def write(self, host, name, content):
         self.torn.pop(name, None)
         if self._meets(TEARS, host, TORN_SHARE) and content:
             content, self.torn[name] = content[: len(content) // 2], None
+            self.ever_torn.add(name)
         self.objects[name], self._modified_ms[name] = content, int(1000 * (EPOCH_S + self._world.scheduler.now))
         self._world.trace(host, "writes", name, len(content))
         self._tell(name)

@@ -12,6 +12,7 @@ from penstock.client.backup.prune_job import KeptBackups
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository
 from penstock.protocol.reasons import Reason
+from tests.simulation.backups.faults import ATTACH, COMMIT, MANIFEST
 from tests.simulation.backups.location import ADDRESS, LocationClient
 from tests.simulation.cluster.process import ClientProcess, LoopClock
 from tests.violation import Violation
@@ -28,7 +29,8 @@ class AuditedStore(LocationClient):
         self._backups.objects[name] = content
         if backup_at(name) and self._process.began is not None:
             self._backups.on_manifest(decode_manifest(name, content), self._process.began_for_manifest())
-        await super().write(name, content)
+        write = self._backups.faults.stalled(MANIFEST, super().write) if backup_at(name) else super().write
+        await write(name, content)
 
 
 def repository_of(process, backups):
@@ -50,6 +52,8 @@ class BackupService(ClientProcess):
         self.succeeded_at = 0.0
         """When the last run began that has both saved and pruned."""
         self.error = ""
+        self.is_awaited = False
+        """While the world waits for its runs, they are as frequent as during the faults."""
         self.job = self._former = None
 
     def began_for_manifest(self):
@@ -82,10 +86,13 @@ class BackupService(ClientProcess):
                 self.on_run(None)
             else:
                 self.succeeded_at, self.error = began, ""
-            await asyncio.sleep(self.every_s * self.rng.uniform(0.5, 1.5) * (4 if self._backups.is_healed else 1))
+            is_calm = self._backups.is_healed and not self.is_awaited
+            await asyncio.sleep(self.every_s * self.rng.uniform(0.5, 1.5) * (4 if is_calm else 1))
 
     async def _once(self, cluster, repository):
         job = self.job = BackupJob(cluster, repository, ByteRateLimiter(None), LoopClock(self.loop).monotonic_ms)
+        cluster.update_tier_location = self._backups.faults.stalled(COMMIT, cluster.update_tier_location)
+        cluster.attach_tier = self._backups.faults.stalled(ATTACH, cluster.attach_tier)
 
         def on_ended(manifest=None):
             self.trace("backup", job.manifest and job.manifest.name, job.progress.notes)

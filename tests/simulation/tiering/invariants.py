@@ -103,10 +103,11 @@ def _range(pointer):
 
 def _flaw_of(world, name):
     """Return what is wrong with an object, unless a fault has taken it. Only those of tiers are read back."""
+    if name in world.location.lost_copies:
+        return ""
     if name not in world.location.objects:
-        return "" if name in world.location.harmed else "missing"
-    is_torn = name in world.location.torn and name.startswith((TIER, SPARE))
-    return "damaged" if is_torn and name not in world.location.harmed else ""
+        return "missing"
+    return "damaged" if name in world.location.torn and name.startswith((TIER, SPARE)) else ""
 
 
 class TiersAreWhole(Invariant):
@@ -128,6 +129,7 @@ class TiersAreWhole(Invariant):
             elif former is None or former.index != pointer.index:
                 self.checks.count("indexes attached")
                 self._check(key, pointer)
+                self._check_source(key, pointer, new.tier_location.catalog)
 
     def on_change(self, name):
         """An object was written or deleted."""
@@ -154,6 +156,12 @@ class TiersAreWhole(Invariant):
             if (key, entry) not in self._compared:
                 self._compared.add((key, entry))
                 self._compare(key, entry, stored.batches_of(objects, entry, key.partition), start)
+
+    def _check_source(self, key, pointer, catalog):
+        """A pointer is set only from the last committed catalog, since pruning relies on that (rule 112)."""
+        entries = stored.row_of(self.checks.world.part(Backups).objects, catalog, key).entries
+        if pointer.index not in {catalog, *(one.path(key.partition) for one in entries)}:
+            self.breach(f"{key}: {pointer.index} is attached, and is not of the last catalog {catalog}")
 
     def _compare(self, key, entry, batches, start):
         truth, records = self.checks.truth(key), self.checks.world.backup_audit.records[key]

@@ -92,6 +92,7 @@ class LastingTierFault:
         world.start_client(self._reader)
         world.pass_time(1.0)
         self._begin()
+        began, world.backups[0].is_awaited = world.scheduler.now, self._kind == "segment_damaged"
         awaited = "TIER_NOT_SAVED" if self._kind in ("none", "no_backup") else "TIER_UNREADABLE"
         end = world.scheduler.now + BOUNDS_S[awaited] + 2 * LOOK_S
         while world.scheduler.now < end:
@@ -102,6 +103,9 @@ class LastingTierFault:
                 world.operate(world.oracle.is_green(HEALTHY_AFTER_S))
             elif self._troubles():
                 world.operate(world.oracle.judge(self._troubles))
+        if self._missing_ends:
+            world.await_verification(began)
+        world.backups[0].is_awaited = False
         self._lift()
 
     def _begin(self):
@@ -109,7 +113,7 @@ class LastingTierFault:
         world.trace("stays", kind)
         if kind == "no_backup":
             world.backups[0].halt()
-        elif kind == "segment_missing":
+        elif kind.startswith("segment_"):
             self._lose_segment()
         elif kind.startswith("one_node"):
             keys = list(world.checks.partitions(internal=False))
@@ -129,7 +133,10 @@ class LastingTierFault:
         if found:
             key, entry = found[int(self._value * len(found))]
             self._missing_ends[key] = entry.end
-            world.location.hide(entry.path(key.partition))
+            if self._kind == "segment_missing":
+                world.location.hide(entry.path(key.partition))
+            else:
+                world.location.spoil(entry.path(key.partition), entry.position + 1)
 
     def _lift(self):
         world = self._world

@@ -2,11 +2,20 @@
 
 import inspect
 
+from penstock.client.backup import backup_reader
+from penstock.client.backup.backup_job import BackupJob
+from penstock.client.backup.backup_reader import BackupReader
+from penstock.client.backup.catalog_writer import CatalogWriter
+from penstock.client.backup.inspection import TierInspection
+from penstock.client.backup.prune_job import PruneJob
 from penstock.client.backup.segment_writer import SegmentWriter
+from penstock.client.backup.verify_job import VerifyJob
+from penstock.node.partitions.tier.manager import TierManager
 from penstock.node.services.health import tier_health
+from penstock.raft.metadata import apply_tiers
 from tests.mutation import Edit, Mutant, failures
 from tests.node.partitions.tier.test_rules import MUTANTS as OF_RULES
-from tests.simulation.tiering import run
+from tests.simulation.tiering import run, scenes
 
 
 def _mutant(rule, name, what, edit, *, first_seed=0):
@@ -20,7 +29,149 @@ def _of_rules(name, what, first_seed):
     return _mutant(rule, name, what, Edit(owner, function, *texts), first_seed=first_seed)
 
 
+def _in_scene(rule, name, what, scene, shows, *changes):
+    where = {"worlds": failures(scenes.run), "first_seed": scenes.first_seed(scene), "budget": 30}
+    return Mutant(name, str(rule), what, changes, shows=(shows,), **where)
+
+
+async def _no(*_):
+    return False
+
+
 MUTANTS = [
+    _in_scene(
+        93,
+        "attach before the manifest",
+        "records leave the disks that no backup has",
+        "two services",
+        "GoneIsSaved",
+        Edit(
+            BackupJob,
+            "_make",
+            "await self._check_complete(manifest)",
+            "self._location and await self._location.attach(self._leader_of)",
+        ),
+    ),
+    _in_scene(
+        112,
+        "no compare-and-set",
+        "two runs that continue one catalog both commit theirs",
+        "two services",
+        "TiersAreWhole",
+        Edit(apply_tiers, "_update_location", "if former != current.sequence:", "if False:"),
+    ),
+    _in_scene(
+        112,
+        "a late attach is not fenced",
+        "a pointer names a catalog that pruning no longer spares",
+        "two services",
+        "TiersAreWhole",
+        Edit(TierManager, "_stale_part", "request.catalog_sequence < committed", "False"),
+        Edit(apply_tiers, "_stale_part", "if is_attach and", "if False and"),
+    ),
+    _in_scene(
+        112,
+        "pruning ahead of the manifest",
+        "a backup that is committed loses its objects",
+        "two services",
+        "GoneIsSaved",
+        Edit(PruneJob, "_unneeded_in_tiers", "if tiers.state.catalog != catalog:", "if False:"),
+    ),
+    _in_scene(
+        113,
+        "a lost copy stays lost",
+        "an index that has lost one copy is not written again",
+        "index_copy_lost",
+        "liveness: a copy is lost",
+        Edit(TierInspection, "mend_indexes", "await self._repository.store.write(lost, intact[0])", "pass"),
+    ),
+    _in_scene(
+        114,
+        "backups read nothing old",
+        "nobody hears of a damaged segment until a client needs it",
+        "segment_damaged",
+        "H1-",
+        Edit(TierInspection, "verify_part", "await found[1].read(self._repository)", "pass"),
+    ),
+    _in_scene(
+        115,
+        "one partition fails the run",
+        "no record leaves any disk while one partition has no replica",
+        "no_replica",
+        "liveness: one partition holds",
+        Edit(BackupJob, "_carry", "attempt.miss(self._leaders.name_of(log), error)", "raise error"),
+    ),
+    _in_scene(
+        115,
+        "an unread partition is saved empty",
+        "the newest backup loses records that have left the disks",
+        "no_replica",
+        "NoGaps",
+        Edit(BackupJob, "_carry", "await carried(self._location, log, saved)", "NOTHING"),
+    ),
+    _in_scene(
+        115,
+        "an incomplete run succeeds",
+        "nobody hears that a partition is not saved",
+        "no_replica",
+        "liveness: backups hide",
+        Edit(BackupJob, "_finish", "[*self._attempt.unread.values()]", "[]"),
+    ),
+    _in_scene(
+        116,
+        "verify keeps pruned backups",
+        "what pruning has deleted is reported as damage",
+        "trims",
+        "Verifier",
+        Edit(VerifyJob, "_refresh", "self.backups.keys() - await self._existing(names)", "set()"),
+    ),
+    _in_scene(
+        116,
+        "verify skips packs",
+        "damage in a pack is not reported",
+        "segment_damaged",
+        "Verifier",
+        (VerifyJob, "_check_whole", _no),
+    ),
+    _in_scene(
+        116,
+        "a restore ends with its backup",
+        "a restore without a hold fails when its backup is pruned",
+        "trims",
+        "BackupCopier",
+        (BackupReader, "_is_pruned", _no),
+    ),
+    _in_scene(
+        116,
+        "a restore reads past its backup",
+        "it gets records that only a later backup has",
+        "trims",
+        "BackupCopier",
+        Edit(
+            backup_reader,
+            "_up_to",
+            "return kept",
+            "return [*batches]",
+            "min(batch.last_offset, end - 1)",
+            "batch.last_offset",
+        ),
+    ),
+    _in_scene(
+        100,
+        "second copies are not pruned",
+        "the location grows with each run",
+        "trims",
+        "liveness: the location keeps",
+        Edit(PruneJob, "run", "[*map(spare_of, indexes)]", "[]"),
+    ),
+    _in_scene(
+        100,
+        "cut segments stay whole",
+        "trimmed records stay in the location for ever",
+        "trims",
+        "liveness: the location keeps",
+        Edit(CatalogWriter, "_purge", "await self._without_batches(log, cut, start)", "[cut]"),
+    ),
     _of_rules("local retention passes the tier", "records leave the disks before a backup has them", 13),
     _of_rules("clients hear the local start", "the records of the tier count as deleted", 13),
     _of_rules("searches ignore the tier", "a search by time finds only records on the disks", 13),
@@ -47,6 +198,6 @@ MUTANTS = [
         "healthy without backups",
         "records wait for a backup for ever, and nobody says so",
         Edit(tier_health.TierHealthMonitor, "_of_saving", "elif late:", "elif False:"),
-        first_seed=42,
+        first_seed=18,
     ),
 ]

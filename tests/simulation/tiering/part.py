@@ -9,6 +9,7 @@ from penstock.node.settings.config import Endpoint
 from tests.mutation import applied
 from tests.simulation.backups import stored
 from tests.simulation.backups.part import Backups
+from tests.simulation.cluster import world as every_world
 from tests.simulation.cluster.invariants import ElectableHoldAllCommitted
 from tests.simulation.cluster.parts import Part
 from tests.simulation.cluster.workload import TOPICS
@@ -16,16 +17,23 @@ from tests.simulation.lasting.demands import Demands
 from tests.simulation.lasting.machines import METRICS_PORT, PageListener
 from tests.simulation.queues.queueing.clients import JOBS
 from tests.simulation.queues.queueing.part import Queues
+from tests.simulation.tiering.backup_readers import BackupCopier, Verifier
 from tests.simulation.tiering.clients import HistoryReader
 from tests.simulation.tiering.invariants import TIER_INVARIANTS, GoneIsSaved, TiersAreWhole
 from tests.simulation.tiering.lasting import UNSAVED_MS, LastingTierFault, TierOracle
+from tests.simulation.tiering.leftovers import leftover
+from tests.simulation.tiering.lost_partition import OWN_TOPICS, LostPartition
 from tests.simulation.tiering.plan import STAYS, draw_config
+
+EVENTS_PER_S = 2 * every_world.EVENTS_PER_S
+"""Four programs may go through the location at once, and each request makes several events."""
 
 
 class Tiers(Part):
     """It comes after `Backups`. The topics of the workload are tiered, and that of `Queues` if the world has those."""
 
     cleanup_invariants = TIER_INVARIANTS
+    own_topics = OWN_TOPICS
 
     def join(self, world):
         super().join(world)
@@ -43,7 +51,8 @@ class Tiers(Part):
             self.topics = *TOPICS, JOBS
         site = self.workload._site
         self.reader, self.oracle = HistoryReader(site("history"), self), TierOracle(site("watcher"), self)
-        self.programs, self._later_programs = (self.reader, self.oracle), []
+        self._verifier, copier = Verifier(site("verifier"), self), BackupCopier(site("backup-copier"), self)
+        self.programs, self._later_programs = (self.reader, self.oracle, self._verifier, copier), []
 
     def equip(self, machine):
         """A node has a page of metrics, and often a cache for a few blocks only."""
@@ -98,7 +107,8 @@ class Tiers(Part):
         def listener(pages, address, *_):
             return PageListener(next(one for one in self.machines.values() if one.host == address.host), pages)
 
-        return applied((PartitionTier, "read", counted), (exporter, "page_listener", listener))
+        events = every_world, "EVENTS_PER_S", EVENTS_PER_S
+        return applied((PartitionTier, "read", counted), (exporter, "page_listener", listener), events)
 
     def come_to_rest(self):
         self._await(self._open_transaction, "a transaction stays open")
@@ -107,11 +117,37 @@ class Tiers(Part):
             queues.reconnect()
         for action in self.plan:
             if action.kind.startswith(STAYS):
-                LastingTierFault(self, action.kind.removeprefix(STAYS), action.value).run()
+                self._let_stay(action.kind.removeprefix(STAYS), action.value)
                 self._recover()
         self.reader.finish()
         self._await(lambda: None if self.reader.done else str(self.reader.positions), "not all is read")
+        self._await_runs(lambda: leftover(self), "the location keeps too much")
         self.backups[0].halt()
+
+    def _let_stay(self, kind, value):
+        if kind == "no_replica":
+            LostPartition(self, value).run()
+        elif kind == "index_copy_lost":
+            self._lose_copy(value)
+        else:
+            LastingTierFault(self, kind, value).run()
+
+    def _lose_copy(self, value):
+        """Backups must write it again, unless they no longer need it (rule 113)."""
+        backups = self.part(Backups)
+        backups.faults._lose_index_copy(None, value)
+        self._await_runs(lambda: min(self.location.flawed() & backups.newest().needed, default=None), "a copy is lost")
+
+    def _await_runs(self, problem, what):
+        self.backups[0].is_awaited = True
+        self._await(lambda: (left := problem()) and (self.pass_time(0.4) or left), what)
+        self.backups[0].is_awaited = False
+
+    def await_verification(self, since):
+        """Wait for a verification that has begun after a time."""
+        self._verifier.is_awaited = True
+        self._await(lambda: None if self._verifier.verified_at > since else "it runs", "no verification")
+        self._verifier.is_awaited = False
 
     def _open_transaction(self):
         """No tier gets what follows one. Its timeout is about as long as health waits for a backup in these worlds."""

@@ -17,6 +17,7 @@ from penstock.client.backup import (
     tier_listing,
 )
 from penstock.node.partitions.tier import manager, partition_tier
+from tests.simulation.backups.faults import STALLS
 from tests.simulation.cluster import plan as every_plan
 from tests.simulation.cluster.plan import WARM_UP_S, Action
 from tests.simulation.queues import queueing
@@ -25,11 +26,13 @@ TIER_KINDS = {
     "kill_backup": 5,
     "freeze_backup": 4,
     "second_backup": 4,
+    **dict.fromkeys(STALLS, 2),
     "location_hangs": 2,
     "location_fails": 3,
     "location_is_slow": 3,
     "location_tears": 3,
     "location_garbles": 2,
+    "lose_index_copy": 2,
     "workers_rest": 2,
     "recreate_queue": 1,
     "bounce": 4,
@@ -40,7 +43,7 @@ TIER_KINDS = {
 """How often each kind is drawn, beside the faults of every world."""
 LASTING_KINDS = (
     *("none", "one_node_hangs", "one_node_fails", "nodes_hang", "nodes_fail", "all_hang"),
-    *("no_backup", "segment_missing"),
+    *("no_backup", "segment_missing", "segment_damaged", "index_copy_lost", "no_replica"),
 )
 """Every third world ends with one of these, which stays. They take turns."""
 STAYS = "stays:"
