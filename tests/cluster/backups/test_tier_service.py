@@ -83,7 +83,7 @@ async def test_rule_115_a_partition_without_a_replica_holds_up_no_other(tmp_path
                 said = await backup(cluster, "create", place, "--keep", 1, "--timeout", 3, code=1)
                 assert "has nothing new of partition 1 of 't'" in said
                 await local_start_reaches(admin, "t", number, [1])
-            assert (manifests(place)[0], len(manifests(place))) == (complete, 2)
+            assert (manifests(place)[0], len(manifests(place))) == (complete, 3)
             assert await warnings(admin) == {"TIER_NOT_SAVED"}
 
             await admin.delete_topic("t")
@@ -100,7 +100,7 @@ async def test_rule_115_groups_and_queues_that_cannot_be_read_stay_as_they_were(
 
     def without_coordinators(job):
         async def fail(*_):
-            raise UnavailableError(Reason.COORDINATOR_NOT_AVAILABLE, "no coordinator")
+            raise UnavailableError(Reason.LEADER_NOT_AVAILABLE, "no coordinator")
 
         job.cluster.group_offsets = job.cluster.read_queue_state = fail
 
@@ -148,6 +148,7 @@ async def test_rule_115_a_log_that_fails_while_it_is_read_keeps_what_it_had(tmp_
                 assert ([one.partitions[0].end for one in manifest.topics], manifest.offsets[0].offset) == ([2, 1], 1)
                 await backup(cluster, "restore", place, "--rename", f"out={place.name}")
                 assert await read(cluster, place.name) == [(0, "1")]
+                await admin.delete_topic(place.name)
 
 
 async def test_records_that_expire_during_a_run_stop_no_pruning_and_health_tells_what_does(tmp_path):

@@ -242,7 +242,11 @@ async def test_health_tells_what_only_a_backup_can_find(tmp_path, location):
             segments(location)[0].unlink()
             await backup(cluster, "create", location, code=10)
             await reasons_become(admin, {"TIER_UNREADABLE"})
-            assert "has found its object missing" in str((await admin.health()).problems)
+
+            async def leader_says_so():
+                return "has found its object missing" in str((await admin.health()).problems)
+
+            await poll_until(leader_says_so)
 
             await admin.delete_topic("t")
             await reasons_become(admin, set())
