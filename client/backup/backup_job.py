@@ -328,7 +328,8 @@ class BackupJob:
         if archived:
             text = f"the store has archived {len(archived):,} of the objects; what this backup needs is written again"
             self.progress.notes.append(f"{text}. Remove the bucket's rules by age, and use --keep")
-        return {name: one.size for name, one in present.items() if name not in archived}
+        damaged = set() if self._location is None else self._location.inspection.damaged
+        return {name: one.size for name, one in present.items() if name not in archived and name not in damaged}
 
     def _topics(self, present: Sequence[TopicDescription], patterns: Sequence[str]) -> list[TopicDescription]:
         names = set(chosen([topic.name for topic in present], patterns))

@@ -4,6 +4,15 @@ The estimates assume that all offsets of a log have the same size.
 """
 
 from penstock.node.partitions.partition import Partition
+from penstock.node.partitions.tier.partition_tier import PartitionTier
+
+
+def first_unsaved(partition: Partition, tier: PartitionTier) -> int:
+    """Return the first offset on this disk that the tier lacks."""
+    pointer = tier.pointer
+    is_this_log = tier.log_has(pointer.end_offset, pointer.end_epoch)
+    is_behind = not partition.is_leader and partition.log_end_offset < pointer.end_offset
+    return max(partition.local_start, pointer.end_offset if is_this_log or is_behind else 0)
 
 
 def unsaved_bytes(partition: Partition) -> int:
@@ -11,10 +20,7 @@ def unsaved_bytes(partition: Partition) -> int:
     tier, log, start = partition.tier, partition.shell.log, partition.local_start
     if tier is None or log is None:
         return 0
-    pointer = tier.pointer
-    is_this_log = tier.log_has(pointer.end_offset, pointer.end_epoch)
-    is_behind = not partition.is_leader and partition.log_end_offset < pointer.end_offset
-    offsets = partition.high_watermark - max(start, pointer.end_offset if is_this_log or is_behind else 0)
+    offsets = partition.high_watermark - first_unsaved(partition, tier)
     if offsets <= 0:
         return 0
     return max(1, log.state.size_bytes * offsets // max(1, partition.log_end_offset - start))

@@ -10,7 +10,6 @@ The numbered rules are those of docs/replication-rules.md.
 from copy import copy
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.protocol.health_advice import ATTACHING
 from penstock.raft.metadata.command import CommandRefused, stale
 from penstock.raft.metadata.draft import MetadataImageBuilder
 from penstock.raft.metadata.image import TopicConfig, TopicInfo
@@ -60,7 +59,7 @@ def _stale_part(draft: MetadataImageBuilder, change: pb.TierChange, current: Tie
     if draft.topics[change.tier.topic_id].config_epoch != change.config_epoch:
         return "settings have"
     is_attach = change.tier.index != ("" if current is None else current.index)
-    is_restore = ATTACHING in draft.topics[change.tier.topic_id].config.restoring
+    is_restore = draft.topics[change.tier.topic_id].config.is_attaching
     if is_attach and not is_restore and draft.tier_location.sequence not in {0, change.tier.sequence}:
         return "catalog has"  # rule 112: a later run may have pruned what this index needs
     return "" if change.tier.version == (0 if current is None else current.version) else "tier has"

@@ -14,11 +14,26 @@ from tests.nodes import fresh_cluster, running
 from tests.released import contents, mirror_contents, queue_contents, tier_contents
 from tests.released.left_data import CALM, FOR_EVER_MS, segments, unpack, unpack_backup
 from tests.released.releases import LATER, SINCE_MIRRORS, SINCE_TIERS, read
+from tests.waiting import wait_until
 
 
 def check(bootstrap: str, recorded: dict[str, Any]) -> None:
     found = contents.describe(bootstrap)
     assert {name: found.get(name, "missing") for name in recorded} == recorded
+
+
+def check_that_the_tier_goes_on(cluster, admin, recorded):
+    """Today's backup extends and prunes the tier, and writes only the segment that a trim has cut again."""
+    location, topic = cluster.plan.tier_location, tier_contents.TOPIC
+    former = {path for path in Path(location).glob("[st]*/*") if ".index." not in path.name}
+    assert run(("backup", "create", location, "--keep", "1", "-b", cluster.bootstrap)) == 0
+    wait_until(lambda: min(tier_contents.local_starts(admin)) >= recorded[f"topic {topic} latest"][0] - 1)
+    check(cluster.bootstrap, {name: found for name, found in recorded.items() if name.startswith(f"topic {topic}")})
+    assert run(("backup", "verify", location)) == 0
+    stored = b"".join(path.read_bytes() for path in Path(location).glob("tier/*"))
+    assert (b"old 4" in stored, b"old 5" in stored, len([*Path(location).glob("backups/*")])) == (False, True, 1)
+    added = {*Path(location).glob("[st]*/*")} - former
+    assert sum(path.stat().st_size for path in added) < sum(path.stat().st_size for path in former if path.exists())
 
 
 @pytest.mark.parametrize("release", LATER)
@@ -56,6 +71,7 @@ def test_everything_is_there_and_writing_goes_on(release: str, tmp_path: Path) -
             mirror_contents.copy_more(boot)
         if release in SINCE_TIERS:  # so `check` has read the tier
             assert min(tier_contents.local_starts(admin)) > recorded["topic tiered earliest"][0]
+            check_that_the_tier_goes_on(cluster, admin, recorded)
         admin.create_topic("again", 1, 3, contents.TOPIC_SETTINGS)
         assert admin.describe_topic("again").config == admin.describe_topic("settings").config
     shutil.rmtree(cluster.home)

@@ -34,7 +34,6 @@ from penstock.node.partitions.tier.cache import TierCache
 from penstock.node.partitions.tier.partition_tier import PartitionTier
 from penstock.node.process.clock import loop_s, monotonic_ms
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.health_advice import ATTACHING
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import TopicInfo
 from penstock.raft.metadata.view import MetadataCache
@@ -193,7 +192,7 @@ class TierManager:
         committed = self._node.view.image.tier_location.sequence
         if request.catalog_sequence > committed:
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the leader has not heard of this catalog yet")
-        if request.catalog_sequence < committed and ATTACHING not in self._topic(partition).config.restoring:
+        if request.catalog_sequence < committed and not self._topic(partition).config.is_attaching:
             return "a later backup, or one of a later version, has been made"
         is_replaced = not request.catalog_sequence and pointer.sequence != request.former_sequence
         return "another backup has changed its tier" if is_replaced else ""

@@ -36,7 +36,6 @@ from penstock.node.partitions.requests import PartitionReadRequest
 from penstock.node.partitions.tier.cache import WINDOW, Part, TierCache, Wake
 from penstock.node.process.clock import loop_s, monotonic_ms, wait_with_timeout
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.health_advice import ATTACHING
 from penstock.protocol.payload import check_payload
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage
@@ -141,7 +140,7 @@ class PartitionTier:
     def is_being_attached(self) -> bool:
         """Whether the log has only the empty batches of a restore, which stand for the records of the tier."""
         topic, log = self._image().topics.get(self._shell.key.topic_id), self._shell.log
-        if topic is None or ATTACHING not in topic.config.restoring or log is None:
+        if topic is None or not topic.config.is_attaching or log is None:
             return False
         return not log.state.record_count and log.state.log_start_offset < log.state.log_end_offset
 

@@ -26,7 +26,6 @@ from penstock.node.services.health.restore_activity import RestoreActivityTracke
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.services.rpc.status import Context
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.health_advice import ATTACHING
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.command import CATALOG_LEVEL, all_support, encode
@@ -120,7 +119,7 @@ class BackupService:
             topic_ids=image.topics,
             is_restoring=any(topic.config.restoring for topic in image.topics.values()),
             state=image.tier_location if has_catalogs else None,
-            is_attaching=any(ATTACHING in topic.config.restoring for topic in image.topics.values()),
+            is_attaching=any(topic.config.is_attaching for topic in image.topics.values()),
         )
 
     async def describe_tier(self, request: pb.DescribeTierRequest, context: Context) -> pb.DescribeTierResponse:

@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 from penstock.node.cluster.vitals.conditions import HealthCondition
 from penstock.node.partitions import Partition
+from penstock.node.partitions.sizes import first_unsaved, unsaved_bytes
 from penstock.node.partitions.tier.partition_tier import PartitionTier
 from penstock.node.services.health.rounds import RoundRunner
-from penstock.protocol.health_advice import ATTACHING
 from penstock.protocol.printable import printable
 from penstock.raft.metadata.image import MetadataImage
 from penstock.storage import PartitionKey
@@ -71,8 +71,8 @@ class TierHealthMonitor:
                 continue
             if partition.is_leader and (unreadable := _unreadable(tier, now_ms)) is not None:
                 failed.append((partition, *unreadable))
-            if topic.config.is_tiered and ATTACHING not in topic.config.restoring:
-                unsaved[topic.name] += (size := _unsaved_bytes(partition, tier))
+            if topic.config.is_tiered and not topic.config.is_attaching:
+                unsaved[topic.name] += (size := unsaved_bytes(partition))
                 if size or tier.pointer.is_backup_failing:
                     wait = waiting[partition.key] = _wait(partition, tier, self._waiting.get(partition.key), now_ms)
                     if partition.is_leader and now_ms - wait.since_ms >= self._node.unsaved_ms:
@@ -107,7 +107,7 @@ def _wait(partition: Partition, tier: PartitionTier, former: _Wait | None, now_m
     pointer = tier.pointer
     if pointer.is_backup_failing:
         return _Wait(pointer.sequence, now_ms if former is None else former.since_ms)
-    is_for_transaction = partition.is_leader and partition.last_stable_offset <= _first_unsaved(partition, tier)
+    is_for_transaction = partition.is_leader and partition.last_stable_offset <= first_unsaved(partition, tier)
     if former is None or former.sequence != pointer.sequence:
         return _Wait(pointer.sequence, now_ms, is_for_transaction)
     is_let_go = former.is_for_transaction and partition.is_leader and not is_for_transaction
@@ -132,23 +132,6 @@ def _unreadable(tier: PartitionTier, now_ms: int) -> tuple[int, str] | None:
         also = f"; for offset {missing}, {finding}" if tier.lacks_segments else ""
         return tier.failure.offset, tier.failure.text + also
     return (missing, finding) if tier.lacks_segments else None
-
-
-def _first_unsaved(partition: Partition, tier: PartitionTier) -> int:
-    """Return the first offset on this disk that the tier lacks."""
-    pointer = tier.pointer
-    is_this_log = tier.log_has(pointer.end_offset, pointer.end_epoch)
-    is_behind = not partition.is_leader and partition.log_end_offset < pointer.end_offset
-    return max(partition.local_start, pointer.end_offset if is_this_log or is_behind else 0)
-
-
-def _unsaved_bytes(partition: Partition, tier: PartitionTier) -> int:
-    """Return about how much of a log's committed records the tier lacks, as if all offsets had the same size."""
-    log, start = partition.shell.log, partition.local_start
-    offsets = partition.high_watermark - _first_unsaved(partition, tier)
-    if log is None or offsets <= 0:
-        return 0
-    return max(1, log.state.size_bytes * offsets // max(1, partition.log_end_offset - start))
 
 
 def _more(count: int) -> str:

@@ -54,9 +54,9 @@ def schema_of(version):
 
 async def verify_and_drill(stopped):
     """Read the location again and again. Return how often."""
-    for rounds in itertools.count():
-        if stopped.is_set():
-            return rounds
+    rounds = 0
+    while not stopped.is_set():
+        rounds += 1
         await (job := VerifyJob(repository := BackupRepository(LOCATION), None)).open()
         assert await job.run() == []
         manifest = await repository.find(None)
@@ -64,6 +64,7 @@ async def verify_and_drill(stopped):
         for log in logs_of(targets(manifest, (), {})):
             offsets = [one.last_offset async for some in reader.log_batches(log, 0, 0) for one in some]
             assert offsets == [*range(log.saved.end)]
+    return rounds
 
 
 async def test_rule_93_each_record_that_has_left_a_disk_comes_back_and_decodes(tmp_path, monkeypatch):

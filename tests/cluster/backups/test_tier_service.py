@@ -227,3 +227,22 @@ async def test_a_topic_that_is_larger_than_the_disks_comes_back_from_a_second_lo
         assert await read(cluster, "t") == sent
         await run(cluster, third)
         assert (await backup(cluster, "verify", third))["bytes"] > 100_000_000
+
+
+async def test_the_service_writes_a_damaged_object_again_if_the_cluster_has_its_content(tmp_path):
+    place = tmp_path / "location"
+    with tiered_cluster(tmp_path / "nodes", place) as cluster:
+        async with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap) as producer:
+            for name, config in {
+                "t": {"remote_storage": True},
+                "plain": {},
+                "keys": {"cleanup_policy": "compact"},
+            }.items():
+                await admin.create_topic(name, 1, 1, config)
+                await (await producer.send(name, b"value", key=b"key"))
+            await run(cluster, place)
+            for path in [*place.glob("segments/*"), *place.glob("metadata/*"), *place.glob("tier/*")]:
+                path.write_bytes(bytes(path.stat().st_size))
+            assert len((await backup(cluster, "verify", place, code=1)).split('"problem"')) == 5
+            assert not (await run(cluster, place)).progress.lost
+            assert (await backup(cluster, "verify", place))["damaged"] == []
