@@ -5,9 +5,11 @@ One world in four runs on the real store.
 
 Readers must get each committed record with its offset, time and epoch, and no other (`clients`). `invariants` watches
 the starts of the logs and the location. When the faults are over, a backup must succeed and health must become green.
+`backup_readers` verify and copy backups beside the service. `leftovers` says what pruning must have deleted in the end.
 
 Every third world then gets a fault that stays (`lasting`): one node, all nodes or all hosts lose the location, the
-backup never runs again, or a segment is missing.
+backup never runs again, or a segment is missing or damaged. Or an index loses a copy, or a partition all its replicas
+(`lost_partition`).
 """
 
 import contextlib
