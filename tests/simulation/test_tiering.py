@@ -23,6 +23,7 @@ SCENE_FACTS = {
     "no_replica": ("partitions that stay without a replica", "incomplete backups"),
     "index_copy_lost": ("lost copies of indexes",),
     "segment_damaged": ("verifications that find damage", "TIER_UNREADABLE demanded"),
+    scenes.MIXED: ("backups killed", "backups stalled"),
 }
 run = cache(tiering.run)
 

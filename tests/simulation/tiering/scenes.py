@@ -1,4 +1,4 @@
-"""Small worlds with tiers, in which only backups meet faults. The seed chooses the limits and the schedule.
+"""Small worlds with tiers, whose faults are aimed at backups. The seed chooses the limits and the schedule.
 
 Each scene has a hundred seeds in a row, in the order of `SCENES`.
 """
@@ -18,12 +18,18 @@ __all__ = ["from_json", "plan_of", "run", "to_json"]
 SEEDS = 100
 OPTIONS = Options(cleanup=True, producers=1, consumers=0, partitions=1, records_per_s=15.0)
 CONFIG = {"remote_storage": True, "local_retention_bytes": 1}
+MIXED = "all faults"
 SCENES = {
     "two services": ("second_backup", *STALLS * 6),
     "trims": ("start", "start", "trim", "start", "trim", "start", "start", "start"),
     **{kind: ("start", STAYS + kind) for kind in ("no_replica", "index_copy_lost", "segment_damaged")},
+    MIXED: (
+        *("kill_backup", "kill_backup", "freeze_backup", *STALLS, *STALLS, "lose_index_copy"),
+        *("location_fails", "location_is_slow", "location_tears", "location_garbles", "location_hangs"),
+        *("trim", "trim", "recreate_topic", "bounce"),
+    ),
 }
-"""The kinds of actions of each, in their order. A `start` only lets time pass, since all nodes run."""
+"""The kinds of actions of each, in their order but for MIXED. A `start` only lets time pass, since all nodes run."""
 
 
 def first_seed(name):
@@ -32,6 +38,7 @@ def first_seed(name):
 
 def plan_of(seed):
     rng, kinds = random.Random(f"{seed} tier scene"), list(SCENES.values())[seed // SEEDS % len(SCENES)]
+    kinds = ("second_backup", *rng.sample(kinds, len(kinds))) if kinds is SCENES[MIXED] else kinds
     return tuple(Action(WARM_UP_S + 0.5 * at, kind, 1, "", round(rng.random(), 4)) for at, kind in enumerate(kinds, 1))
 
 
