@@ -19,7 +19,7 @@ from penstock.client.backup.log_end import LogId
 from penstock.client.backup.repository import OBJECTS_AT_ONCE, BackupRepository
 from penstock.client.backup.tier_catalog import StoredIndexes
 from penstock.client.backup.tier_format import SHARED, IndexEntry, parse_name, spare_of
-from penstock.client.backup.tier_listing import TierListing, list_part, list_prefixes
+from penstock.client.backup.tier_listing import TierListing, list_part, list_prefixes, with_spares
 from penstock.v1.backup_service_pb2 import ListTiersResponse
 
 KEPT_CATALOG_BYTES = 16 * 1024 * 1024
@@ -44,7 +44,7 @@ async def prune(
     while True:
         listing = await list_part(repository.store, cursor)
         job = PruneJob(repository, cluster, kept, IndexReader(repository), validate_only=validate_only)
-        deleted, objects = await job.run(now_ms, listing.objects, with_others=not cursor)
+        deleted, objects = await job.run(now_ms, await with_spares(repository.store, listing), with_others=not cursor)
         names, count, cursor = names | dict.fromkeys(deleted), count + objects, listing.end
         if not cursor:
             return [*names], count
@@ -64,7 +64,8 @@ async def prune_part(
     another run has kept the objects of tiers from being deleted.
     """
     job = PruneJob(repository, cluster, kept, indexes, validate_only=False)
-    await job.run(now_ms, {} if listing is None else listing.objects, with_others=True)
+    of_tiers = {} if listing is None else await with_spares(repository.store, listing)
+    await job.run(now_ms, of_tiers, with_others=True)
     return not job.is_held_up
 
 
@@ -121,7 +122,7 @@ class PruneJob:
             objects += await self._unneeded_in_tiers(await cluster.list_tiers(is_latest=True), catalog)
         if not self._validate_only:
             indexes = [path for path in objects if (name := parse_name(path)) is not None and name.is_index]
-            await repository.store.delete([*map(spare_of, indexes)])  # first, since no listing would find them
+            await repository.store.delete([*map(spare_of, indexes)])
             await repository.store.delete(objects)
         if self._unreadable is not None:
             raise BackupError(f"{self._unreadable}. So nobody knows which objects it needs, and those may not go")

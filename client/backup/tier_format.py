@@ -74,7 +74,7 @@ def prefix_of(topic_id: bytes, partition: int) -> str:
 
 def spare_of(path: str) -> str:
     """Return the path of the second copy of an index or a catalog."""
-    return f"{SPARE}{sequence_of(path)}.{path[-64:]}"
+    return SPARE + path.removeprefix(TIER)
 
 
 def parse_name(path: str) -> TierObjectName | None:

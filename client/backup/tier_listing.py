@@ -9,7 +9,7 @@ from penstock.client.backup.backup_format import TIER
 from penstock.client.backup.backup_plan import StoredObjectInfo, is_own_object
 from penstock.client.backup.folder_store import FolderObjectStore
 from penstock.client.backup.object_store import ObjectStore
-from penstock.client.backup.tier_format import SHARED, parse_name, prefix_of
+from penstock.client.backup.tier_format import SHARED, SPARE, parse_name, prefix_of, spare_of
 
 MAX_OBJECTS = 50_000
 """A part ends with the partition that exceeds this."""
@@ -49,6 +49,19 @@ async def list_part(
             if is_own_object(path):
                 objects[path] = stored
     return TierListing(objects, cursor, "", indexes + len(objects) // PAGE_OBJECTS)
+
+
+async def with_spares(store: ObjectStore, listing: TierListing) -> dict[str, StoredObjectInfo]:
+    """Return the listed objects, and the indexes of the same partitions of which only the second copy is left.
+
+    The first part of a pass also gets the catalogs that have a second copy.
+    """
+    ranges, found = [(listing.start or TIER, listing.end or SHARED)], dict[str, StoredObjectInfo]()
+    ranges += [(SHARED, SHARED + _LAST)] if listing.start <= TIER else []
+    for start, end in ranges:
+        async with aclosing(store.scan(spare_of(start), spare_of(end))) as spares:
+            found |= {TIER + path.removeprefix(SPARE): stored async for path, stored in spares}
+    return {path: one for path, one in found.items() if (name := parse_name(path)) and name.is_index} | listing.objects
 
 
 async def list_prefixes(store: ObjectStore, prefixes: Iterable[str]) -> dict[str, StoredObjectInfo]:

@@ -8,7 +8,7 @@ from penstock.client.backup import prune_job
 from penstock.client.backup.backup_plan import DAY_MS
 from penstock.client.backup.errors import BackupError
 from penstock.client.backup.prune_job import KeptBackups, prune_part
-from penstock.client.backup.tier_format import INDEX_SUFFIX, spare_of
+from penstock.client.backup.tier_format import INDEX_SUFFIX, TierObjectName, spare_of
 from tests.node.partitions.tier.world import LOG, World
 
 pytestmark = pytest.mark.long
@@ -60,3 +60,15 @@ async def test_a_catalog_that_is_lost_is_reported_although_pruning_has_read_it_b
     await world.repository.store.delete([catalogs[-2], spare_of(catalogs[-2])])
     with pytest.raises(BackupError, match="first if that backup is lost"):
         await run_a_day_later(world)
+
+
+@pytest.mark.parametrize("is_whole_location", [False, True])
+async def test_a_second_copy_is_pruned_although_the_first_is_gone(tmp_path, is_whole_location):
+    world, _ = await after_some_days(tmp_path)
+    present = {*(tmp_path / "spare").iterdir()}
+    for name in (TierObjectName(b"", 0, 1, is_index=True), TierObjectName(*LOG, 1, is_index=True)):
+        await world.repository.store.write(spare_of(name.path(64 * "0")), b"")
+    left = {*(tmp_path / "spare").iterdir()} - present
+    await (world.prune(keep=4) if is_whole_location else run_a_day_later(world))
+    assert [one.exists() for one in left] == [False, False]
+    assert len([*(tmp_path / "spare").iterdir()]) == len([*(tmp_path / "tier").glob("*.index.*")])
