@@ -97,7 +97,8 @@ class TierInspection:
     async def verify_part(self, saved: SavedLogs, now_ms: int) -> None:
         """Read the next segments of the latest backup. After the last one, read its other objects."""
         report = self._report
-        share = saved.manifest.size * min(abs(now_ms - saved.manifest.created_ms), VERIFY_MS) // VERIFY_MS
+        passed_ms = abs(now_ms - (report.verify_cursor_ms or saved.manifest.created_ms))
+        share = saved.manifest.size * min(passed_ms, VERIFY_MS) // VERIFY_MS
         if not report.verify_cursor:
             report.verify_began_ms = now_ms
         chosen, indexes, cursor = await self._next_segments(saved, share)
@@ -118,7 +119,7 @@ class TierInspection:
         others = [] if cursor else [path for path in saved.manifest.objects if path.startswith(METADATA)]
         await for_each(chosen, check, OBJECTS_AT_ONCE)
         await for_each([*indexes, *others], check_whole, OBJECTS_AT_ONCE)
-        report.verify_cursor = cursor
+        report.verify_cursor, report.verify_cursor_ms = cursor, now_ms
         report.verified_ms = report.verified_ms if cursor else report.verify_began_ms
 
     async def _next_segments(

@@ -304,6 +304,7 @@ class TierServiceReport(_message.Message):
     DAMAGED_FIELD_NUMBER: _builtins.int
     LIST_BEGAN_MS_FIELD_NUMBER: _builtins.int
     LIST_DEBT_FIELD_NUMBER: _builtins.int
+    VERIFY_CURSOR_MS_FIELD_NUMBER: _builtins.int
     reported_ms: _builtins.int
     failure: _builtins.str
     """why the run has made no complete backup; empty: it has"""
@@ -323,6 +324,8 @@ class TierServiceReport(_message.Message):
     """when the present pass of the listing began"""
     list_debt: _builtins.int
     """the requests that it has made beyond the share of the runs so far"""
+    verify_cursor_ms: _builtins.int
+    """when the run began that has last moved verify_cursor"""
     @_builtins.property
     def damaged(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """some needed objects that are damaged, archived or missing"""
@@ -341,10 +344,11 @@ class TierServiceReport(_message.Message):
         damaged: _abc.Iterable[_builtins.str] | None = ...,
         list_began_ms: _builtins.int = ...,
         list_debt: _builtins.int = ...,
+        verify_cursor_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["damaged", b"damaged", "failure", b"failure", "list_began_ms", b"list_began_ms", "list_cursor", b"list_cursor", "list_debt", b"list_debt", "prune_failure", b"prune_failure", "pruned_ms", b"pruned_ms", "reported_ms", b"reported_ms", "verified_ms", b"verified_ms", "verify_began_ms", b"verify_began_ms", "verify_cursor", b"verify_cursor"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["damaged", b"damaged", "failure", b"failure", "list_began_ms", b"list_began_ms", "list_cursor", b"list_cursor", "list_debt", b"list_debt", "prune_failure", b"prune_failure", "pruned_ms", b"pruned_ms", "reported_ms", b"reported_ms", "verified_ms", b"verified_ms", "verify_began_ms", b"verify_began_ms", "verify_cursor", b"verify_cursor", "verify_cursor_ms", b"verify_cursor_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,18 @@
+"""The service reads all that it has saved within its stated time."""
+
+from penstock.client.backup import inspection
+from tests.node.partitions.tier.world import World
+
+
+async def test_the_time_that_a_run_takes_counts_for_the_share_of_the_next(tmp_path, monkeypatch):
+    world = World(tmp_path)
+    for value in "abcd":
+        world.write(value)
+        await world.save()
+    monkeypatch.setattr(inspection, "VERIFIED_SEGMENTS", 1)
+    slow = await world.begin()
+    world.time_ms += inspection.VERIFY_MS
+    await slow.finish()
+    assert world.view.image.tier_location.report.verify_cursor  # a pass is under way
+    await world.save()
+    assert not world.view.image.tier_location.report.verify_cursor
