@@ -274,7 +274,10 @@ def measure_seek(partition_count: int) -> ProcessCost:
         asyncio.run(_wait_off_disk(cluster, partitions))
         bucket.delay_s = SEEK_DELAY_S
         _restart(cluster, bucket)
+        before_s = usage(_pid(cluster)).cpu_s
         from_tier = _command(cluster, bucket, line)
+        node_cpu_s = usage(_pid(cluster)).cpu_s - before_s
     print(f"\n{line}, {partition_count} partitions of 1 MB")
     print(f"  from the disk: {from_disk}\n  from the bucket, which answers after 60 ms: {from_tier}")
+    print(f"  for that, the node needs {node_cpu_s:.1f} s of CPU")
     return from_tier

@@ -51,7 +51,8 @@ KEPT = KeptBackups(last=3, days=14)
 UNPRUNED_DAYS = 2
 """The roots of so many days before the oldest backup are left, since pruning reaches a partition only in turn."""
 LEAST_DAYS = KEPT.days + UNPRUNED_DAYS + 3
-TOPIC, CONFIG = "slow", {"cleanup_policy": "delete", "remote_storage": True, "local_retention_ms": 1}
+TOPIC = "slow"
+CONFIG: dict[str, str | int] = {"cleanup_policy": "delete", "remote_storage": True, "local_retention_ms": 1}
 
 
 @dataclass(frozen=True, slots=True)
