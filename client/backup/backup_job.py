@@ -195,6 +195,7 @@ class BackupJob:
     async def _make(self, patterns: Sequence[str], *, takes_over: bool) -> BackupManifest:
         """Save everything, and the manifest last."""
         self._unsaved, self._lost, self._lost_attempts = {}, [], []
+        self.repository.unreadable.clear()
         cluster_id = (await self.cluster.describe_cluster()).cluster_id
         all_topics = await self.cluster.list_topics()
         await self._open(cluster_id, all_topics, takes_over=takes_over)
@@ -612,6 +613,12 @@ class BackupJob:
         if self.present.get(path) == len(content):
             return
         await self._write_counted(path, content)
+        if self._location is not None:  # rule 95: records leave the disks only if their schemas are intact too
+            try:
+                await self.repository.read(path)
+            except DamagedObjectError as error:
+                await self.repository.store.delete([path])  # or else the next run would reuse it
+                raise BackupError(f"the location does not return what was written: {error}") from error
         self.present[path] = len(content)
 
     async def _write_counted(self, path: str, content: bytes) -> None:
@@ -655,7 +662,12 @@ class BackupJob:
         tiers = await self.cluster.list_tiers(is_latest=True)
         location = self._location = TierLocation(self.cluster, self.repository, tiers)
         location.inspection.checks_all = self.skips_missing
-        await location.open(former, self._write_counted)
+        try:
+            if former is not None and former.created_ms > self.cluster.now_ms() and await location.redate_backups():
+                former = self._former_manifest = await self._former(former.cluster_id)
+            await location.open(former, self._write_counted)
+        finally:
+            self.progress.notes += location.notes
         if location.has_gone_back:
             await self.hold_former("the cluster has gone back in time, and with it its tiers")
         if not location.can_attach:
@@ -715,6 +727,11 @@ class BackupJob:
         }
         logs = [log for log in logs_of(topics.values()) if log not in saved and location.can_attach]
         await for_each(logs, save, PARTITIONS_AT_ONCE)
+        is_latest = not logs or await self._leaders.refresh_to_latest() is None
+        for log in logs:
+            topic = self._leaders.topics.get(log.topic_id)
+            if not (is_latest and topic is not None and topic.config.restoring):  # producers may have added records
+                location.to_attach.pop(log, None)
         return starts
 
     async def _withdraw(self, manifest: BackupManifest) -> None:

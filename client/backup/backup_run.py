@@ -39,8 +39,6 @@ async def back_up(
     on_made(manifest)
     if kept is not None:
         await _prune(job, kept)
-    elif job.has_tiers:
-        await report(job.cluster, job.repository, prune_failure="", pruned_ms=0)
 
 
 async def _prune(job: BackupJob, kept: KeptBackups) -> None:

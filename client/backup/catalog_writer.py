@@ -12,7 +12,7 @@ from penstock.client.backup import pack_plan
 from penstock.client.backup.backup_format import name_of
 from penstock.client.backup.backup_plan import DAY_MS
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.errors import DamagedObjectError
+from penstock.client.backup.errors import BackupError, DamagedObjectError
 from penstock.client.backup.index_tree import FANOUT, IndexReader
 from penstock.client.backup.inspection import TierInspection
 from penstock.client.backup.log_end import LogId
@@ -151,7 +151,7 @@ class CatalogWriter:
 
         async def read(entries: Sequence[IndexEntry]) -> None:
             first, end = entries[0].position, entries[-1].position + entries[-1].size_bytes
-            with suppress(DamagedObjectError):
+            with suppress(BackupError):  # each segment is then read by itself, which tells what is wrong
                 data = await self._repository.store.read_range(entries[0].path(0), first, end - first, retries=True)
                 contents.update({one: data[(at := one.position - first) : at + one.size_bytes] for one in entries})
 

@@ -33,3 +33,10 @@ class ArchivedObjectError(DamagedObjectError):
 
     def __init__(self, name: str) -> None:
         super().__init__(name, "it is archived (InvalidObjectState): have the store restore it first")
+
+
+class UnreadableObjectError(DamagedObjectError):
+    """The store fails to return an object, although it returns others. Its content may be intact."""
+
+    def __init__(self, name: str, cause: BackupError) -> None:
+        super().__init__(name, f"the store returns other objects, but not this one: {cause}")

@@ -4,6 +4,7 @@ What it finds makes a partition a suspect, whose objects are all checked before 
 docs/replication-rules/tiers.md). The cursors are in the report that the cluster keeps from run to run.
 """
 
+import struct
 from collections.abc import Sequence
 from contextlib import aclosing, suppress
 
@@ -24,8 +25,11 @@ LIST_COST, LIST_MS = 40, 3 * DAY_MS
 """A run spends about this many requests on its part of the listing, or as many as it takes to list all in this time."""
 VERIFIED_SEGMENTS, VERIFIED_BYTES, VERIFY_MS = 16, 32 * 1024 * 1024, 365 * DAY_MS
 """A run reads this many segments or bytes, or as many as it takes to read all in this time."""
+LONGEST_PAUSE_MS = 31 * DAY_MS
+"""A run makes up for at most this time without one, so a wrong clock does not have everything read at once."""
 MAX_REPORTED = 64
 """The most names of damaged objects in a report."""
+_CURSOR_LOG, _CURSOR_OFFSETS = struct.Struct(">16sI"), struct.Struct(">qq")
 
 
 class TierInspection:
@@ -95,10 +99,10 @@ class TierInspection:
     # ---- the reading
 
     async def verify_part(self, saved: SavedLogs, now_ms: int) -> None:
-        """Read the next segments of the latest backup. After the last one, read its other objects."""
+        """Read the next segments of the latest backup, and its schemas. After the last segment, read all else."""
         report = self._report
-        passed_ms = abs(now_ms - (report.verify_cursor_ms or saved.manifest.created_ms))
-        share = saved.manifest.size * min(passed_ms, VERIFY_MS) // VERIFY_MS
+        passed_ms = max(0, now_ms - (report.verify_cursor_ms or saved.manifest.created_ms))
+        share = saved.manifest.size * min(passed_ms, LONGEST_PAUSE_MS) // VERIFY_MS
         if not report.verify_cursor:
             report.verify_began_ms = now_ms
         chosen, indexes, cursor = await self._next_segments(saved, share)
@@ -116,7 +120,7 @@ class TierInspection:
             except DamagedObjectError:
                 (self._indexes_to_mend if parse_name(path) else self.damaged).add(path)
 
-        others = [] if cursor else [path for path in saved.manifest.objects if path.startswith(METADATA)]
+        others = [path for path in saved.manifest.objects if path.startswith(METADATA)][: 1 if cursor else None]
         await for_each(chosen, check, OBJECTS_AT_ONCE)
         await for_each([*indexes, *others], check_whole, OBJECTS_AT_ONCE)
         report.verify_cursor, report.verify_cursor_ms = cursor, now_ms
@@ -125,18 +129,24 @@ class TierInspection:
     async def _next_segments(
         self, saved: SavedLogs, least_bytes: int
     ) -> tuple[list[tuple[LogId, StoredSegment]], list[str], bytes]:
-        """Return the segments to read, the catalog's indexes above them, and the cursor for the next run."""
+        """Return the segments to read, the catalog's indexes above them, and the cursor for the next run.
+
+        The cursor has the end that its log had when the pass reached it, since a busy log would keep the pass for ever.
+        """
         chosen, indexes, size = list[tuple[LogId, StoredSegment]](), list[str](), 0
         for (topic_id, partition), one in sorted(saved.partitions.items()):
             log = LogId(bytes.fromhex(topic_id), partition)
-            first, cursor = _cursor(log, 0), self._report.verify_cursor
-            if _cursor(log, one.end) <= cursor:
+            key, cursor = _CURSOR_LOG.pack(*log), self._report.verify_cursor
+            if key < cursor[: len(key)]:
                 continue
-            offset = int.from_bytes(cursor[-8:]) if first < cursor else 0
+            is_begun = cursor.startswith(key) and len(cursor) == len(key) + _CURSOR_OFFSETS.size
+            offset, end = _CURSOR_OFFSETS.unpack(cursor[len(key) :]) if is_begun else (0, one.end)
             async with aclosing(saved.segments(topic_id, partition, one, offset)) as segments:
                 async for segment in segments:
+                    if segment.listed.start >= end:
+                        break
                     if size >= least_bytes and (len(chosen) >= VERIFIED_SEGMENTS or size >= VERIFIED_BYTES):
-                        return chosen, indexes, _cursor(log, segment.listed.start)
+                        return chosen, indexes, key + _CURSOR_OFFSETS.pack(segment.listed.start, end)
                     chosen.append((log, segment))
                     size += segment.listed.size
                     indexes += await self._indexes_from(saved.row(topic_id, partition), partition, segment)
@@ -206,7 +216,3 @@ class TierInspection:
 
 def _has(present: dict[str, StoredObjectInfo], path: str, size: int) -> bool:
     return path in present and present[path].size == size
-
-
-def _cursor(log: LogId, offset: int) -> bytes:
-    return log.topic_id + log.partition.to_bytes(4) + offset.to_bytes(8)

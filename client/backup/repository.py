@@ -7,6 +7,7 @@ A location may also hold other locations and other programs' objects. `names` an
 """
 
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import NamedTuple, TypeVar
 
@@ -31,7 +32,7 @@ from penstock.client.backup.backup_format import (
 )
 from penstock.client.backup.backup_plan import StoredObjectInfo, first_to_be_archived, is_own_object
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError
+from penstock.client.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError, UnreadableObjectError
 from penstock.client.backup.object_store import ObjectStore, open_store
 from penstock.client.backup.tier_format import NO_NONCE
 from penstock.client.network import dependencies
@@ -61,6 +62,8 @@ class BackupRepository:
         self.store: ObjectStore = open_store(address)
         self.kept_catalogs: dict[str, bytes] = {}
         """The catalogs that the last pruning has read, by path. The service needs most of them again in each run."""
+        self.unreadable: dict[str, BackupError] = {}
+        """The objects that the store has failed to return. Each further attempt could take minutes."""
         self._unique = unique
         self.renew_nonce()
 
@@ -130,6 +133,19 @@ class BackupRepository:
     async def release(self, name: str, holder: str) -> None:
         """End the hold that a holder has on a backup."""
         await self.store.delete([_hold_path(name, holder)])
+
+    async def redate(self, name: str, created_ms: int) -> str:
+        """Give a backup another time, and with it another name. Return that name."""
+        manifest = replace(await self.manifest(name), name=backup_format.name_at(created_ms), created_ms=created_ms)
+        holds = [
+            path for path in await self.store.list(FOLDER) if path.startswith(FOLDER + name) and path.endswith(HELD)
+        ]
+        for path in holds:
+            text = (await self.store.read(path)).replace(name.encode(), manifest.name.encode())
+            await self.store.write(path.replace(name, manifest.name), text)
+        await self.write_checked(backup_format.path_of(manifest.name), backup_format.encode_manifest(manifest))
+        await self.store.delete([backup_format.path_of(name), *holds])
+        return manifest.name
 
     async def owner(self) -> str | None:
         """Return the UUID of the cluster whose tiers are here, or None if there are none."""
@@ -237,8 +253,12 @@ class BackupRepository:
         archived_names: list[str] = []
 
         async def probe(name: str) -> None:
-            if await self.store.is_archived(name):
-                archived_names.append(name)
+            try:
+                if await self.store.is_archived(name):
+                    archived_names.append(name)
+            except BackupError:
+                if await self.owner() is None:  # or else only this object fails, which shows when it is read
+                    raise
 
         oldest = first_to_be_archived({name: present[name] for name in needed if name in present})
         await for_each(oldest, probe, PROBES_AT_ONCE)
@@ -248,7 +268,28 @@ class BackupRepository:
 
     async def read(self, path: str) -> bytes:
         """Read an object whose name ends with the SHA-256 of its content. Raises DamagedObjectError."""
-        return await confirmed(path, partial(self.store.read, path), partial(_with_checksum, path))
+        read = partial(self.of_object, path, partial(self.store.read, path))
+        return await confirmed(path, read, partial(_with_checksum, path))
+
+    async def of_object(self, path: str, read: Callable[[], Awaitable[bytes]]) -> bytes:
+        """Read from an object. Raises UnreadableObjectError if that keeps failing while NOTICE can be read."""
+        if path in self.unreadable:
+            raise UnreadableObjectError(path, self.unreadable[path])
+        try:
+            return await read()
+        except DamagedObjectError:
+            raise
+        except BackupError:
+            if await self.owner() is None:
+                raise
+        try:
+            return await read()
+        except DamagedObjectError:
+            raise
+        except BackupError as error:
+            await self.owner()  # if the whole location has failed meanwhile, this raises
+            self.unreadable[path] = error
+            raise UnreadableObjectError(path, error) from error
 
     async def whole_batches(self, segment: BackupSegment) -> list[data_pb2.StoredBatch]:
         """Return the intact batches of a segment that may be damaged or missing."""

@@ -12,7 +12,7 @@ from penstock.client.backup.backup_format import (
     batches_in,
     whole_batches,
 )
-from penstock.client.backup.errors import DamagedObjectError
+from penstock.client.backup.errors import DamagedObjectError, UnreadableObjectError
 from penstock.client.backup.index_tree import IndexReader
 from penstock.client.backup.log_end import LogId
 from penstock.client.backup.repository import BackupRepository, confirmed
@@ -60,8 +60,12 @@ class StoredSegment(NamedTuple):
 
     async def whole_batches(self, repository: BackupRepository) -> list[StoredBatch]:
         """Return the intact batches, also if the object is damaged or missing."""
-        with suppress(DamagedObjectError):
+        try:
             return [*await self.read(repository)]
+        except UnreadableObjectError:
+            return []
+        except DamagedObjectError:
+            pass
         with suppress(DamagedObjectError):
             batches = [] if self.is_index else whole_batches(self.listed, await self._content(repository))
             return batches if self.entry is None else [*with_epoch(batches, self.entry)]
@@ -69,8 +73,9 @@ class StoredSegment(NamedTuple):
 
     async def _content(self, repository: BackupRepository) -> bytes:
         if self.entry is None or not self.entry.is_packed:
-            return await repository.store.read(self.path)
-        return await repository.store.read_range(self.path, self.entry.position, self.entry.size_bytes, retries=True)
+            return await repository.of_object(self.path, partial(repository.store.read, self.path))
+        read = partial(repository.store.read_range, self.path, self.entry.position, self.entry.size_bytes, retries=True)
+        return await repository.of_object(self.path, read)
 
 
 def with_epoch(batches: Sequence[StoredBatch], entry: IndexEntry) -> Sequence[StoredBatch]:

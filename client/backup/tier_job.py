@@ -23,7 +23,13 @@ from penstock.client.backup.backup_format import (
 )
 from penstock.client.backup.backup_plan import ResumePosition
 from penstock.client.backup.cluster import BackupAdmin, LogChangedError
-from penstock.client.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError, UnsavedLogError
+from penstock.client.backup.errors import (
+    ArchivedObjectError,
+    BackupError,
+    DamagedObjectError,
+    UnreadableObjectError,
+    UnsavedLogError,
+)
 from penstock.client.backup.index_tree import IndexReader, IndexWriter
 from penstock.client.backup.log_end import LogId
 from penstock.client.backup.repository import BackupRepository
@@ -238,13 +244,13 @@ class TierWriter:
 
     async def _take_lost(self, entry: IndexEntry, problem: DamagedObjectError) -> None:
         """Keep the entry of a segment that cannot be read: the operator may put it back (rule 101)."""
-        is_archived = isinstance(problem, ArchivedObjectError)  # its records are not lost
-        if self._run.skips_missing and not is_archived:
+        may_be_intact = isinstance(problem, ArchivedObjectError | UnreadableObjectError)
+        if self._run.skips_missing and not may_be_intact:
             await self._give_up(entry)
             return
         self._entries.append(entry)
         self._missing_end, self._catalog.inspection.lost[entry] = entry.end, problem.name
-        advice = "" if is_archived else ". Put it back, or give the records up with --skip-missing"
+        advice = "" if may_be_intact else ". Put it back, or give the records up with --skip-missing"
         self._note_lost(OffsetGap(entry.start, entry.end), f"readers wait there. {problem}{advice}")
 
     async def _give_up(self, entry: IndexEntry) -> None:

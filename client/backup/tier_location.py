@@ -9,7 +9,7 @@ from contextlib import suppress
 from copy import copy
 from typing import NamedTuple
 
-from penstock.client.backup.backup_format import BackupManifest
+from penstock.client.backup.backup_format import BackupManifest, time_of
 from penstock.client.backup.catalog_writer import CatalogWriter
 from penstock.client.backup.cluster import BackupAdmin, LogChangedError
 from penstock.client.backup.concurrency import for_each
@@ -31,6 +31,8 @@ from penstock.v1 import backup_service_pb2 as pb
 
 ATTACHES_AT_ONCE = 32
 MAX_REPORTED_CHARACTERS = 1_000
+AHEAD_MS = 3_600_000
+"""Two clocks agree if they differ by less."""
 
 
 class TierToAttach(NamedTuple):
@@ -65,17 +67,22 @@ class TierLocation:
         self.has_gone_back = False
         """Whether the cluster has forgotten a catalog that it had committed."""
         self.is_committed = False
+        self.notes: list[str] = []
+        """Messages for the operator."""
         self.to_attach: dict[LogId, TierToAttach] = {}
 
     async def open(self, former: BackupManifest | None, write: Write) -> None:
         """Find the catalog to continue, and inspect a part of the location."""
         state, now_ms = self._tiers.state, self._cluster.now_ms()
-        self._state.created_ms = max(state.created_ms, 0 if former is None else former.created_ms)
+        committed_ms = 0 if self._is_ahead(state.created_ms) else state.created_ms
+        self._state.created_ms = max(committed_ms, 0 if former is None else former.created_ms)
         saved = await self._read("" if former is None else former.catalog)
         base = await self._read(state.catalog) if saved is None or saved.name.sequence <= state.sequence else None
         sequence = max([state.sequence, *(pointer.sequence for pointer in self.pointers.values())])
         if base is None:
-            base, sequence = saved, max(sequence, 0 if saved is None else saved.name.sequence)
+            is_lost = saved is None and former is not None and bool(former.catalog)
+            base = await self._earlier_catalog() if is_lost else saved
+            sequence = max(sequence, 0 if base is None else base.name.sequence)
             self.is_trusted = saved is not None and not saved.cluster_uuid and not state.sequence
             is_own = saved is not None and saved.cluster_uuid == self._tiers.cluster_uuid
             self.has_gone_back = is_own and former is not None and sequence_of(former.catalog) > state.sequence
@@ -86,6 +93,36 @@ class TierLocation:
         await self.inspection.list_part(base, now_ms)
         if former is not None and (saved is not None or not former.catalog) and self.can_attach:
             await self.inspection.verify_part(SavedLogs(former, saved, self.indexes), now_ms)
+
+    async def _earlier_catalog(self) -> StoredIndexes | None:
+        """Return the newest catalog that can be read, and hold its backup. Without any, hold the last backup."""
+        names, why = await self._repository.names(), "the catalog of the last backup is lost"
+        for name in reversed(names):
+            with suppress(DamagedObjectError):
+                if (found := await self._read((await self._repository.manifest(name)).catalog)) is not None:
+                    self.notes.append(await self._repository.hold(name, why))
+                    return found
+        self.notes += [await self._repository.hold(name, why) for name in names[-1:]]
+        return None
+
+    def _is_ahead(self, time_ms: int) -> bool:
+        """Return whether a time is in the future by both this machine's clock and a node's."""
+        clocks = self._cluster.now_ms(), self._tiers.time_ms
+        return max(clocks) - min(clocks) < AHEAD_MS and time_ms > max(clocks) + AHEAD_MS
+
+    async def redate_backups(self) -> bool:
+        """Give today's date to the backups of a run whose clock was ahead. Return whether there were any.
+
+        Later names must sort after theirs, so all would be of one day, and --keep-days would keep the wrong ones.
+        """
+        names = await self._repository.names()
+        ahead = [name for name in names if self._is_ahead(time_of(name))]
+        first_ms = max([self._cluster.now_ms(), *(time_of(name) + 1 for name in names if name not in ahead)])
+        for number, name in enumerate(ahead):
+            with suppress(DamagedObjectError):
+                renamed = await self._repository.redate(name, first_ms + number)
+                self.notes.append(f"backup {name} was made with a clock that was ahead, and is now {renamed}")
+        return bool(ahead)
 
     async def _read(self, path: str) -> StoredIndexes | None:
         with suppress(DamagedObjectError):

@@ -25,6 +25,7 @@ from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository
 from penstock.client.backup.restore_job import RestoreJob, RestoreOptions, RestoreProgress
 from penstock.client.backup.state_kinds import STATE_KINDS
+from penstock.client.backup.tier_location import report
 from penstock.client.backup.verify_job import Damage, VerifyJob
 from penstock.client.cli.common.arguments import bytes_option
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, EXIT_UNHEALTHY, Cell, OutputTable, say, show
@@ -312,6 +313,8 @@ def prune(
 
     async def once(cluster: BackupAdmin | None) -> int:
         names, objects = await prune_job.prune(repository, cluster, kept, _wall_ms(), validate_only=settings.dry_run)
+        if cluster is not None and not settings.dry_run:
+            await report(cluster, repository, prune_failure="", pruned_ms=_wall_ms())
         verb = "would be deleted" if settings.dry_run else "deleted"
         text = f"{count_text(len(names), 'backup')} and {count_text(objects, 'object')} {verb}"
         show(settings, {"deleted": names, "objects": objects, "dry_run": settings.dry_run}, text)

@@ -427,6 +427,7 @@ class ListTiersResponse(_message.Message):
     IS_RESTORING_FIELD_NUMBER: _builtins.int
     STATE_FIELD_NUMBER: _builtins.int
     IS_ATTACHING_FIELD_NUMBER: _builtins.int
+    TIME_MS_FIELD_NUMBER: _builtins.int
     cluster_uuid: _builtins.str
     location: _builtins.str
     """the setting tier.location of the node that answers"""
@@ -434,6 +435,8 @@ class ListTiersResponse(_message.Message):
     """a topic is being restored"""
     is_attaching: _builtins.bool
     """a topic is being restored, and gets the tier of a backup"""
+    time_ms: _builtins.int
+    """by the clock of the node that answers"""
     @_builtins.property
     def tiers(self) -> _containers.RepeatedCompositeFieldContainer[Global___TierPointer]: ...
     @_builtins.property
@@ -454,10 +457,11 @@ class ListTiersResponse(_message.Message):
         is_restoring: _builtins.bool = ...,
         state: Global___TierLocationState | None = ...,
         is_attaching: _builtins.bool = ...,
+        time_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["state", b"state"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_uuid", b"cluster_uuid", "is_attaching", b"is_attaching", "is_restoring", b"is_restoring", "location", b"location", "state", b"state", "tiers", b"tiers", "topic_ids", b"topic_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_uuid", b"cluster_uuid", "is_attaching", b"is_attaching", "is_restoring", b"is_restoring", "location", b"location", "state", b"state", "tiers", b"tiers", "time_ms", b"time_ms", "topic_ids", b"topic_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

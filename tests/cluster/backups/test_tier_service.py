@@ -246,3 +246,25 @@ async def test_the_service_writes_a_damaged_object_again_if_the_cluster_has_its_
             assert len((await backup(cluster, "verify", place, code=1)).split('"problem"')) == 5
             assert not (await run(cluster, place)).progress.lost
             assert (await backup(cluster, "verify", place))["damaged"] == []
+
+
+async def test_rule_93_what_follows_a_restore_stays_on_the_disks_until_a_backup_has_it(tmp_path):
+    place = tmp_path / "location"
+    with tiered_cluster(tmp_path / "nodes", place) as cluster:
+        async with BackupAdmin(cluster.bootstrap) as admin:
+            await admin.create_topic("t", 1, 1, TIERED | {"restoring": "a-backup"})
+
+            def ending_the_restore(job):
+                save_tier = job.save_tier
+
+                async def after_the_end(*arguments):
+                    await admin.alter_topic("t", {}, reset=["restoring"])
+                    await send(cluster, "t", "ab")
+                    return await save_tier(*arguments)
+
+                job.save_tier = after_the_end
+
+            assert (await run(cluster, place, 1, ending_the_restore)).manifest.topics == ()
+            assert not [one for one in (await admin.list_tiers()).tiers if one.index]
+            await run(cluster, place)
+            await local_start_reaches(admin, "t", 1)

@@ -9,7 +9,7 @@ from unittest import mock
 
 import pytest
 
-from penstock.client.backup import backup_plan, pack_plan, tier_format
+from penstock.client.backup import backup_plan, inspection, pack_plan, tier_format
 from penstock.client.backup.backup_format import name_of
 from penstock.client.backup.cluster import LogChangedError
 from penstock.client.backup.errors import BackupError
@@ -585,6 +585,71 @@ async def test_rule_113_a_lost_copy_of_an_index_is_written_again(tmp_path):
         run = await world.save()
         assert (not run.job.progress.lost, await world.values()) == (True, ["a"])
         assert (tmp_path / lost).read_bytes() == content
+
+
+async def test_rule_113_a_lost_catalog_costs_only_its_own_news(tmp_path):
+    world = await saved(tmp_path, "a")
+    (first,) = await world.repository.names()
+    world.write("b")
+    catalog = (await world.save()).manifest.catalog
+    await world.free_disk()
+    (tmp_path / catalog).unlink(), (tmp_path / tier_format.spare_of(catalog)).unlink()
+    with pytest.raises(BackupError, match="have offsets 1 to 1 "):
+        await world.save()
+    await world.save(skips_missing=True)
+    await world.prune()
+    assert (await world.values(), [*await world.repository.held()]) == (["a"], [first])
+
+
+async def test_rule_114_an_object_that_the_store_refuses_holds_up_nothing_else(tmp_path):
+    world = await with_index(tmp_path)
+    path, read = (await world.segments())[0].path(0), world.repository.store.read
+
+    async def refusing(name):
+        if name == path:
+            raise BackupError("AccessDenied")
+        return await read(name)
+
+    world.repository.store.read = refusing
+    world.write("b")
+    run = await world.save(skips_missing=True)
+    assert (run.manifest.topics[0].partitions[0].end, await world.values()) == (2, ["a", "b"])
+    assert world.view.image.tier_location.report.damaged == [path]
+
+
+async def test_rule_114_a_log_that_grows_faster_than_it_is_verified_ends_its_pass(tmp_path):
+    world = World(tmp_path)
+    with mock.patch.object(inspection, "VERIFIED_SEGMENTS", 1):
+        for _ in range(4):
+            for value in "ab":  # a segment for each leader epoch
+                world.elect(world.copy_of_log())
+                world.write(value)
+            await world.save()
+    assert world.view.image.tier_location.report.verified_ms
+
+
+async def test_rule_95_schemas_that_the_location_has_not_kept_let_no_record_go(tmp_path):
+    world = World(tmp_path)
+    write = world.repository.store.write
+    world.repository.store.write = lambda name, content: write(name, b"?" if "metadata/" in name else content)
+    world.write("a")
+    with pytest.raises(BackupError, match="does not return what was written"):
+        await world.save()
+    assert (world.attached, [*(tmp_path / "metadata").iterdir()]) == ([], [])
+
+
+async def test_backups_from_a_clock_that_was_ahead_get_todays_date(tmp_path):
+    world = await saved(tmp_path, "a")
+    world.node_ms, (first,) = world.time_ms, await world.repository.names()
+    world.time_ms += 365 * backup_plan.DAY_MS
+    await world.repository.hold((await world.save()).manifest.name, "of a test")
+    world.time_ms = world.node_ms - 2 * backup_plan.DAY_MS  # a clock that is behind changes no date
+    await world.save()
+    world.time_ms = world.node_ms = world.node_ms + 1_000
+    latest = (await world.save()).manifest.name
+    names = await world.repository.names()
+    assert ({name[:10] for name in names}, len(names), names[::3]) == ({first[:10]}, 4, [first, latest])
+    assert [*await world.repository.held()] == [names[1]]
 
 
 async def test_rule_114_a_run_finds_damage_and_tells_it_until_it_is_mended(tmp_path):

@@ -94,6 +94,7 @@ class World:
         self.view = MetadataCache(MetadataImage(1, "c", CATALOG_LEVEL))
         self.attached = []
         self.time_ms = 1_700_000_000_000
+        self.node_ms = 0
         self.config = TopicConfig(remote_storage=True)
         self.tasks = []
         self.leader_epoch = 0
@@ -236,7 +237,7 @@ class World:
         image = self.view.image
         pointers = [one for tiers in image.tiers.values() for one in tiers.values()]
         return pb.ListTiersResponse(
-            cluster_uuid=UUID, tiers=pointers, topic_ids=image.topics, state=image.tier_location
+            cluster_uuid=UUID, tiers=pointers, topic_ids=image.topics, state=image.tier_location, time_ms=self.node_ms
         )
 
     async def update_tier_location(self, former_sequence, state):
