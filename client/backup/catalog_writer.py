@@ -129,11 +129,13 @@ class CatalogWriter:
             self._freed.update(one.sha256 for one in self.base.row(log).entries if one.is_packed and one.start < start)
         with suppress(DamagedObjectError):  # the inspection reports it, and the next run tries again
             entries = await self.indexes.from_offset(kept.entries, log.partition, start)
-            retention_ms = retentions.get(log.topic_id)
+            retention_ms, purged_offset = retentions.get(log.topic_id), start
             for cut in [one for one in entries[:1] if one.start < start]:
-                if retention_ms is None or cut.max_time_ms + retention_ms > now_ms + DAY_MS:  # else it soon goes whole
+                if retention_ms is None or cut.max_time_ms + retention_ms > now_ms + DAY_MS:
                     entries[:1] = await self._without_batches(log, cut, start)
-            kept = kept._replace(entries=tuple(entries), purged_offset=start, purged_ms=now_ms)
+                else:  # it soon goes whole, unless the retention is raised before
+                    purged_offset = cut.start
+            kept = kept._replace(entries=tuple(entries), purged_offset=purged_offset, purged_ms=now_ms)
             was_indexed = any(one.height for one in self.rows[log].entries)
             self.rows[log] = await self._with_index(log, kept) if was_indexed else kept
 

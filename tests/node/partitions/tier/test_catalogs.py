@@ -2,6 +2,7 @@
 
 import random
 from collections import Counter
+from types import SimpleNamespace
 
 import pytest
 
@@ -286,3 +287,17 @@ async def test_rule_116_a_reader_of_a_pruned_backup_gets_its_records_from_a_late
     offsets += [one async for some in reading for one in some]
     assert offsets == [*range(count), *range(max(count, start), 53)]
     assert (reader.deleted, reader.lost) == ({("t", 0): start} if start > count else {}, [])
+
+
+async def test_trimmed_batches_that_were_left_to_retention_go_when_that_is_lifted(tmp_path):
+    world = World(tmp_path)
+    await run_with(world, 1, 2, 3)
+    await world.trim(2)
+    run = await world.begin()
+    config = SimpleNamespace(retention_ms=1_000, cleanup_policy="delete", restoring="")
+    run.job._leaders.topics[KEY.topic_id] = SimpleNamespace(topic_id=KEY.topic_id, config=config)
+    await run.finish()
+    await world.prune()
+    assert b"<1>" in stored(tmp_path)
+    await run_with(world)
+    assert [value_of(number).encode() in stored(tmp_path) for number in (1, 2, 3)] == [False, False, True]
