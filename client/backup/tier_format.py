@@ -73,8 +73,8 @@ def prefix_of(topic_id: bytes, partition: int) -> str:
 
 
 def spare_of(path: str) -> str:
-    """Return the path of the second copy of an index or a catalog."""
-    return SPARE + path.removeprefix(TIER)
+    """Return the path of the second copy of an index or a catalog. A pattern for indexes does not match it too."""
+    return SPARE + path.removeprefix(TIER).replace(INDEX_SUFFIX, "")
 
 
 def parse_name(path: str) -> TierObjectName | None:

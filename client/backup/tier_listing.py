@@ -61,7 +61,9 @@ async def with_spares(store: ObjectStore, listing: TierListing) -> dict[str, Sto
     for start, end in ranges:
         async with aclosing(store.scan(spare_of(start), spare_of(end))) as spares:
             found |= {TIER + path.removeprefix(SPARE): stored async for path, stored in spares}
-    return {path: one for path, one in found.items() if (name := parse_name(path)) and name.is_index} | listing.objects
+    names = ((parse_name(path), path) for path in found)
+    indexes = {name._replace(is_index=True).path(path[-64:]): found[path] for name, path in names if name is not None}
+    return indexes | listing.objects
 
 
 async def list_prefixes(store: ObjectStore, prefixes: Iterable[str]) -> dict[str, StoredObjectInfo]:
