@@ -46,7 +46,14 @@ from penstock.client.backup.backup_plan import (
 from penstock.client.backup.carried_logs import NOTHING, carried
 from penstock.client.backup.cluster import BackupAdmin, LogChangedError
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.errors import BackupError, DamagedObjectError, UnsavedLogError, some
+from penstock.client.backup.errors import (
+    BackupError,
+    DamagedObjectError,
+    ObjectError,
+    UnsavedLogError,
+    may_be_intact,
+    some,
+)
 from penstock.client.backup.leaders import BackupLeaders, has_retention, is_compacted, logs_of
 from penstock.client.backup.log_end import LogEnd, LogId
 from penstock.client.backup.log_saver import ATTEMPTS, COMPACTED, LogSaver, PartitionRange
@@ -310,7 +317,7 @@ class BackupJob:
         for name in reversed(names):
             try:
                 former = await self.repository.manifest(name)
-            except DamagedObjectError as error:
+            except ObjectError as error:
                 self.progress.notes.append(f"backup {name} cannot be read: {error}")
                 continue
             if former.cluster_id != cluster_id and not takes_over and await self.repository.owner() is None:
@@ -617,12 +624,14 @@ class BackupJob:
             try:
                 await self.repository.read(path)
             except DamagedObjectError as error:
-                await self.repository.store.delete([path])  # or else the next run would reuse it
+                if not may_be_intact(error):
+                    await self.repository.store.delete([path])  # or else the next run would reuse it
                 raise BackupError(f"the location does not return what was written: {error}") from error
         self.present[path] = len(content)
 
     async def _write_counted(self, path: str, content: bytes) -> None:
         await self.repository.store.write(path, content)
+        self.repository.unreadable.pop(path, None)
         self.progress.written_bytes += len(content)
         self.progress.written_objects += 1
 
@@ -663,8 +672,6 @@ class BackupJob:
         location = self._location = TierLocation(self.cluster, self.repository, tiers)
         location.inspection.checks_all = self.skips_missing
         try:
-            if former is not None and former.created_ms > self.cluster.now_ms() and await location.redate_backups():
-                former = self._former_manifest = await self._former(former.cluster_id)
             await location.open(former, self._write_counted)
         finally:
             self.progress.notes += location.notes
@@ -703,7 +710,7 @@ class BackupJob:
             self.progress.lost = merged([*self.progress.lost, lost])
             self._note(f"topic {lost}: {why}")
         size = sum(row.size_bytes for log, row in location.catalog.rows.items() if log in starts)
-        name = name_at(state.created_ms)
+        name = name_at(state.name_ms)
         return replace(manifest, name=name, created_ms=state.created_ms, catalog=state.catalog, catalog_bytes=size)
 
     async def _save_restoring(self, location: TierLocation, saved: Set[LogId]) -> dict[LogId, int]:

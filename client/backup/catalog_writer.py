@@ -12,7 +12,7 @@ from penstock.client.backup import pack_plan
 from penstock.client.backup.backup_format import name_of
 from penstock.client.backup.backup_plan import DAY_MS
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.errors import BackupError, DamagedObjectError
+from penstock.client.backup.errors import BackupError, ObjectError
 from penstock.client.backup.index_tree import FANOUT, IndexReader
 from penstock.client.backup.inspection import TierInspection
 from penstock.client.backup.log_end import LogId
@@ -112,7 +112,7 @@ class CatalogWriter:
         if not older or (len(older) == 1 and older[0].height):
             return row
         if older[0].height and not any(one.height for one in older[1:]):
-            with suppress(DamagedObjectError):  # a lost root keeps its place
+            with suppress(ObjectError):  # a lost root keeps its place
                 entries = (*await self.indexes.children(older[0], log.partition), *older[1:])
         root = await self.segments.index_writer(log).root(row._replace(entries=entries))
         return row._replace(entries=(root, *row.entries[len(older) :]))
@@ -127,7 +127,7 @@ class CatalogWriter:
             return
         if log.topic_id not in retentions and self.base is not None:
             self._freed.update(one.sha256 for one in self.base.row(log).entries if one.is_packed and one.start < start)
-        with suppress(DamagedObjectError):  # the inspection reports it, and the next run tries again
+        with suppress(ObjectError):  # the inspection reports it, and the next run tries again
             entries = await self.indexes.from_offset(kept.entries, log.partition, start)
             retention_ms, purged_offset = retentions.get(log.topic_id), start
             for cut in [one for one in entries[:1] if one.start < start]:
@@ -166,7 +166,7 @@ class CatalogWriter:
         for entry in work.entries:
             try:
                 batches[entry] = await self._batches(work.log, entry, contents.get(entry, b""))
-            except DamagedObjectError as error:
+            except ObjectError as error:
                 self.inspection.lost[entry] = error.name
         row, entries = self.rows[work.log], list[IndexEntry]()
         for is_moved, neighbours in groupby(row.entries, batches.__contains__):
@@ -178,7 +178,7 @@ class CatalogWriter:
         self.rows[work.log] = row._replace(entries=tuple(entries))
 
     async def _batches(self, log: LogId, entry: IndexEntry, content: bytes) -> Sequence[StoredBatch]:
-        with suppress(DamagedObjectError):
+        with suppress(ObjectError):
             return with_epoch(checked_batches("", entry, content), entry)
         return await self.read(log, entry)
 

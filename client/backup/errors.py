@@ -19,13 +19,17 @@ class UnsavedLogError(BackupError):
     """One partition cannot be saved. The backup goes on with the others."""
 
 
-class DamagedObjectError(BackupError):
-    """An object is missing or does not have the content that it should have."""
+class ObjectError(BackupError):
+    """One object cannot be read."""
 
     def __init__(self, name: str, problem: str) -> None:
         super().__init__(f"{name}: {problem}")
         self.name = name
         self.problem = problem
+
+
+class DamagedObjectError(ObjectError):
+    """An object is missing or does not have the content that it should have."""
 
 
 class ArchivedObjectError(DamagedObjectError):
@@ -35,8 +39,13 @@ class ArchivedObjectError(DamagedObjectError):
         super().__init__(name, "it is archived (InvalidObjectState): have the store restore it first")
 
 
-class UnreadableObjectError(DamagedObjectError):
+class UnreadableObjectError(ObjectError):
     """The store fails to return an object, although it returns others. Its content may be intact."""
 
     def __init__(self, name: str, cause: BackupError) -> None:
         super().__init__(name, f"the store returns other objects, but not this one: {cause}")
+
+
+def may_be_intact(error: ObjectError) -> bool:
+    """Return whether the store may return an object later, so that nothing may be given up for it."""
+    return isinstance(error, ArchivedObjectError | UnreadableObjectError)

@@ -10,7 +10,7 @@ from contextlib import aclosing
 from itertools import groupby
 
 from penstock.client.backup.backup_format import name_of
-from penstock.client.backup.errors import DamagedObjectError
+from penstock.client.backup.errors import DamagedObjectError, ObjectError, may_be_intact
 from penstock.client.backup.log_end import LogId
 from penstock.client.backup.repository import BackupRepository
 from penstock.client.backup.tier_catalog import IndexRow, StoredIndexes, encode_indexes, sources_of
@@ -29,7 +29,7 @@ class IndexReader:
         self._repository = repository
         self._remembered: OrderedDict[str, StoredIndexes] = OrderedDict()
         self._remembered_bytes = 0
-        self.single_copies: dict[str, DamagedObjectError] = {}
+        self.single_copies: dict[str, ObjectError] = {}
         """The objects of which only the second copy could be read."""
 
     async def read(self, path: str) -> StoredIndexes:
@@ -47,11 +47,11 @@ class IndexReader:
         """Like `read`, but neither parse nor remember it."""
         try:
             return await self._repository.read(path)
-        except DamagedObjectError as error:
+        except ObjectError as error:
             try:
                 content = await self._repository.read(spare_of(path))
-            except DamagedObjectError:
-                raise error from None
+            except ObjectError as second:
+                raise (second if may_be_intact(second) else error) from None
             self.single_copies[path] = error
             return content
 
@@ -70,14 +70,14 @@ class IndexReader:
     ) -> AsyncGenerator[IndexEntry]:
         """Yield the segments that end above `start`, in order. Only the indexes that `enters` accepts are read.
 
-        For an index that is damaged, its own entry is yielded.
+        For an index that cannot be read, its own entry is yielded.
         """
         for entry in entries:
             if entry.end <= start or (entry.height and not enters(entry)):
                 continue
             try:
                 children = await self.children(entry, partition) if entry.height else ()
-            except DamagedObjectError:
+            except ObjectError:
                 children = ()
             if not children:
                 yield entry

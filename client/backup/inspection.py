@@ -11,7 +11,7 @@ from contextlib import aclosing, suppress
 from penstock.client.backup.backup_format import METADATA, TIER
 from penstock.client.backup.backup_plan import DAY_MS, StoredObjectInfo
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.errors import ArchivedObjectError, DamagedObjectError
+from penstock.client.backup.errors import ArchivedObjectError, DamagedObjectError, ObjectError
 from penstock.client.backup.index_tree import IndexReader
 from penstock.client.backup.log_end import LogId
 from penstock.client.backup.repository import OBJECTS_AT_ONCE, BackupRepository
@@ -110,14 +110,14 @@ class TierInspection:
         async def check(found: tuple[LogId, StoredSegment]) -> None:
             try:
                 await found[1].read(self._repository)
-            except DamagedObjectError:
+            except ObjectError:
                 self.damaged.add(found[1].path)
                 self._suspects.add(found[0])
 
         async def check_whole(path: str) -> None:
             try:
                 await self._repository.read(spare_of(path) if parse_name(path) else path)
-            except DamagedObjectError:
+            except ObjectError:
                 (self._indexes_to_mend if parse_name(path) else self.damaged).add(path)
 
         others = [path for path in saved.manifest.objects if path.startswith(METADATA)][: 1 if cursor else None]
@@ -155,7 +155,7 @@ class TierInspection:
     async def _indexes_from(self, row: IndexRow, partition: int, segment: StoredSegment) -> list[str]:
         """Return the indexes that begin with a segment. So each is returned once in a pass."""
         start, entries, paths = segment.listed.start, row.entries, []
-        with suppress(DamagedObjectError):  # the segment stands for that index
+        with suppress(ObjectError):  # the segment stands for that index
             while (entry := next((one for one in entries if one.end > start), None)) is not None and entry.height:
                 paths += [entry.path(partition)] if entry.start == start else []
                 entries = await self._indexes.children(entry, partition)
@@ -169,13 +169,13 @@ class TierInspection:
 
     async def problems(
         self, log: LogId, segments: Sequence[IndexEntry], doubted_offset: int = -1
-    ) -> dict[IndexEntry, DamagedObjectError]:
+    ) -> dict[IndexEntry, ObjectError]:
         """Return what is wrong with each of a partition's segments that cannot be read."""
         paths = {entry: entry.path(log.partition) for entry in segments}
         own = [path for entry, path in paths.items() if not entry.is_packed]
         present = await list_named(self._repository.store, own) | self._shared
         needed = {path: present[path] for path in paths.values() if path in present}
-        archived, found = set(await self._repository.archived(needed, needed)), dict[IndexEntry, DamagedObjectError]()
+        archived, found = set(await self._repository.archived(needed, needed)), dict[IndexEntry, ObjectError]()
 
         async def check(entry: IndexEntry) -> None:
             path = paths[entry]
@@ -187,7 +187,7 @@ class TierInspection:
             elif is_doubted or not _has(present, path, entry.stored_bytes) or (entry.is_packed and self.checks_all):
                 try:
                     await StoredSegment.of(entry, log.partition).read(self._repository)
-                except DamagedObjectError as error:
+                except ObjectError as error:
                     found[entry] = error
 
         await for_each(segments, check, OBJECTS_AT_ONCE)
@@ -200,12 +200,13 @@ class TierInspection:
             contents = {one: await self._content(one) for one in (path, spare_of(path))}
             intact = [content for content in contents.values() if content is not None]
             for lost in (one for one, content in contents.items() if content is None and intact):
+                self._repository.unreadable.pop(lost, None)
                 await self._repository.store.write(lost, intact[0])
                 notes.append(f"{lost} was missing or damaged, and is written again from the other copy of that index")
         return notes
 
     async def _content(self, path: str) -> bytes | None:
-        with suppress(DamagedObjectError):
+        with suppress(ObjectError):
             return await self._repository.read(path)
         return None
 

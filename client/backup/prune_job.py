@@ -9,8 +9,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from penstock.client.backup.backup_format import METADATA, SEGMENTS, BackupManifest, path_of, time_of
-from penstock.client.backup.backup_plan import StoredObjectInfo, last_of_days, pruning, unneeded_in_tiers
+from penstock.client.backup.backup_format import METADATA, SEGMENTS, BackupManifest, path_of
+from penstock.client.backup.backup_plan import DAY_MS, StoredObjectInfo, pruning, unneeded_in_tiers
 from penstock.client.backup.cluster import BackupAdmin
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import BackupError, DamagedObjectError
@@ -134,23 +134,24 @@ class PruneJob:
         """Spare what the kept backups need. Return the names of the others, and the catalog of the newest one."""
         for copy in (await self._repository.copies()).values():  # a manifest under another name is never deleted
             await self._spare_backup(copy)
-        names = await self._repository.names()
-        dated = [BackupManifest(name, time_of(name), "", "", (), ()) for name in names]
-        expired = {*pruning(dated, self._kept.last, {}, 0, {*last_of_days(dated, self._kept.days), *held}).backups}
-        catalog, has_complete = "", False
-        for name in reversed(names):
+        names, held = await self._repository.names(), {*held}
+        expired, days, catalog, has_complete, keeps_all = list[str](), list[int](), "", False, False
+        for newer, name in enumerate(reversed(names)):
             try:
                 manifest = await self._repository.manifest(name)
             except DamagedObjectError as error:  # a damaged manifest does not say which objects its backup needs
                 raise BackupError(f"{error}. Delete this manifest first if the backup is lost") from error
-            if name == names[-1]:
-                catalog = manifest.catalog
-                expired = set() if await self._lacks_tiers(manifest, tiers) else expired
-            if not has_complete and (has_complete := not manifest.is_incomplete):
-                expired.discard(name)
-            if name not in expired:
+            if not newer:
+                catalog, keeps_all = manifest.catalog, await self._lacks_tiers(manifest, tiers)
+            # After a clock was ahead, only the manifests have the true times. Each change of the day counts as a day.
+            is_daily = days[-1:] != [manifest.created_ms // DAY_MS] and len(days) < self._kept.days
+            days += [manifest.created_ms // DAY_MS] * is_daily
+            is_last_complete = not has_complete and (has_complete := not manifest.is_incomplete)
+            if keeps_all or newer < self._kept.last or is_daily or is_last_complete or name in held:
                 await self._spare_backup(manifest)
-        return sorted(expired), catalog
+            else:
+                expired.append(name)
+        return expired[::-1], catalog
 
     async def _lacks_tiers(self, newest: BackupManifest, tiers: ListTiersResponse | None) -> bool:
         """Return whether a topic was restored since the newest backup began, so that only an older one has it."""
@@ -217,7 +218,9 @@ class PruneJob:
             async for entry in self._indexes.walk(stored.row(log).entries, log.partition, 0, enters):
                 self._spare([entry.path(log.partition)])
                 if entry.height:
-                    self._unreadable = DamagedObjectError(entry.path(log.partition), "both its copies are lost")
+                    self._unreadable = DamagedObjectError(
+                        entry.path(log.partition), "neither of its copies can be read"
+                    )
                     self._spare(path for owner in stored.owners(log) for path in self._listed.get(owner, ()))
 
         listed = []

@@ -7,7 +7,6 @@ A location may also hold other locations and other programs' objects. `names` an
 """
 
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
-from dataclasses import replace
 from functools import partial
 from typing import NamedTuple, TypeVar
 
@@ -32,7 +31,13 @@ from penstock.client.backup.backup_format import (
 )
 from penstock.client.backup.backup_plan import StoredObjectInfo, first_to_be_archived, is_own_object
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError, UnreadableObjectError
+from penstock.client.backup.errors import (
+    ArchivedObjectError,
+    BackupError,
+    DamagedObjectError,
+    ObjectError,
+    UnreadableObjectError,
+)
 from penstock.client.backup.object_store import ObjectStore, open_store
 from penstock.client.backup.tier_format import NO_NONCE
 from penstock.client.network import dependencies
@@ -134,19 +139,6 @@ class BackupRepository:
         """End the hold that a holder has on a backup."""
         await self.store.delete([_hold_path(name, holder)])
 
-    async def redate(self, name: str, created_ms: int) -> str:
-        """Give a backup another time, and with it another name. Return that name."""
-        manifest = replace(await self.manifest(name), name=backup_format.name_at(created_ms), created_ms=created_ms)
-        holds = [
-            path for path in await self.store.list(FOLDER) if path.startswith(FOLDER + name) and path.endswith(HELD)
-        ]
-        for path in holds:
-            text = (await self.store.read(path)).replace(name.encode(), manifest.name.encode())
-            await self.store.write(path.replace(name, manifest.name), text)
-        await self.write_checked(backup_format.path_of(manifest.name), backup_format.encode_manifest(manifest))
-        await self.store.delete([backup_format.path_of(name), *holds])
-        return manifest.name
-
     async def owner(self) -> str | None:
         """Return the UUID of the cluster whose tiers are here, or None if there are none."""
         try:
@@ -187,7 +179,8 @@ class BackupRepository:
     async def manifest(self, name: str) -> BackupManifest:
         """Read the manifest of a backup. Raises DamagedObjectError."""
         path = backup_format.path_of(name)
-        return await confirmed(path, partial(self.store.read, path), partial(backup_format.decode_manifest, path))
+        read = partial(self.of_object, path, partial(self.store.read, path))
+        return await confirmed(path, read, partial(backup_format.decode_manifest, path))
 
     async def manifests(self) -> tuple[list[BackupManifest], list["DamagedObject"]]:
         """Return the readable manifests, and the damaged ones."""
@@ -196,7 +189,7 @@ class BackupRepository:
         for name in await self.names():
             try:
                 readable.append(await self.manifest(name))
-            except DamagedObjectError as error:
+            except ObjectError as error:
                 damaged.append(DamagedObject(error.name, error.problem))
         return readable, damaged
 
@@ -364,7 +357,7 @@ async def damaged_objects(
         segment = segments.get(name)
         return (
             ()
-            if segment is None
+            if segment is None or name in repository.unreadable
             else lost_with(segment, gaps(segment, await repository.whole_batches(segment)), manifests)
         )
 
@@ -374,7 +367,7 @@ async def damaged_objects(
             if name in segments:
                 _check_segment(name, segments[name], content)
             done(len(content))
-        except DamagedObjectError as error:
+        except ObjectError as error:
             damaged.append(DamagedObject(name, error.problem, await lost_of(name)))
 
     await for_each(names, check, OBJECTS_AT_ONCE)

@@ -12,7 +12,7 @@ from penstock.client.backup.backup_format import (
     batches_in,
     whole_batches,
 )
-from penstock.client.backup.errors import DamagedObjectError, UnreadableObjectError
+from penstock.client.backup.errors import BackupError, DamagedObjectError, UnreadableObjectError, may_be_intact
 from penstock.client.backup.index_tree import IndexReader
 from penstock.client.backup.log_end import LogId
 from penstock.client.backup.repository import BackupRepository, confirmed
@@ -50,6 +50,13 @@ class StoredSegment(NamedTuple):
     async def read(self, repository: BackupRepository) -> Sequence[StoredBatch]:
         """Return the batches. Raises DamagedObjectError."""
         if self.is_index:
+            try:
+                await IndexReader(repository).content(self.path)
+            except DamagedObjectError as error:
+                if may_be_intact(error):
+                    raise
+            else:
+                raise UnreadableObjectError(self.path, BackupError("this index could not be read a moment ago"))
             raise DamagedObjectError(self.path, "both copies of this index are missing or damaged")
         if self.entry is not None and self.entry.is_packed:
             parse = partial(checked_batches, self.path, self.entry)

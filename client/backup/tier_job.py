@@ -24,11 +24,11 @@ from penstock.client.backup.backup_format import (
 from penstock.client.backup.backup_plan import ResumePosition
 from penstock.client.backup.cluster import BackupAdmin, LogChangedError
 from penstock.client.backup.errors import (
-    ArchivedObjectError,
     BackupError,
     DamagedObjectError,
-    UnreadableObjectError,
+    ObjectError,
     UnsavedLogError,
+    may_be_intact,
 )
 from penstock.client.backup.index_tree import IndexReader, IndexWriter
 from penstock.client.backup.log_end import LogId
@@ -166,8 +166,11 @@ class TierWriter:
         log, attached, later = self._log, IndexRow(), self._catalog.former(self._id) or IndexRow()
         if self._previous is not None and sequence_of(self._previous.index) > log.tier.sequence:
             await self._run.hold_former(f"the cluster has gone back in time, and with it the tier of {self._name}")
-        with suppress(DamagedObjectError):
+        try:
             attached = (await self._catalog.indexes.read(log.tier.index)).row(self._id) if log.tier.index else attached
+        except ObjectError as error:
+            if may_be_intact(error):
+                raise UnsavedLogError(f"the index of {self._name} cannot be read: {error}") from error
         # The later row is preferred, since the packs of an index that the cluster has gone back to may be pruned.
         if later.entries and later.start <= log.start_offset < log.local_start_offset <= later.end:
             return later, False
@@ -242,15 +245,14 @@ class TierWriter:
                 self._entries.append(entry)
         return []
 
-    async def _take_lost(self, entry: IndexEntry, problem: DamagedObjectError) -> None:
+    async def _take_lost(self, entry: IndexEntry, problem: ObjectError) -> None:
         """Keep the entry of a segment that cannot be read: the operator may put it back (rule 101)."""
-        may_be_intact = isinstance(problem, ArchivedObjectError | UnreadableObjectError)
-        if self._run.skips_missing and not may_be_intact:
+        if self._run.skips_missing and not may_be_intact(problem):
             await self._give_up(entry)
             return
         self._entries.append(entry)
         self._missing_end, self._catalog.inspection.lost[entry] = entry.end, problem.name
-        advice = "" if may_be_intact else ". Put it back, or give the records up with --skip-missing"
+        advice = "" if may_be_intact(problem) else ". Put it back, or give the records up with --skip-missing"
         self._note_lost(OffsetGap(entry.start, entry.end), f"readers wait there. {problem}{advice}")
 
     async def _give_up(self, entry: IndexEntry) -> None:

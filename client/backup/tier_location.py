@@ -13,7 +13,7 @@ from penstock.client.backup.backup_format import BackupManifest, time_of
 from penstock.client.backup.catalog_writer import CatalogWriter
 from penstock.client.backup.cluster import BackupAdmin, LogChangedError
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.errors import BackupError, DamagedObjectError
+from penstock.client.backup.errors import BackupError, DamagedObjectError, may_be_intact
 from penstock.client.backup.index_tree import IndexReader
 from penstock.client.backup.inspection import TierInspection
 from penstock.client.backup.log_end import LogId
@@ -31,8 +31,6 @@ from penstock.v1 import backup_service_pb2 as pb
 
 ATTACHES_AT_ONCE = 32
 MAX_REPORTED_CHARACTERS = 1_000
-AHEAD_MS = 3_600_000
-"""Two clocks agree if they differ by less."""
 
 
 class TierToAttach(NamedTuple):
@@ -74,8 +72,7 @@ class TierLocation:
     async def open(self, former: BackupManifest | None, write: Write) -> None:
         """Find the catalog to continue, and inspect a part of the location."""
         state, now_ms = self._tiers.state, self._cluster.now_ms()
-        committed_ms = 0 if self._is_ahead(state.created_ms) else state.created_ms
-        self._state.created_ms = max(committed_ms, 0 if former is None else former.created_ms)
+        self._state.name_ms = max(state.name_ms, 0 if former is None else time_of(former.name))
         saved = await self._read("" if former is None else former.catalog)
         base = await self._read(state.catalog) if saved is None or saved.name.sequence <= state.sequence else None
         sequence = max([state.sequence, *(pointer.sequence for pointer in self.pointers.values())])
@@ -98,43 +95,31 @@ class TierLocation:
         """Return the newest catalog that can be read, and hold its backup. Without any, hold the last backup."""
         names, why = await self._repository.names(), "the catalog of the last backup is lost"
         for name in reversed(names):
+            path = ""
             with suppress(DamagedObjectError):
-                if (found := await self._read((await self._repository.manifest(name)).catalog)) is not None:
-                    self.notes.append(await self._repository.hold(name, why))
-                    return found
+                path = (await self._repository.manifest(name)).catalog
+            if (found := await self._read(path)) is not None:
+                self.notes.append(await self._repository.hold(name, why))
+                return found
         self.notes += [await self._repository.hold(name, why) for name in names[-1:]]
         return None
 
-    def _is_ahead(self, time_ms: int) -> bool:
-        """Return whether a time is in the future by both this machine's clock and a node's."""
-        clocks = self._cluster.now_ms(), self._tiers.time_ms
-        return max(clocks) - min(clocks) < AHEAD_MS and time_ms > max(clocks) + AHEAD_MS
-
-    async def redate_backups(self) -> bool:
-        """Give today's date to the backups of a run whose clock was ahead. Return whether there were any.
-
-        Later names must sort after theirs, so all would be of one day, and --keep-days would keep the wrong ones.
-        """
-        names = await self._repository.names()
-        ahead = [name for name in names if self._is_ahead(time_of(name))]
-        first_ms = max([self._cluster.now_ms(), *(time_of(name) + 1 for name in names if name not in ahead)])
-        for number, name in enumerate(ahead):
-            with suppress(DamagedObjectError):
-                renamed = await self._repository.redate(name, first_ms + number)
-                self.notes.append(f"backup {name} was made with a clock that was ahead, and is now {renamed}")
-        return bool(ahead)
-
     async def _read(self, path: str) -> StoredIndexes | None:
-        with suppress(DamagedObjectError):
+        """Return None for a catalog that is lost. One that may come back is awaited, since it has every tier."""
+        try:
             return await self.indexes.read(path) if path else None
-        return None
+        except DamagedObjectError as error:
+            if may_be_intact(error):
+                raise
+            return None
 
     async def commit(self, starts: Mapping[LogId, int], retentions: Mapping[bytes, int | None]) -> pb.TierLocationState:
         """Write the catalog and commit it. For the arguments, see `CatalogWriter.finish`."""
         state, cluster_uuid = self._state, self._tiers.cluster_uuid if self.can_attach else ""
         state.catalog = await self.catalog.finish(starts, retentions, cluster_uuid)
         state.sequence, state.report.reported_ms = self.catalog.segments.sequence, self._cluster.now_ms()
-        state.created_ms = max(state.report.reported_ms, state.created_ms + 1)  # names sort as catalogs do
+        state.created_ms = state.report.reported_ms
+        state.name_ms = max(state.created_ms, state.name_ms + 1)  # names sort as catalogs do, whatever the clock did
         self.inspection.conclude()
         if self.can_attach:
             await self._cluster.update_tier_location(self._tiers.state.sequence, state)

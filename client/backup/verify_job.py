@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from penstock.client.backup.backup_format import BackupManifest, LostOffsets, gaps, lost_in, merged
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.errors import BackupError, DamagedObjectError
+from penstock.client.backup.errors import BackupError, ObjectError
 from penstock.client.backup.index_tree import IndexReader
 from penstock.client.backup.log_end import LogId
 from penstock.client.backup.repository import OBJECTS_AT_ONCE, BackupRepository, DamagedObject, damaged_objects
@@ -48,7 +48,7 @@ class VerifyJob:
         self._damaged: dict[str, DamagedObject] = {}
         self._entries: dict[str, tuple[IndexEntry, LogId]] = {}
         """An entry for each damaged segment or index of a single partition."""
-        self._single_copies: dict[str, tuple[DamagedObjectError, IndexEntry | None, LogId | None]] = {}
+        self._single_copies: dict[str, tuple[ObjectError, IndexEntry | None, LogId | None]] = {}
         """The indexes and catalogs of which one copy is damaged. An index has its entry and its partition."""
         self._undecided: set[str] = set()
         """The backups that may need a damaged object, by a catalog or an index that cannot be read."""
@@ -107,7 +107,7 @@ class VerifyJob:
     async def _add(self, manifest: BackupManifest) -> None:
         try:
             self.backups[manifest.name] = await SavedLogs.open(manifest, self._indexes)
-        except DamagedObjectError:  # it is reported with the other objects that the manifest names
+        except ObjectError:  # it is reported with the other objects that the manifest names
             self.backups[manifest.name] = SavedLogs(manifest, None, self._indexes)
 
     async def _existing(self, names: Sequence[str]) -> set[str]:
@@ -126,7 +126,7 @@ class VerifyJob:
             if name not in self.backups:
                 try:
                     await self._add(await self._repository.manifest(name))
-                except DamagedObjectError as error:
+                except ObjectError as error:
                     if name in await self._repository.names():
                         self._unopened[name] = DamagedObject(error.name, error.problem)
         self.backups = {name: one for name, one in sorted(self.backups.items()) if name not in pruned}
@@ -183,7 +183,7 @@ class VerifyJob:
             try:
                 await StoredSegment.of(segments[path], log.partition).read(self._repository)
                 self._count(segments[path].size_bytes)
-            except DamagedObjectError as error:
+            except ObjectError as error:
                 self._damaged[path], self._entries[path] = DamagedObject(path, error.problem), (segments[path], log)
 
         for backup in [*self.backups.values()][::-1]:
@@ -198,7 +198,7 @@ class VerifyJob:
     async def _check_whole(self, path: str) -> None:
         try:
             self._count(len(await self._repository.read(path)))
-        except DamagedObjectError as error:
+        except ObjectError as error:
             self._damaged[path] = DamagedObject(path, error.problem)
 
     async def _check_copies(self, path: str, entry: IndexEntry | None, log: LogId | None) -> None:
@@ -206,7 +206,7 @@ class VerifyJob:
         for copy in (path, spare_of(path)):
             try:
                 self._count(len(await self._repository.read(copy)))
-            except DamagedObjectError as error:
+            except ObjectError as error:
                 self._single_copies[path] = error, entry, log
 
     def _count(self, size: int) -> None:

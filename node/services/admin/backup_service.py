@@ -19,7 +19,7 @@ from penstock.node.cluster.forwarding import after_write
 from penstock.node.cluster.metadata_restore import MetadataRestorer
 from penstock.node.partitions import AppendResult, Partition
 from penstock.node.partitions.tier.manager import TierManager
-from penstock.node.process.clock import monotonic_ms, wall_ms
+from penstock.node.process.clock import monotonic_ms
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.requests.validation import admit_restored
 from penstock.node.services.health.restore_activity import RestoreActivityTracker
@@ -120,7 +120,6 @@ class BackupService:
             is_restoring=any(topic.config.restoring for topic in image.topics.values()),
             state=image.tier_location if has_catalogs else None,
             is_attaching=any(topic.config.is_attaching for topic in image.topics.values()),
-            time_ms=wall_ms(),
         )
 
     async def describe_tier(self, request: pb.DescribeTierRequest, context: Context) -> pb.DescribeTierResponse:
@@ -193,7 +192,14 @@ def _check_sizes(request: pb.UpdateTierLocationRequest) -> None:
 
 def _check_times(state: pb.TierLocationState) -> None:
     report = state.report
-    for time_ms in (state.created_ms, report.reported_ms, report.pruned_ms, report.verified_ms, report.verify_began_ms):
+    for time_ms in (
+        state.created_ms,
+        state.name_ms,
+        report.reported_ms,
+        report.pruned_ms,
+        report.verified_ms,
+        report.verify_began_ms,
+    ):
         if not 0 <= time_ms <= MAX_TIME_MS:
             raise PenstockError(Reason.INVALID_ARGUMENT, f"the time {time_ms} ms is not in the years 1970 to 9999")
 

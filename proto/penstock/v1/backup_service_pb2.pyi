@@ -263,12 +263,15 @@ class TierLocationState(_message.Message):
     SEQUENCE_FIELD_NUMBER: _builtins.int
     CREATED_MS_FIELD_NUMBER: _builtins.int
     REPORT_FIELD_NUMBER: _builtins.int
+    NAME_MS_FIELD_NUMBER: _builtins.int
     catalog: _builtins.str
     """The last catalog that was committed: the object that says where the records of one backup are."""
     sequence: _builtins.int
     """rises with each catalog"""
     created_ms: _builtins.int
-    """the time in the name of that backup"""
+    """when that backup was made"""
+    name_ms: _builtins.int
+    """the time in its name, which is later than that in any name before"""
     @_builtins.property
     def report(self) -> Global___TierServiceReport: ...
     def __init__(
@@ -278,10 +281,11 @@ class TierLocationState(_message.Message):
         sequence: _builtins.int = ...,
         created_ms: _builtins.int = ...,
         report: Global___TierServiceReport | None = ...,
+        name_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["report", b"report"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["catalog", b"catalog", "created_ms", b"created_ms", "report", b"report", "sequence", b"sequence"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["catalog", b"catalog", "created_ms", b"created_ms", "name_ms", b"name_ms", "report", b"report", "sequence", b"sequence"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -427,7 +431,6 @@ class ListTiersResponse(_message.Message):
     IS_RESTORING_FIELD_NUMBER: _builtins.int
     STATE_FIELD_NUMBER: _builtins.int
     IS_ATTACHING_FIELD_NUMBER: _builtins.int
-    TIME_MS_FIELD_NUMBER: _builtins.int
     cluster_uuid: _builtins.str
     location: _builtins.str
     """the setting tier.location of the node that answers"""
@@ -435,8 +438,6 @@ class ListTiersResponse(_message.Message):
     """a topic is being restored"""
     is_attaching: _builtins.bool
     """a topic is being restored, and gets the tier of a backup"""
-    time_ms: _builtins.int
-    """by the clock of the node that answers"""
     @_builtins.property
     def tiers(self) -> _containers.RepeatedCompositeFieldContainer[Global___TierPointer]: ...
     @_builtins.property
@@ -457,11 +458,10 @@ class ListTiersResponse(_message.Message):
         is_restoring: _builtins.bool = ...,
         state: Global___TierLocationState | None = ...,
         is_attaching: _builtins.bool = ...,
-        time_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["state", b"state"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_uuid", b"cluster_uuid", "is_attaching", b"is_attaching", "is_restoring", b"is_restoring", "location", b"location", "state", b"state", "tiers", b"tiers", "time_ms", b"time_ms", "topic_ids", b"topic_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_uuid", b"cluster_uuid", "is_attaching", b"is_attaching", "is_restoring", b"is_restoring", "location", b"location", "state", b"state", "tiers", b"tiers", "topic_ids", b"topic_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

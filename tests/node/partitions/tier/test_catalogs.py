@@ -229,7 +229,7 @@ async def test_a_lost_index_stops_the_pruning_of_its_segments(tmp_path):
     for index in [f"tier/{path.name}" for path in (tmp_path / "tier").glob("0*.index.*")]:
         (tmp_path / index).unlink(), (tmp_path / spare_of(index)).unlink()
     await world.save(skips_missing=True)
-    with pytest.raises(BackupError, match="both its copies are lost"):
+    with pytest.raises(BackupError, match="neither of its copies"):
         await world.prune()
     assert all(path.exists() for path in segments)
 

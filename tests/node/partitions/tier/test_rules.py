@@ -15,7 +15,7 @@ from penstock.client.backup.cluster import LogChangedError
 from penstock.client.backup.errors import BackupError
 from penstock.client.backup.index_tree import IndexReader
 from penstock.client.backup.inspection import TierInspection
-from penstock.client.backup.prune_job import PruneJob
+from penstock.client.backup.prune_job import KeptBackups, PruneJob, prune
 from penstock.client.backup.repository import BackupRepository
 from penstock.client.backup.segment_writer import SegmentWriter
 from penstock.client.backup.tier_catalog import IndexRow, encode_indexes
@@ -603,14 +603,8 @@ async def test_rule_113_a_lost_catalog_costs_only_its_own_news(tmp_path):
 
 async def test_rule_114_an_object_that_the_store_refuses_holds_up_nothing_else(tmp_path):
     world = await with_index(tmp_path)
-    path, read = (await world.segments())[0].path(0), world.repository.store.read
-
-    async def refusing(name):
-        if name == path:
-            raise BackupError("AccessDenied")
-        return await read(name)
-
-    world.repository.store.read = refusing
+    path = (await world.segments())[0].path(0)
+    refuse(world, path.__eq__)
     world.write("b")
     run = await world.save(skips_missing=True)
     assert (run.manifest.topics[0].partitions[0].end, await world.values()) == (2, ["a", "b"])
@@ -638,18 +632,54 @@ async def test_rule_95_schemas_that_the_location_has_not_kept_let_no_record_go(t
     assert (world.attached, [*(tmp_path / "metadata").iterdir()]) == ([], [])
 
 
-async def test_backups_from_a_clock_that_was_ahead_get_todays_date(tmp_path):
-    world = await saved(tmp_path, "a")
-    world.node_ms, (first,) = world.time_ms, await world.repository.names()
-    world.time_ms += 365 * backup_plan.DAY_MS
-    await world.repository.hold((await world.save()).manifest.name, "of a test")
-    world.time_ms = world.node_ms - 2 * backup_plan.DAY_MS  # a clock that is behind changes no date
+@pytest.mark.parametrize("wrong_days", [365, -30])
+async def test_a_clock_that_is_wrong_once_costs_one_daily_backup_at_most(tmp_path, wrong_days):
+    world, begin_ms = World(tmp_path), 1_700_000_000_000
+
+    async def kept_after(*days):
+        for day in days:
+            world.time_ms = begin_ms + day * backup_plan.DAY_MS
+            await world.save(), await world.save()
+            await prune(world.repository, world, KeptBackups(1, 4), world.time_ms, validate_only=False)
+        return [(one.created_ms - begin_ms) // backup_plan.DAY_MS for one in (await world.repository.manifests())[0]]
+
+    assert await kept_after(1, 2, 3, 4, wrong_days) == [2, 3, 4, wrong_days]
+    assert await kept_after(5, 6, 7, 8) == [5, 6, 7, 8]
+
+
+def refuse(world, is_refused):
+    """Have the store deny some objects. Return what ends that."""
+    store = world.repository.store
+    read = store.read
+
+    async def refusing(name):
+        if is_refused(name):
+            raise BackupError("AccessDenied")
+        return await read(name)
+
+    def end():
+        store.read = read
+        world.repository.unreadable.clear()
+
+    store.read = refusing
+    return end
+
+
+@pytest.mark.parametrize("kind", ["metadata/", "/shared.", "/000", "backups/"])
+async def test_rule_101_what_the_store_refuses_is_named_and_never_given_up_or_deleted(tmp_path, kind):
+    world = await with_index(tmp_path)
+    before = {str(path.relative_to(tmp_path)) for path in tmp_path.glob("*/*")}
+    end = refuse(world, lambda name: kind in name and name in before)
+    try:
+        said = str((await world.save(skips_missing=True)).job.progress.notes)
+    except BackupError as error:
+        said = str(error)
+    end()
+    assert kind == "metadata/" or ("AccessDenied" in said and "--skip-missing" not in said)
+    assert all((tmp_path / name).exists() for name in before)
     await world.save()
-    world.time_ms = world.node_ms = world.node_ms + 1_000
-    latest = (await world.save()).manifest.name
-    names = await world.repository.names()
-    assert ({name[:10] for name in names}, len(names), names[::3]) == ({first[:10]}, 4, [first, latest])
-    assert [*await world.repository.held()] == [names[1]]
+    await world.prune()
+    assert await world.values() == ["a"]
 
 
 async def test_rule_114_a_run_finds_damage_and_tells_it_until_it_is_mended(tmp_path):

@@ -94,7 +94,6 @@ class World:
         self.view = MetadataCache(MetadataImage(1, "c", CATALOG_LEVEL))
         self.attached = []
         self.time_ms = 1_700_000_000_000
-        self.node_ms = 0
         self.config = TopicConfig(remote_storage=True)
         self.tasks = []
         self.leader_epoch = 0
@@ -237,7 +236,7 @@ class World:
         image = self.view.image
         pointers = [one for tiers in image.tiers.values() for one in tiers.values()]
         return pb.ListTiersResponse(
-            cluster_uuid=UUID, tiers=pointers, topic_ids=image.topics, state=image.tier_location, time_ms=self.node_ms
+            cluster_uuid=UUID, tiers=pointers, topic_ids=image.topics, state=image.tier_location
         )
 
     async def update_tier_location(self, former_sequence, state):
