@@ -49,7 +49,6 @@ from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import (
     BackupError,
     DamagedObjectError,
-    ObjectError,
     UnsavedLogError,
     may_be_intact,
     some,
@@ -317,7 +316,9 @@ class BackupJob:
         for name in reversed(names):
             try:
                 former = await self.repository.manifest(name)
-            except ObjectError as error:
+            except DamagedObjectError as error:
+                if may_be_intact(error) and await self.repository.owner() is not None:
+                    raise  # it may have records that the cluster has lost, which only it would tell (rule 103)
                 self.progress.notes.append(f"backup {name} cannot be read: {error}")
                 continue
             if former.cluster_id != cluster_id and not takes_over and await self.repository.owner() is None:

@@ -19,6 +19,7 @@ from penstock.client.backup.backup_format import (
     PartitionBackup,
     TopicBackup,
     path_of,
+    time_of,
 )
 from penstock.client.backup.tier_format import TierObjectName, parse_name
 from penstock.v1.backup_service_pb2 import ListTiersResponse
@@ -135,6 +136,16 @@ def pruning(
     old = (name for name, one in stored.items() if one.modified_ms <= now_ms - KEPT_MS)
     unneeded = [name for name in old if name not in needed and is_own_object(name) and parse_name(name) is None]
     return BackupPrunePlan(names, tuple(map(path_of, names)), tuple(sorted(unneeded)))
+
+
+def day_of(manifest: BackupManifest) -> tuple[int, bool]:
+    """Return the day for which a backup counts, by UTC, and whether that is not the one in its name.
+
+    Names only rise. So after a clock was far ahead, only the manifests have the true times.
+    """
+    name_ms = time_of(manifest.name) or manifest.created_ms
+    is_misnamed = name_ms > manifest.created_ms + 2 * DAY_MS
+    return (manifest.created_ms if is_misnamed else name_ms) // DAY_MS, is_misnamed
 
 
 def last_of_days(manifests: Iterable[BackupManifest], days: int) -> list[str]:

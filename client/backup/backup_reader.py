@@ -23,7 +23,14 @@ from penstock.client.backup.backup_format import (
 )
 from penstock.client.backup.backup_plan import StoredObjectInfo
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.errors import NAMED, ArchivedObjectError, BackupError, DamagedObjectError
+from penstock.client.backup.errors import (
+    NAMED,
+    ArchivedObjectError,
+    BackupError,
+    DamagedObjectError,
+    ObjectError,
+    may_be_intact,
+)
 from penstock.client.backup.index_tree import IndexReader
 from penstock.client.backup.metadata_plan import MetadataEntries
 from penstock.client.backup.queue_plan import state_at_start
@@ -91,7 +98,7 @@ class BackupReader:
             found = await self._problems(wanted, await list_named(self._repository.store, wanted))
             for segment in segments:
                 error = problems.get(segment.path) or found.get(segment.path)
-                error = error or (DamagedObjectError(segment.path, "it is damaged") if segment.is_index else None)
+                error = await self._index_problem(segment) if segment.is_index else error
                 # The refusal names only the first ones.
                 if error and (self._skips_damaged or len(damaged) <= NAMED) and not await self._is_pruned():
                     damaged.append(error)
@@ -100,6 +107,16 @@ class BackupReader:
         await for_each(logs, check, PARTITIONS_AT_ONCE)
         if damaged and not self._skips_damaged:
             raise await self._refusal(damaged[0], self.lost)
+
+    async def _index_problem(self, segment: StoredSegment) -> DamagedObjectError | None:
+        """Return why an index is lost. One that may come back is not skipped, since it stands for many segments."""
+        try:
+            await segment.read(self._repository)
+        except DamagedObjectError as error:
+            if may_be_intact(error):
+                raise
+            return error
+        return None
 
     async def _problems(
         self, wanted: dict[str, int], stored: dict[str, StoredObjectInfo]
@@ -196,7 +213,7 @@ class BackupReader:
                 stored = await self._in_later(source, log, segment, log_end)
             try:
                 return await self._read(log, stored, log_end)
-            except DamagedObjectError as error:
+            except ObjectError as error:
                 if await self._is_pruned(source):
                     continue
                 lost = await self._lost(log, stored)
@@ -271,7 +288,7 @@ class BackupReader:
         advice = "" if older is None else f". Or restore an older backup, which has all its objects: --backup {older}"
         return BackupError(f"{self._damaged(error, lost)}. Nothing was changed{advice}")
 
-    def _damaged(self, error: DamagedObjectError, lost: Sequence[object]) -> BackupError:
+    def _damaged(self, error: ObjectError, lost: Sequence[object]) -> BackupError:
         missing = "; ".join(map(str, lost[:NAMED])) + ("; and more" if len(lost) > NAMED else "")
         text = f"backup {self._manifest.name} is damaged: {error}. Missing: {missing or 'no record'}"
         return BackupError(f"{text}. `penstock backup verify` lists all damage, --skip-damaged restores the rest")

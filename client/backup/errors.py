@@ -39,6 +39,13 @@ class ArchivedObjectError(DamagedObjectError):
         super().__init__(name, "it is archived (InvalidObjectState): have the store restore it first")
 
 
+class DiskReadError(DamagedObjectError):
+    """A folder's file system fails to read a file. A disk may have lost it, or a mount may have timed out."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(name, "the disk cannot read it")
+
+
 class UnreadableObjectError(ObjectError):
     """The store fails to return an object, although it returns others. Its content may be intact."""
 
@@ -48,4 +55,4 @@ class UnreadableObjectError(ObjectError):
 
 def may_be_intact(error: ObjectError) -> bool:
     """Return whether the store may return an object later, so that nothing may be given up for it."""
-    return isinstance(error, ArchivedObjectError | UnreadableObjectError)
+    return isinstance(error, ArchivedObjectError | DiskReadError | UnreadableObjectError)

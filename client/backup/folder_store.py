@@ -14,7 +14,7 @@ from pathlib import Path
 from penstock import _system
 from penstock.client.backup.backup_format import UNFINISHED
 from penstock.client.backup.backup_plan import StoredObjectInfo
-from penstock.client.backup.errors import BackupError, DamagedObjectError
+from penstock.client.backup.errors import BackupError, DamagedObjectError, DiskReadError
 
 RANGE_READERS = 64
 FIRST_PASS_NAMES, MOST_PASS_NAMES = 20_000, 100_000
@@ -118,8 +118,8 @@ class FolderObjectStore:
         except FileNotFoundError as error:
             raise DamagedObjectError(name, "it is missing") from error
         except OSError as error:
-            if error.errno == errno.EIO:  # the disk has lost this part
-                raise DamagedObjectError(name, "the disk cannot read it") from error
+            if error.errno == errno.EIO:
+                raise DiskReadError(name) from error
             raise _named_error(self._root, error) from error
 
     async def is_archived(self, name: str) -> bool:

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from penstock.client.backup.backup_format import METADATA, SEGMENTS, BackupManifest, path_of
-from penstock.client.backup.backup_plan import DAY_MS, StoredObjectInfo, pruning, unneeded_in_tiers
+from penstock.client.backup.backup_plan import StoredObjectInfo, day_of, pruning, unneeded_in_tiers
 from penstock.client.backup.cluster import BackupAdmin
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import BackupError, DamagedObjectError
@@ -135,7 +135,7 @@ class PruneJob:
         for copy in (await self._repository.copies()).values():  # a manifest under another name is never deleted
             await self._spare_backup(copy)
         names, held = await self._repository.names(), {*held}
-        expired, days, catalog, has_complete, keeps_all = list[str](), list[int](), "", False, False
+        expired, days, catalog, has_complete, keeps_all = list[str](), set[tuple[int, bool]](), "", False, False
         for newer, name in enumerate(reversed(names)):
             try:
                 manifest = await self._repository.manifest(name)
@@ -143,9 +143,8 @@ class PruneJob:
                 raise BackupError(f"{error}. Delete this manifest first if the backup is lost") from error
             if not newer:
                 catalog, keeps_all = manifest.catalog, await self._lacks_tiers(manifest, tiers)
-            # After a clock was ahead, only the manifests have the true times. Each change of the day counts as a day.
-            is_daily = days[-1:] != [manifest.created_ms // DAY_MS] and len(days) < self._kept.days
-            days += [manifest.created_ms // DAY_MS] * is_daily
+            if is_daily := day_of(manifest) not in days and len(days) < self._kept.days:
+                days.add(day_of(manifest))
             is_last_complete = not has_complete and (has_complete := not manifest.is_incomplete)
             if keeps_all or newer < self._kept.last or is_daily or is_last_complete or name in held:
                 await self._spare_backup(manifest)

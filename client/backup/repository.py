@@ -32,11 +32,11 @@ from penstock.client.backup.backup_format import (
 from penstock.client.backup.backup_plan import StoredObjectInfo, first_to_be_archived, is_own_object
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import (
-    ArchivedObjectError,
     BackupError,
     DamagedObjectError,
     ObjectError,
     UnreadableObjectError,
+    may_be_intact,
 )
 from penstock.client.backup.object_store import ObjectStore, open_store
 from penstock.client.backup.tier_format import NO_NONCE
@@ -98,7 +98,9 @@ class BackupRepository:
 
         try:
             await confirmed(path, partial(self.store.read, path), compare)
-        except DamagedObjectError:
+        except DamagedObjectError as error:
+            if may_be_intact(error):
+                raise
             return False
         return True
 
@@ -143,9 +145,9 @@ class BackupRepository:
         """Return the UUID of the cluster whose tiers are here, or None if there are none."""
         try:
             return (await self.store.read(NOTICE)).decode(errors="replace").rstrip().rpartition("\n")[2]
-        except ArchivedObjectError:  # NOTICE exists, so there is an owner
-            raise
-        except DamagedObjectError:  # NOTICE is missing
+        except DamagedObjectError as error:
+            if may_be_intact(error):  # NOTICE exists, so there is an owner
+                raise
             return None
 
     async def claim(self, cluster_uuid: str, *, takes_over: bool = False) -> list[str]:

@@ -11,7 +11,7 @@ from itertools import count
 from penstock.client.backup import backup_format, pack_plan
 from penstock.client.backup.backup_format import SegmentWithContent, name_of
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.errors import BackupError, DamagedObjectError
+from penstock.client.backup.errors import BackupError, DamagedObjectError, ObjectError
 from penstock.client.backup.index_tree import FANOUT, IndexWriter
 from penstock.client.backup.log_end import LogId
 from penstock.client.backup.repository import PROBES_AT_ONCE, BackupRepository
@@ -96,7 +96,7 @@ class SegmentWriter:
         if not is_last and log not in self._left:
             self._left[log] = await self._left_of(log)
         if (path := self._left.get(log, {}).get((len(content), content[:FIRST_BYTES]))) is not None:
-            with suppress(DamagedObjectError):
+            with suppress(ObjectError):
                 if (await self._repository.read(path)).startswith(cut.content):
                     return entry._replace(sha256=bytes.fromhex(path[-64:]), saved_ms=self.now_ms)
         await self.write_checked(entry.path(log.partition), content)
@@ -107,7 +107,7 @@ class SegmentWriter:
         listed = await list_prefixes(store, [f"{prefix_of(*log)}{self.sequence}."])
 
         async def look(path: str) -> None:
-            with suppress(DamagedObjectError):
+            with suppress(BackupError):  # the segment is then written again
                 left[listed[path].size, await store.read_range(path, 0, FIRST_BYTES, retries=True)] = path
 
         await for_each([path for path in listed if INDEX_SUFFIX not in path], look, PROBES_AT_ONCE)

@@ -1,10 +1,12 @@
 """The rules of tiers, and the deliberate bugs that these tests must find."""
 
 import asyncio
+import errno
 import inspect
 import shutil
 import sys
 from dataclasses import replace
+from pathlib import Path
 from unittest import mock
 
 import pytest
@@ -645,6 +647,43 @@ async def test_a_clock_that_is_wrong_once_costs_one_daily_backup_at_most(tmp_pat
 
     assert await kept_after(1, 2, 3, 4, wrong_days) == [2, 3, 4, wrong_days]
     assert await kept_after(5, 6, 7, 8) == [5, 6, 7, 8]
+
+
+async def test_a_second_clock_that_is_a_day_behind_costs_no_daily_backup(tmp_path):
+    world, begin_ms = World(tmp_path), 1_700_000_000_000
+    for day in (1, 2, 3, 4, 3, 4, 3, 4):
+        world.time_ms = begin_ms + day * backup_plan.DAY_MS
+        await world.save()
+        await prune(world.repository, world, KeptBackups(1, 4), world.time_ms, validate_only=False)
+    assert [name[8:10] for name in await world.repository.names()] == ["15", "16", "17", "18"]
+
+
+async def test_rule_103_a_last_backup_that_is_refused_is_awaited(tmp_path):
+    world = await saved(tmp_path, "a")
+    earlier = world.view.image
+    last = (await world.save()).manifest.name
+    world._publish(replace(world.view.image, tiers=earlier.tiers, tier_location=earlier.tier_location))
+    end = refuse(world, lambda name: last in name)
+    with pytest.raises(BackupError, match=last):
+        await world.save()
+    end()
+    await world.save()
+    assert [*await world.repository.held()] == [last]
+
+
+async def test_rule_101_a_file_that_the_disk_fails_to_read_is_not_given_up(tmp_path):
+    world = await with_index(tmp_path)
+    (segment,), read_bytes = segments(tmp_path), Path.read_bytes
+
+    def failing(path):
+        if path == segment:
+            raise OSError(errno.EIO, "Input/output error")
+        return read_bytes(path)
+
+    with mock.patch.object(Path, "read_bytes", failing):
+        assert (await world.save(skips_missing=True)).job.progress.lost
+        await world.prune()
+    assert await world.values() == ["a"]
 
 
 def refuse(world, is_refused):
