@@ -551,7 +551,7 @@ class BackupJob:
         """Tell the operator if the start of a log has passed an offset that was still to be read."""
         first, end = self._unsaved[extent.log], min(self._logs.saved[extent.log].log_start, extent.at.end)
         if first < end:
-            self.progress.is_overtaken |= not has_retention(extent.topic)
+            self.progress.is_overtaken |= self._location is None or not has_retention(extent.topic)
             deleted = LostOffsets(*extent.named, first, end - 1)
             self._note(f"topic {deleted}: deleted while the backup ran, so it does not have them")
 

@@ -258,12 +258,12 @@ def test_a_backup_of_a_mirror_that_is_promoted_meanwhile(sites, first, tmp_path,
     programs.handle(first, 0, 1, 2)
     ends = BackupLeaders.ends
 
-    async def promoted_before(*arguments):
+    async def promoted_before(*arguments, **options):
         monkeypatch.undo()
         async with MirrorTarget(second.at) as target:
             await ForcedPromotionJob(target, 60_000, print).run([second.name])
         await asyncio.to_thread(second.write, 12)
-        return await ends(*arguments)
+        return await ends(*arguments, **options)
 
     monkeypatch.setattr(restore_point, "WAITS_MS", ())
     monkeypatch.setattr(BackupLeaders, "ends", promoted_before)

@@ -200,9 +200,14 @@ MUTANTS = [
     _mutant(
         "a leader's start goes back",
         "94",
-        "a leader tells 0 as the start of a tier while it has not loaded the index",
+        "a leader tells 0 as the start of a tier while it has not taken the new index",
         (scenes.tiers_beside_a_wrong_clock, "MarksNeverGoBack"),
-        Edit(PartitionTier, "log_start", "pointer.start_offset", "pointer.start_offset if self.loaded_index() else 0"),
+        Edit(
+            PartitionTier,
+            "log_start",
+            "pointer.start_offset",
+            "pointer.start_offset if self._index.path == pointer.index else 0",
+        ),
     ),
     _mutant(
         "no node may go",

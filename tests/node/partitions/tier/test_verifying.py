@@ -9,6 +9,7 @@ async def test_the_time_that_a_run_takes_counts_for_the_share_of_the_next(tmp_pa
     for value in "abcd":
         world.write(value)
         await world.save()
+    monkeypatch.setattr(inspection, "LONGEST_PAUSE_MS", inspection.VERIFY_MS)
     monkeypatch.setattr(inspection, "VERIFIED_SEGMENTS", 1)
     slow = await world.begin()
     world.time_ms += inspection.VERIFY_MS
