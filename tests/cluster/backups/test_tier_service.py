@@ -209,6 +209,7 @@ async def test_small_news_of_all_topics_share_a_pack_and_deleted_ones_leave_it(t
             assert await read(cluster, "copy") == [(1, "keep plain")]
 
 
+@pytest.mark.nightly
 async def test_a_topic_that_is_larger_than_the_disks_comes_back_from_a_second_location(tmp_path):
     first, second, third = (tmp_path / name for name in ("first", "second", "third"))
     limits, sent = {"store_bytes": 64 << 20, "store_journal_bytes": 8 << 20, "store_ballast_bytes": 8 << 20}, []

@@ -36,6 +36,10 @@ def in_small(monkeypatch):
         monkeypatch.setattr(module, "FANOUT", 3)
 
 
+def at_night(*values):
+    return [pytest.param(value, marks=pytest.mark.nightly) for value in values]
+
+
 def value_of(number):
     return f"<{number}>"
 
@@ -92,7 +96,7 @@ async def test_a_record_is_uploaded_three_times_and_a_run_does_not_grow_with_the
     assert (await world.partition.find_offset(77, None, COMMITTED)).offset == 77
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", [0, *at_night(1, 2, 3, 4)])
 async def test_readers_and_backups_agree_with_the_log_whatever_happens(tmp_path, seed):
     world, rng, count, start = World(tmp_path), random.Random(seed), 0, 0
     for _ in range(60):
@@ -117,7 +121,7 @@ async def test_readers_and_backups_agree_with_the_log_whatever_happens(tmp_path,
     ]
 
 
-@pytest.mark.parametrize("offset", [1, 20, 59, 61])
+@pytest.mark.parametrize("offset", [20, *at_night(1, 59, 61)])
 async def test_trimmed_batches_leave_the_location_with_the_next_run(tmp_path, offset):
     world = await aged(tmp_path, 61)
     await world.trim(offset)
@@ -252,7 +256,7 @@ def pausing(world, step):
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])
-@pytest.mark.parametrize("reads", [1, 2, 5, 10])
+@pytest.mark.parametrize("reads", [1, *at_night(2, 5, 10)])
 async def test_rule_116_verify_tells_the_truth_whenever_its_backups_are_pruned(tmp_path, reads, is_damaged):
     world, seen = await aged(tmp_path, 50), []
     damaged = (await world.segments())[3]
@@ -272,7 +276,7 @@ async def test_rule_116_verify_tells_the_truth_whenever_its_backups_are_pruned(t
 
 
 @pytest.mark.parametrize("start", [0, 49])
-@pytest.mark.parametrize("segments", [0, 1, 6])
+@pytest.mark.parametrize("segments", [1, *at_night(0, 6)])
 async def test_rule_116_a_reader_of_a_pruned_backup_gets_its_records_from_a_later_one(tmp_path, segments, start):
     world, offsets, count = await aged(tmp_path, 53), [], 0
     manifest = await world.repository.find(None)

@@ -705,7 +705,7 @@ def refuse(world, is_refused):
 
 
 @pytest.mark.parametrize("kind", ["metadata/", "/shared.", "/000", "backups/"])
-async def test_rule_101_what_the_store_refuses_is_named_and_never_given_up_or_deleted(tmp_path, kind):
+async def test_what_the_store_refuses_is_named_and_never_given_up_or_deleted(tmp_path, kind):
     world = await with_index(tmp_path)
     before = {str(path.relative_to(tmp_path)) for path in tmp_path.glob("*/*")}
     end = refuse(world, lambda name: kind in name and name in before)
