@@ -323,6 +323,8 @@ class Workload:
         truth.trim_asked = max(truth.trim_asked, mark if asked is None else asked)
 
         async def ask() -> None:
+            if asked is None:  # the node may commit more before this task begins
+                truth.trim_asked = max(truth.trim_asked, partition.high_watermark)
             try:
                 begins = await partition.trim(asked, None, 2.0)
             except ProtocolError as error:
