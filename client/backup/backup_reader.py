@@ -28,7 +28,6 @@ from penstock.client.backup.errors import (
     ArchivedObjectError,
     BackupError,
     DamagedObjectError,
-    ObjectError,
     may_be_intact,
 )
 from penstock.client.backup.index_tree import IndexReader
@@ -213,7 +212,7 @@ class BackupReader:
                 stored = await self._in_later(source, log, segment, log_end)
             try:
                 return await self._read(log, stored, log_end)
-            except ObjectError as error:
+            except DamagedObjectError as error:
                 if await self._is_pruned(source):
                     continue
                 lost = await self._lost(log, stored)
@@ -288,7 +287,7 @@ class BackupReader:
         advice = "" if older is None else f". Or restore an older backup, which has all its objects: --backup {older}"
         return BackupError(f"{self._damaged(error, lost)}. Nothing was changed{advice}")
 
-    def _damaged(self, error: ObjectError, lost: Sequence[object]) -> BackupError:
+    def _damaged(self, error: DamagedObjectError, lost: Sequence[object]) -> BackupError:
         missing = "; ".join(map(str, lost[:NAMED])) + ("; and more" if len(lost) > NAMED else "")
         text = f"backup {self._manifest.name} is damaged: {error}. Missing: {missing or 'no record'}"
         return BackupError(f"{text}. `penstock backup verify` lists all damage, --skip-damaged restores the rest")

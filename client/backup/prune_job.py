@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from penstock.client.backup.backup_format import METADATA, SEGMENTS, BackupManifest, path_of
-from penstock.client.backup.backup_plan import StoredObjectInfo, day_of, pruning, unneeded_in_tiers
+from penstock.client.backup.backup_plan import DAY_MS, StoredObjectInfo, day_of, pruning, unneeded_in_tiers
 from penstock.client.backup.cluster import BackupAdmin
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import BackupError, DamagedObjectError
@@ -136,6 +136,7 @@ class PruneJob:
             await self._spare_backup(copy)
         names, held = await self._repository.names(), {*held}
         expired, days, catalog, has_complete, keeps_all = list[str](), set[tuple[int, bool]](), "", False, False
+        own_days = set[tuple[int, bool]]()
         for newer, name in enumerate(reversed(names)):
             try:
                 manifest = await self._repository.manifest(name)
@@ -143,8 +144,12 @@ class PruneJob:
                 raise BackupError(f"{error}. Delete this manifest first if the backup is lost") from error
             if not newer:
                 catalog, keeps_all = manifest.catalog, await self._lacks_tiers(manifest, tiers)
-            if is_daily := day_of(manifest) not in days and len(days) < self._kept.days:
-                days.add(day_of(manifest))
+            is_daily = False
+            # After a wrong clock, either the names or the manifests' own times have the true days.
+            for known, day in ((days, day_of(manifest)), (own_days, (manifest.created_ms // DAY_MS, False))):
+                if day not in known and len(known) < self._kept.days:
+                    known.add(day)
+                    is_daily = True
             is_last_complete = not has_complete and (has_complete := not manifest.is_incomplete)
             if keeps_all or newer < self._kept.last or is_daily or is_last_complete or name in held:
                 await self._spare_backup(manifest)

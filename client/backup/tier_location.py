@@ -95,9 +95,12 @@ class TierLocation:
         """Return the newest catalog that can be read, and hold its backup. Without any, hold the last backup."""
         names, why = await self._repository.names(), "the catalog of the last backup is lost"
         for name in reversed(names):
-            path = ""
-            with suppress(DamagedObjectError):
+            try:
                 path = (await self._repository.manifest(name)).catalog
+            except DamagedObjectError as error:
+                if may_be_intact(error):
+                    raise
+                continue
             if (found := await self._read(path)) is not None:
                 self.notes.append(await self._repository.hold(name, why))
                 return found

@@ -655,7 +655,17 @@ async def test_a_second_clock_that_is_a_day_behind_costs_no_daily_backup(tmp_pat
         world.time_ms = begin_ms + day * backup_plan.DAY_MS
         await world.save()
         await prune(world.repository, world, KeptBackups(1, 4), world.time_ms, validate_only=False)
-    assert [name[8:10] for name in await world.repository.names()] == ["15", "16", "17", "18"]
+    assert sorted({name[8:10] for name in await world.repository.names()}) == ["15", "16", "17", "18"]
+
+
+async def test_a_clock_that_was_two_days_ahead_costs_no_daily_backup(tmp_path):
+    world, begin_ms = World(tmp_path), 1_700_000_000_000
+    for day in (0, 2, 1, 2):
+        world.time_ms = begin_ms + day * backup_plan.DAY_MS
+        await world.save()
+        await prune(world.repository, world, KeptBackups(1, 4), world.time_ms, validate_only=False)
+    manifests, _ = await world.repository.manifests()
+    assert [(one.created_ms - begin_ms) // backup_plan.DAY_MS for one in manifests] == [0, 1, 2]
 
 
 async def test_rule_103_a_last_backup_that_is_refused_is_awaited(tmp_path):
