@@ -22,7 +22,7 @@ from penstock.internal.v1 import controller_pb2 as pb
 from penstock.internal.v1 import controller_pb2_grpc as services
 from penstock.internal.v1.metadata_pb2 import REFUSAL_STALE, REFUSAL_UNSPECIFIED, SetTiers
 from penstock.node.cluster.controller.shell import Controller
-from penstock.node.cluster.controller.topics import requested_settings
+from penstock.node.cluster.controller.topics import check_name, requested_settings
 from penstock.node.cluster.forwarding import Effect, Forwarder, Owner
 from penstock.node.guard.access.audit import note_settings
 from penstock.node.process.clock import loop_s
@@ -180,6 +180,7 @@ class ControllerClient:
         Returns when clients can use the topic, at every node.
         """
         note_settings(*requested_settings(None, request.config))
+        check_name(request.name)  # the controller's refusal would cost a Raft barrier
         if not request.request_id:
             with_id = v1.CreateTopicRequest()
             with_id.CopyFrom(request)

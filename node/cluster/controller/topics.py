@@ -59,7 +59,7 @@ class TopicChangePlan(NamedTuple):
 
 def plan_create(image: MetadataImage, request: v1.CreateTopicRequest, topic_id: bytes, seed: int) -> TopicChangePlan:
     """Plan a new topic, or return the one that the same request_id created. Raises PenstockError."""
-    _check_name(request.name)
+    check_name(request.name)
     earlier = _made_earlier(image, request)
     if earlier is not None:
         return TopicChangePlan(None, earlier)
@@ -83,7 +83,8 @@ def plan_create(image: MetadataImage, request: v1.CreateTopicRequest, topic_id: 
     return TopicChangePlan(pb.MetadataCommand(create_topic=command), topic)
 
 
-def _check_name(name: str) -> None:
+def check_name(name: str) -> None:
+    """Raise INVALID_TOPIC_NAME if no new topic can have this name."""
     problem = topic_name_problem(name)
     if name == QUEUES_TOPIC:  # reserved only for new topics: version 0.10 let users have one of this name
         problem = f"topic name {name!r} is one of the names that are reserved for internal topics"

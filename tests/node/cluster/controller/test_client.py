@@ -306,3 +306,9 @@ def test_the_table_has_one_row_for_each_rpc_with_its_types() -> None:
     for rpc in RPCS:
         hints, method = get_type_hints(getattr(Controller, rpc.name)), methods[rpc.grpc_name]
         assert (method.input_type, method.output_type) == (hints["request"].DESCRIPTOR, hints["return"].DESCRIPTOR)
+
+
+async def test_a_name_that_no_topic_can_have_is_refused_without_the_controller(cluster: Cluster) -> None:
+    cluster.answers[2].first.append(UNKNOWN)
+    assert await reason(cluster.client.create_topic(create("no/name"), WAIT_S)) is Reason.INVALID_TOPIC_NAME
+    assert cluster.asked() == {1: 0, 2: 0, 3: 0}
