@@ -24,11 +24,12 @@ SCENE_FACTS = {
     "index_copy_lost": ("lost copies of indexes",),
     "segment_damaged": ("verifications that find damage", "TIER_UNREADABLE demanded"),
     scenes.MIXED: ("backups killed", "backups stalled"),
+    "racing trims": ("trims beside an attach", "trims"),
 }
 run = cache(tiering.run)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [*SEEDS[:-1], pytest.param(SEEDS[-1], marks=pytest.mark.nightly)])
 def test_a_world_ends_well(seed):
     assert run(seed).failure is None, f"replay: make replay WORLD=tiering SEED={seed}"
 
@@ -37,6 +38,7 @@ def test_records_leave_the_disks_and_are_read_from_the_tier():
     assert [name for name in FACTS if not any(run(seed).facts.get(name) for seed in SEEDS)] == []
 
 
+@pytest.mark.nightly
 def test_health_tells_of_a_fault_that_stays():
     assert run(9).facts["TIER_UNREADABLE demanded"]
 

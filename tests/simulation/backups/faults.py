@@ -20,11 +20,13 @@ class BackupFaults(Faults):
         self._armed = {}
         """For the host of a backup: how many of its requests are left, and what happens then."""
         self._stalls_s = {}
+        self._trims_at_attach = []
         world.location.before_request = self._before_request
 
     def disarm(self):
         self._armed.clear()
         self._stalls_s.clear()
+        self._trims_at_attach.clear()
 
     # ---- backups
 
@@ -68,6 +70,9 @@ class BackupFaults(Faults):
     def _stall_before_attach(self, _, value):
         self._stalls_s[ATTACH] = 3.0 * value
 
+    def _trim_at_attach(self, _, value):
+        self._trims_at_attach.append(value)
+
     def stalled(self, step, call):
         """Return an asynchronous call that first waits, if a stall of its step is due."""
 
@@ -75,6 +80,10 @@ class BackupFaults(Faults):
             if step in self._stalls_s:
                 self._world.checks.count("backups stalled")
                 await asyncio.sleep(self._stalls_s.pop(step))
+            if step == ATTACH and self._trims_at_attach:
+                self._world.checks.count("trims beside an attach")
+                value = self._trims_at_attach.pop()
+                self._world.scheduler.after(0.02 * self._rng(value).random(), self._world.workload.trim, value)
             return await call(*arguments)
 
         return later

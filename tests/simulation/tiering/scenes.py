@@ -28,6 +28,7 @@ SCENES = {
         *("location_fails", "location_is_slow", "location_tears", "location_garbles", "location_hangs"),
         *("trim", "trim", "recreate_topic", "bounce"),
     ),
+    "racing trims": ("trim_at_attach",) * 8,
 }
 """The kinds of actions of each, in their order but for MIXED. A `start` only lets time pass, since all nodes run."""
 
