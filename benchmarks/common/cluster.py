@@ -23,10 +23,16 @@ def new_cluster(nodes: int, path: Path | None, *, kafka: bool = False) -> Iterat
         if kafka:
             pairs = zip(plan.nodes, ports[2 * nodes :], strict=True)
             plan = replace(plan, nodes=tuple(replace(node, kafka_port=port) for node, port in pairs))
-        cluster = DevCluster.create(Path(folder), plan)
-        try:
-            cluster.start()
-            cluster.wait_serving()
+        with serving(DevCluster.create(Path(folder), plan)) as cluster:
             yield cluster
-        finally:
-            cluster.stop()
+
+
+@contextmanager
+def serving(cluster: DevCluster) -> Iterator[DevCluster]:
+    """Start a cluster, wait until it serves, and stop it at the end."""
+    try:
+        cluster.start()
+        cluster.wait_serving()
+        yield cluster
+    finally:
+        cluster.stop()

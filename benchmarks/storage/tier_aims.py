@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
+from benchmarks.common.cluster import serving
 from benchmarks.common.procfs import usage
 from benchmarks.storage.tier_bucket import LOCATION, CountingBucket, Traffic, counting_bucket
 from benchmarks.storage.tier_history import CONFIG, KEPT, RUN_MS, TOPIC, HistoryOwner, HistorySize, HistoryWriter
@@ -86,13 +87,9 @@ def _new_node(bucket: CountingBucket) -> Iterator[DevCluster]:
     removed = [f"--unset={name}" for name in os.environ if name.startswith("AWS_")]
     program = ["env", *removed, *map("=".join, bucket.environment(NODE).items()), *PENSTOCKD]
     with tempfile.TemporaryDirectory(prefix="penstock-bench-") as folder:
-        cluster = DevCluster.create(Path(folder), make_plan(free_ports(2), tier_location=LOCATION), program)
-        try:
-            cluster.start()
-            cluster.wait_serving()
+        plan = make_plan(free_ports(2), tier_location=LOCATION)
+        with serving(DevCluster.create(Path(folder), plan, program)) as cluster:
             yield cluster
-        finally:
-            cluster.stop()
 
 
 def _pid(cluster: DevCluster) -> int:
