@@ -49,6 +49,7 @@ from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import (
     BackupError,
     DamagedObjectError,
+    ObjectError,
     UnsavedLogError,
     may_be_intact,
     some,
@@ -61,6 +62,7 @@ from penstock.client.backup.queue_plan import saved_state
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository
 from penstock.client.backup.restore_point import BackupEnds, NoRestorePointError, RestorePointFinder
+from penstock.client.backup.restoring_tiers import save_restoring
 from penstock.client.backup.tier_job import TierWriter
 from penstock.client.backup.tier_location import TierLocation, report
 from penstock.client.backup.tier_recovery import save_later_records
@@ -70,7 +72,6 @@ from penstock.client.records import TopicPartition
 from penstock.client.tasks import cancelled_afterwards, end_tasks
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.health_advice import ATTACHING
 from penstock.protocol.topic_settings import TIER_SETTINGS
 from penstock.v1 import backup_service_pb2
 from penstock.v1.queue_service_pb2 import QueueStatePage
@@ -226,8 +227,8 @@ class BackupJob:
     async def _finish(self, manifest: BackupManifest) -> None:
         """Let the records of a backup that is made leave the disks. Then raise an error for what has failed."""
         errors = [*self._attempt.unread.values()]
-        if self._location is not None and await self._location.is_overtaken():
-            await self._withdraw(manifest)
+        if self._location is not None:
+            await self._location.withdraw_if_late()
         self.manifest = manifest
         if self._location is not None:
             failures = await self._location.attach(self._leader_of)
@@ -404,8 +405,8 @@ class BackupJob:
         return tuple(queue for _, queue in sorted(saved.items()))
 
     async def _former_state(self, queue: QueueBackup) -> QueueStatePage:
-        """Return a queue's state in the former backup. If that is damaged, no job is done."""
-        with suppress(DamagedObjectError):
+        """Return a queue's state in the former backup. If that cannot be read, no job is done."""
+        with suppress(ObjectError):
             return QueueStatePage.FromString(await self.repository.read(METADATA + queue.state))
         return QueueStatePage()
 
@@ -702,7 +703,7 @@ class BackupJob:
             for topic in manifest.topics
             for at, one in enumerate(topic.partitions)
         }
-        restoring = await self._save_restoring(location, starts.keys())
+        restoring = await save_restoring(self, self._leaders, starts.keys())
         topics = self._leaders.topics.values()
         retentions = {one.topic_id: one.config.retention_ms for one in topics if has_retention(one)}
         self.progress.notes += await location.inspection.mend_indexes()
@@ -713,40 +714,6 @@ class BackupJob:
         size = sum(row.size_bytes for log, row in location.catalog.rows.items() if log in starts)
         name = name_at(state.name_ms)
         return replace(manifest, name=name, created_ms=state.created_ms, catalog=state.catalog, catalog_bytes=size)
-
-    async def _save_restoring(self, location: TierLocation, saved: Set[LogId]) -> dict[LogId, int]:
-        """Extend the tiers of the topics that a restore is copying, and return the starts of their logs.
-
-        They may be larger than the disks. No manifest has them yet, but the backup that they come from has the records.
-        """
-        starts: dict[LogId, int] = {}
-
-        async def save(log: LogId) -> None:
-            partition = TopicPartition(topics[log.topic_id].name, log.partition)
-            try:
-                starts[log] = (await self.save_tier(partition, log.topic_id, None)).log_start
-            except (PenstockError, UnsavedLogError):
-                starts[log] = (await carried(location, log, NOTHING)).log_start
-
-        topics = {
-            one.topic_id: one
-            for one in self._leaders.topics.values()
-            if one.config.restoring and ATTACHING not in one.config.restoring and self.is_tier(one)
-        }
-        logs = [log for log in logs_of(topics.values()) if log not in saved and location.can_attach]
-        await for_each(logs, save, PARTITIONS_AT_ONCE)
-        is_latest = not logs or await self._leaders.refresh_to_latest() is None
-        for log in logs:
-            topic = self._leaders.topics.get(log.topic_id)
-            if not (is_latest and topic is not None and topic.config.restoring):  # producers may have added records
-                location.to_attach.pop(log, None)
-        return starts
-
-    async def _withdraw(self, manifest: BackupManifest) -> None:
-        """Delete a manifest that has come after a later one, whose run may have pruned its objects (rule 112)."""
-        if max(await self.repository.names(), default="") > manifest.name:
-            await self.repository.store.delete([path_of(manifest.name)])
-            raise BackupError("a later backup to this location has overtaken this one: run only one at a time")
 
     async def save_tier(self, partition: TopicPartition, topic_id: bytes, end: int | None) -> PartitionBackup:
         """Extend a tier up to `end`, or up to the last stable offset if `end` is None."""

@@ -3,11 +3,10 @@
 That must include each record that has left the disks, so the partition's pointer counts too.
 """
 
-from contextlib import suppress
 from dataclasses import replace
 
 from penstock.client.backup.backup_format import PartitionBackup
-from penstock.client.backup.errors import DamagedObjectError
+from penstock.client.backup.errors import suppress_lost
 from penstock.client.backup.log_end import LogId
 from penstock.client.backup.tier_catalog import IndexRow
 from penstock.client.backup.tier_location import TierLocation
@@ -22,7 +21,7 @@ async def carried(location: TierLocation, log: LogId, former: PartitionBackup) -
     catalog.rows.pop(log, None)
     row = catalog.former(log) or IndexRow()
     if pointer is not None and pointer.index and pointer.end_offset > row.end:
-        with suppress(DamagedObjectError):
+        with suppress_lost():
             row = (await location.indexes.read(pointer.index)).row(log)
     log_start = max(former.log_start, row.log_start, 0 if pointer is None else pointer.start_offset)
     if former.index and former.stable.end > row.end:  # a tier of format 1, which the manifest lists by itself

@@ -56,3 +56,14 @@ class UnreadableObjectError(ObjectError):
 def may_be_intact(error: ObjectError) -> bool:
     """Return whether the store may return an object later, so that nothing may be given up for it."""
     return isinstance(error, ArchivedObjectError | DiskReadError | UnreadableObjectError)
+
+
+class suppress_lost:  # noqa: N801  named as `contextlib.suppress` is
+    """Suppress the error for an object that is missing or damaged, but not for one that may be intact."""
+
+    def __enter__(self) -> None:
+        """Begin the block."""
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        """Return whether the block has ended with such an error."""
+        return isinstance(error, DamagedObjectError) and not may_be_intact(error)

@@ -7,6 +7,7 @@ A location may also hold other locations and other programs' objects. `names` an
 """
 
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import NamedTuple, TypeVar
 
@@ -36,7 +37,7 @@ from penstock.client.backup.errors import (
     DamagedObjectError,
     ObjectError,
     UnreadableObjectError,
-    may_be_intact,
+    suppress_lost,
 )
 from penstock.client.backup.object_store import ObjectStore, open_store
 from penstock.client.backup.tier_format import NO_NONCE
@@ -96,13 +97,10 @@ class BackupRepository:
             if found != content:
                 raise DamagedObjectError(path, "it has other content")
 
-        try:
+        with suppress_lost():
             await confirmed(path, partial(self.store.read, path), compare)
-        except DamagedObjectError as error:
-            if may_be_intact(error):
-                raise
-            return False
-        return True
+            return True
+        return False
 
     async def names(self) -> list[str]:
         """Return the names of all backups, the oldest first."""
@@ -143,12 +141,9 @@ class BackupRepository:
 
     async def owner(self) -> str | None:
         """Return the UUID of the cluster whose tiers are here, or None if there are none."""
-        try:
+        with suppress_lost():
             return (await self.store.read(NOTICE)).decode(errors="replace").rstrip().rpartition("\n")[2]
-        except DamagedObjectError as error:
-            if may_be_intact(error):  # NOTICE exists, so there is an owner
-                raise
-            return None
+        return None
 
     async def claim(self, cluster_uuid: str, *, takes_over: bool = False) -> list[str]:
         """Make this the location of a cluster's tiers. Return messages for the operator.
@@ -287,12 +282,12 @@ class BackupRepository:
             raise UnreadableObjectError(path, error) from error
 
     async def whole_batches(self, segment: BackupSegment) -> list[data_pb2.StoredBatch]:
-        """Return the intact batches of a segment that may be damaged or missing."""
-        try:
-            content = await self.store.read(segment.path)
-        except DamagedObjectError:
-            return []
-        return [*batches_in(content)] if name_of(content) == segment.name[-64:] else whole_batches(segment, content)
+        """Return the intact batches of a segment that may be damaged or missing. One that may be intact raises."""
+        with suppress_lost():
+            return [*batches_in(await self.read(segment.path))]
+        with suppress_lost():
+            return whole_batches(segment, await self.store.read(segment.path))
+        return []
 
 
 async def confirmed(path: str, read: Callable[[], Awaitable[bytes]], parse: Callable[[bytes], _Parsed]) -> _Parsed:
@@ -357,11 +352,12 @@ async def damaged_objects(
 
     async def lost_of(name: str) -> Sequence[LostOffsets]:
         segment = segments.get(name)
-        return (
-            ()
-            if segment is None or name in repository.unreadable
-            else lost_with(segment, gaps(segment, await repository.whole_batches(segment)), manifests)
-        )
+        if segment is None or name in repository.unreadable:
+            return ()
+        intact: Sequence[data_pb2.StoredBatch] = ()
+        with suppress(ObjectError):
+            intact = await repository.whole_batches(segment)
+        return lost_with(segment, gaps(segment, intact), manifests)
 
     async def check(name: str) -> None:
         try:

@@ -9,7 +9,7 @@ No record leaves the tier in any other way unless the operator asks.
 
 from bisect import bisect_left
 from collections.abc import AsyncGenerator, Iterable, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from itertools import pairwise, takewhile
 from typing import Protocol
 
@@ -29,6 +29,7 @@ from penstock.client.backup.errors import (
     ObjectError,
     UnsavedLogError,
     may_be_intact,
+    suppress_lost,
 )
 from penstock.client.backup.index_tree import IndexReader, IndexWriter
 from penstock.client.backup.log_end import LogId
@@ -176,23 +177,23 @@ class TierWriter:
             return later, False
         if log.start_offset >= log.local_start_offset or attached.end >= log.local_start_offset:
             return attached, True  # it and the disk together have the whole log
-        return max(attached, later, await self._of_format_1(), key=lambda row: row.end), False
+        try:
+            return max(attached, later, await self._of_format_1(), key=lambda row: row.end), False
+        except ObjectError as error:
+            advice = "" if may_be_intact(error) else ". Put one back, or give the segment up with --skip-missing"
+            raise UnsavedLogError(f"the tier of {self._name} has lost its index, and {error}{advice}") from error
 
     async def _of_format_1(self) -> IndexRow:
         """Return the latest index that a version before catalogs has left, or make it from the last manifest."""
         index, repository = TierIndex(), self._run.repository
         listed = await list_prefixes(repository.store, [prefix_of(*self._id)])
         for path in sorted((path for path in listed if INDEX_SUFFIX in path), key=sequence_of, reverse=True):
-            with suppress(DamagedObjectError):
+            with suppress_lost():
                 index = await read_index(repository, path)
                 break
         if self._previous is None or sequence_of(self._previous.index) <= sequence_of(index.path):
             return IndexRow(tuple(index.entries()))
-        try:
-            return await rebuilt(repository, self._id.partition, self._previous, index, skips=self._run.skips_missing)
-        except DamagedObjectError as error:
-            text = f"the tier of {self._name} has lost its index, and {error}"
-            raise UnsavedLogError(f"{text}. Put one back, or give the segment up with --skip-missing") from error
+        return await rebuilt(repository, self._id.partition, self._previous, index, skips=self._run.skips_missing)
 
     # ---- checks of its segments
 
@@ -310,7 +311,7 @@ class TierWriter:
 
 async def read_index(repository: BackupRepository, path: str) -> TierIndex:
     """Read an index of format 1. Raises DamagedObjectError."""
-    return TierIndex(path, await repository.store.read(path))
+    return TierIndex(path, await repository.read(path))
 
 
 async def rebuilt(
@@ -324,8 +325,8 @@ async def rebuilt(
     for segment in saved.segments:
         try:
             entries.append(earlier_entries.get(segment) or entry_of(segment, await repository.read(segment.path)))
-        except DamagedObjectError:
-            if not skips:
+        except DamagedObjectError as error:
+            if not skips or may_be_intact(error):
                 raise
             entries.append(entry_of(segment, None))
     return IndexRow(tuple(entries))
@@ -352,7 +353,7 @@ async def attach_restored(
     if row is None:
         try:
             row = IndexRow(tuple((await read_index(repository, saved.index)).entries()))
-        except DamagedObjectError:
+        except ObjectError:
             row = await rebuilt(repository, own.partition, saved, TierIndex(), skips=missing_end > 0)
     segments, epochs = await IndexReader(repository).segments(row.entries, own.partition, 0), LogEpochs(log)
     if any(entry.height and entry.end > missing_end for entry in segments):

@@ -9,11 +9,11 @@ from contextlib import suppress
 from copy import copy
 from typing import NamedTuple
 
-from penstock.client.backup.backup_format import BackupManifest, time_of
+from penstock.client.backup.backup_format import BackupManifest, name_at, path_of, time_of
 from penstock.client.backup.catalog_writer import CatalogWriter
 from penstock.client.backup.cluster import BackupAdmin, LogChangedError
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.errors import BackupError, DamagedObjectError, may_be_intact
+from penstock.client.backup.errors import BackupError, suppress_lost
 from penstock.client.backup.index_tree import IndexReader
 from penstock.client.backup.inspection import TierInspection
 from penstock.client.backup.log_end import LogId
@@ -95,12 +95,9 @@ class TierLocation:
         """Return the newest catalog that can be read, and hold its backup. Without any, hold the last backup."""
         names, why = await self._repository.names(), "the catalog of the last backup is lost"
         for name in reversed(names):
-            try:
+            path = ""
+            with suppress_lost():
                 path = (await self._repository.manifest(name)).catalog
-            except DamagedObjectError as error:
-                if may_be_intact(error):
-                    raise
-                continue
             if (found := await self._read(path)) is not None:
                 self.notes.append(await self._repository.hold(name, why))
                 return found
@@ -109,12 +106,9 @@ class TierLocation:
 
     async def _read(self, path: str) -> StoredIndexes | None:
         """Return None for a catalog that is lost. One that may come back is awaited, since it has every tier."""
-        try:
+        with suppress_lost():
             return await self.indexes.read(path) if path else None
-        except DamagedObjectError as error:
-            if may_be_intact(error):
-                raise
-            return None
+        return None
 
     async def commit(self, starts: Mapping[LogId, int], retentions: Mapping[bytes, int | None]) -> pb.TierLocationState:
         """Write the catalog and commit it. For the arguments, see `CatalogWriter.finish`."""
@@ -135,6 +129,13 @@ class TierLocation:
         with suppress(PenstockError):
             return self.can_attach and (await self._cluster.list_tiers(is_latest=True)).state.catalog != known.catalog
         return False
+
+    async def withdraw_if_late(self) -> None:
+        """Delete this run's manifest if it has come after a later one, whose run may have pruned its objects."""
+        name = name_at(self._state.name_ms)
+        if await self.is_overtaken() and max(await self._repository.names(), default="") > name:
+            await self._repository.store.delete([path_of(name)])
+            raise BackupError("a later backup to this location has overtaken this one: run only one at a time")
 
     async def attach(self, leader_of: Callable[[LogId], int | None]) -> list[Exception]:
         """Point the tiers at the new catalog, so that their records may leave the disks. Return what has failed."""

@@ -27,7 +27,7 @@ from penstock.client.backup.backup_format import (
 )
 from penstock.client.backup.backup_plan import is_own_object
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.errors import DamagedObjectError, some
+from penstock.client.backup.errors import DamagedObjectError, ObjectError, may_be_intact, some, suppress_lost
 from penstock.client.backup.metadata_plan import MetadataEntries
 from penstock.client.backup.repository import OBJECTS_AT_ONCE, BackupRepository
 from penstock.client.backup.schema_ids import SchemaIdFinder
@@ -87,7 +87,7 @@ async def _last_backup(repository: BackupRepository) -> tuple[BackupManifest | N
     """Return the last readable backup. Unless that has a catalog, also return the ids of the topics of all backups."""
     last, topic_ids = None, set[str]()
     for name in reversed(await repository.names()):
-        with suppress(DamagedObjectError):
+        with suppress_lost() if last is None else suppress(ObjectError):
             manifest = await repository.manifest(name)
             last = last or manifest
             if last.catalog:
@@ -102,8 +102,10 @@ async def _save_later_schemas(
     """Write the last backup's metadata with the later schemas. Return the object's name, and what is lost."""
     try:
         request = RestoreMetadataRequest.FromString(await repository.read(METADATA + last.metadata))
-    except DamagedObjectError:  # the restore reports that
-        return last.metadata, []
+    except DamagedObjectError as error:
+        if may_be_intact(error):
+            raise
+        return last.metadata, []  # the restore reports the damage
     saved = first = MetadataEntries(request.entries)
     registries = await _later_registries(repository, owner, last, first.last_schema_id)
     for later in registries:
@@ -130,7 +132,7 @@ async def _later_registries(
     since_ms, found = manifest.modified_ms if manifest else 0, dict[str, MetadataEntries]()
 
     async def read(path: str) -> None:
-        with suppress(DamagedObjectError, DecodeError):  # the states of queues are in the same folder
+        with suppress_lost(), suppress(DecodeError):  # the states of queues are in the same folder
             later = MetadataEntries(RestoreMetadataRequest.FromString(await repository.read(path)).entries)
             if later.last_schema_id > last_id and later.clusters[:1] in ([], [owner]):
                 found[path] = later
@@ -183,7 +185,7 @@ async def _extended(repository: BackupRepository, topic: TopicBackup, indexes: M
     for partition, path in indexes.items():
         saved = partitions[partition]
         if sequence_of(path) > sequence_of(saved.index):
-            with suppress(DamagedObjectError):
+            with suppress_lost():
                 index = await read_index(repository, path)
                 if index.end > saved.end:
                     segments = tuple(entry.segment(partition) for entry in index.entries(saved.log_start))

@@ -63,7 +63,7 @@ def test_the_tests_and_mutants_that_rules_name_exist() -> None:
     beside_tests.append(ROOT / "tests/simulation/test_finished_records.py")
     beside_tests.append(ROOT / "tests/node/cluster/controller/test_restarts.py")
     beside_tests.append(ROOT / "tests/node/partitions/followers/mutants.py")
-    beside_tests.append(ROOT / "tests/node/partitions/tier/test_rules.py")
+    beside_tests.append(ROOT / "tests/node/partitions/tier/test_mutants.py")
     mutants = "".join(path.read_text() for path in [*MUTANTS, *beside_tests])
     missing = []
     for rule in SECTIONS:

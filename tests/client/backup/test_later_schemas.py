@@ -11,6 +11,7 @@ from penstock.client.backup.backup_format import (
     name_of,
     path_of,
 )
+from penstock.client.backup.errors import BackupError
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.restore_job import RestoreJob, RestoreOptions
 from penstock.client.backup.tier_recovery import save_later_records
@@ -19,7 +20,7 @@ from penstock.raft.metadata.command import encode
 from penstock.raft.metadata.recreation import commands_of
 from penstock.v1.backup_service_pb2 import ListTiersResponse, RestoreMetadataRequest
 from tests.client.backup.test_restoring_metadata import SOME, WHOLE, Target, live, purge, registry
-from tests.node.partitions.tier.world import KEY, World
+from tests.node.partitions.tier.world import KEY, REFUSALS, World, refuse
 from tests.raft.metadata.access_world import user, users
 from tests.raft.metadata.schema_world import configure, register
 
@@ -78,6 +79,36 @@ async def test_later_records_bring_their_schemas_and_nothing_else(tmp_path, has_
     new, warnings = await lost.take_over(2)
     assert (live(new), warnings) == (live(lost.world), [])
     assert (new.image.access.users, new.image.schemas.subjects["b"].compatibility) == ({}, 0)
+
+
+@pytest.mark.parametrize("refusal", REFUSALS.values(), ids=REFUSALS)
+@pytest.mark.parametrize("refused", [0, 1], ids=["of the backup", "later"])
+async def test_schemas_that_the_store_fails_to_return_are_awaited(tmp_path, refused, refusal):
+    lost = LostCluster(tmp_path, "a")
+    await lost.back_up()
+    first = await lost.save_metadata()
+    register(lost.world, "b", "b")
+    end = refuse(lost.repository, (METADATA + (first, await lost.save_metadata())[refused]).__eq__, refusal)
+    with pytest.raises(BackupError):
+        await lost.take_over(2)
+    end()
+    new, warnings = await lost.take_over(2)
+    assert (live(new), warnings) == (live(lost.world), [])
+
+
+@pytest.mark.parametrize("refusal", REFUSALS.values(), ids=REFUSALS)
+async def test_an_id_in_a_segment_that_the_store_fails_to_return_is_not_given_out(tmp_path, refusal):
+    lost = LostCluster(tmp_path, "a")
+    await lost.back_up()
+    lost.tier.write(head_of(5).decode() + "x")
+    await lost.tier.save_in_format_1(with_manifest=False)
+    await lost.repository.claim(lost.world.image.cluster_uuid)
+    end = refuse(lost.repository, (await lost.tier.segments())[0].path(0).__eq__, refusal)
+    with pytest.raises(BackupError):
+        await save_later_records(lost.repository, "new", 2000)
+    end()
+    new, _ = await lost.take_over(1)
+    assert register(new, "fees", "fee").schema_id == 6
 
 
 async def test_schemas_that_were_deleted_between_two_failed_backups_stay_readable(tmp_path):

@@ -14,7 +14,7 @@ from penstock.node.partitions.tier.manager import TierManager
 from penstock.node.services.health import tier_health
 from penstock.raft.metadata import apply_tiers
 from tests.mutation import Edit, Mutant, failures
-from tests.node.partitions.tier.test_rules import MUTANTS as OF_RULES
+from tests.node.partitions.tier.test_mutants import MUTANTS as OF_RULES
 from tests.simulation.tiering import run, scenes
 
 

@@ -1,55 +1,34 @@
-"""The rules of tiers, and the deliberate bugs that these tests must find."""
+"""The rules of tiers."""
 
 import asyncio
 import errno
-import inspect
 import shutil
-import sys
 from dataclasses import replace
 from pathlib import Path
 from unittest import mock
 
 import pytest
 
-from penstock.client.backup import backup_plan, inspection, pack_plan, tier_format
+from penstock.client.backup import backup_plan, inspection, tier_format
 from penstock.client.backup.backup_format import name_of
 from penstock.client.backup.cluster import LogChangedError
 from penstock.client.backup.errors import BackupError
-from penstock.client.backup.index_tree import IndexReader
-from penstock.client.backup.inspection import TierInspection
-from penstock.client.backup.prune_job import KeptBackups, PruneJob, prune
 from penstock.client.backup.repository import BackupRepository
-from penstock.client.backup.segment_writer import SegmentWriter
 from penstock.client.backup.tier_catalog import IndexRow, encode_indexes
 from penstock.client.backup.tier_format import TierObjectName
-from penstock.client.backup.tier_job import TierWriter, index_object
-from penstock.client.backup.tier_location import TierLocation
+from penstock.client.backup.tier_job import index_object
 from penstock.client.backup.tier_recovery import save_later_records
 from penstock.internal.v1 import controller_pb2
 from penstock.internal.v1.metadata_pb2 import SetTiers, TierChange
-from penstock.node.partitions import Partition, PartitionReadRequest
+from penstock.node.partitions import PartitionReadRequest
 from penstock.node.partitions.cleanup.cleaner import local_retention
-from penstock.node.partitions.tier import manager, partition_tier
-from penstock.node.partitions.tier.cache import WINDOW, Part, TierCache, _Pool
-from penstock.node.partitions.tier.partition_tier import PartitionTier
+from penstock.node.partitions.tier.cache import WINDOW, Part, TierCache
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata import apply_tiers
 from penstock.v1.backup_service_pb2 import AttachTierRequest, ListTiersResponse, TierPointer
-from tests.mutation import mutant_of
 from tests.node.partitions.replica import COMMITTED, KEY, request
-from tests.node.partitions.tier.world import LOG, PLACE, World
+from tests.node.partitions.tier.world import LOG, PLACE, World, refuse, saved, segments, with_index
 
 WAITS = Reason.LEADER_NOT_AVAILABLE
-
-
-async def saved(folder, *values):
-    """Return a world whose records are in the tier alone."""
-    world = World(folder)
-    world.write(*values)
-    await world.save()
-    await world.free_disk()
-    assert world.partition.local_start == len(values)
-    return world
 
 
 async def forked(folder):
@@ -82,10 +61,6 @@ async def of_two_epochs(folder):
     world.write("b")
     await world.save()
     return world
-
-
-def segments(folder):
-    return [path for path in (folder / "tier").iterdir() if ".index." not in path.name]
 
 
 async def test_rule_93_local_retention_stops_at_the_end_of_the_tier(tmp_path):
@@ -568,16 +543,6 @@ async def test_rule_112_a_manifest_that_comes_after_a_later_one_is_withdrawn(tmp
     assert await world.repository.names() == [later.manifest.name]
 
 
-async def with_index(folder):
-    """Return a world whose first record is in a segment of its own, below an index."""
-    world = await saved(folder, "a")
-    world.time_ms += pack_plan.PACKED_MS
-    await world.save()
-    await world.prune()
-    world.elect(world.copy_of_log())
-    return world
-
-
 async def test_rule_113_a_lost_copy_of_an_index_is_written_again(tmp_path):
     world = await with_index(tmp_path)
     index = world.partition.tier.pointer.index
@@ -606,9 +571,10 @@ async def test_rule_113_a_lost_catalog_costs_only_its_own_news(tmp_path):
 async def test_rule_114_an_object_that_the_store_refuses_holds_up_nothing_else(tmp_path):
     world = await with_index(tmp_path)
     path = (await world.segments())[0].path(0)
-    refuse(world, path.__eq__)
+    end = refuse(world.repository, path.__eq__)
     world.write("b")
     run = await world.save(skips_missing=True)
+    end()
     assert (run.manifest.topics[0].partitions[0].end, await world.values()) == (2, ["a", "b"])
     assert world.view.image.tier_location.report.damaged == [path]
 
@@ -634,46 +600,12 @@ async def test_rule_95_schemas_that_the_location_has_not_kept_let_no_record_go(t
     assert (world.attached, [*(tmp_path / "metadata").iterdir()]) == ([], [])
 
 
-@pytest.mark.parametrize("wrong_days", [365, -30])
-async def test_a_clock_that_is_wrong_once_costs_one_daily_backup_at_most(tmp_path, wrong_days):
-    world, begin_ms = World(tmp_path), 1_700_000_000_000
-
-    async def kept_after(*days):
-        for day in days:
-            world.time_ms = begin_ms + day * backup_plan.DAY_MS
-            await world.save(), await world.save()
-            await prune(world.repository, world, KeptBackups(1, 4), world.time_ms, validate_only=False)
-        return [(one.created_ms - begin_ms) // backup_plan.DAY_MS for one in (await world.repository.manifests())[0]]
-
-    assert await kept_after(1, 2, 3, 4, wrong_days) == [2, 3, 4, wrong_days]
-    assert await kept_after(5, 6, 7, 8) == [5, 6, 7, 8]
-
-
-async def test_a_second_clock_that_is_a_day_behind_costs_no_daily_backup(tmp_path):
-    world, begin_ms = World(tmp_path), 1_700_000_000_000
-    for day in (1, 2, 3, 4, 3, 4, 3, 4):
-        world.time_ms = begin_ms + day * backup_plan.DAY_MS
-        await world.save()
-        await prune(world.repository, world, KeptBackups(1, 4), world.time_ms, validate_only=False)
-    assert sorted({name[8:10] for name in await world.repository.names()}) == ["15", "16", "17", "18"]
-
-
-async def test_a_clock_that_was_two_days_ahead_costs_no_daily_backup(tmp_path):
-    world, begin_ms = World(tmp_path), 1_700_000_000_000
-    for day in (0, 2, 1, 2):
-        world.time_ms = begin_ms + day * backup_plan.DAY_MS
-        await world.save()
-        await prune(world.repository, world, KeptBackups(1, 4), world.time_ms, validate_only=False)
-    manifests, _ = await world.repository.manifests()
-    assert [(one.created_ms - begin_ms) // backup_plan.DAY_MS for one in manifests] == [0, 1, 2]
-
-
 async def test_rule_103_a_last_backup_that_is_refused_is_awaited(tmp_path):
     world = await saved(tmp_path, "a")
     earlier = world.view.image
     last = (await world.save()).manifest.name
     world._publish(replace(world.view.image, tiers=earlier.tiers, tier_location=earlier.tier_location))
-    end = refuse(world, lambda name: last in name)
+    end = refuse(world.repository, lambda name: last in name)
     with pytest.raises(BackupError, match=last):
         await world.save()
     end()
@@ -693,41 +625,6 @@ async def test_rule_101_a_file_that_the_disk_fails_to_read_is_not_given_up(tmp_p
     with mock.patch.object(Path, "read_bytes", failing):
         assert (await world.save(skips_missing=True)).job.progress.lost
         await world.prune()
-    assert await world.values() == ["a"]
-
-
-def refuse(world, is_refused):
-    """Have the store deny some objects. Return what ends that."""
-    store = world.repository.store
-    read = store.read
-
-    async def refusing(name):
-        if is_refused(name):
-            raise BackupError("AccessDenied")
-        return await read(name)
-
-    def end():
-        store.read = read
-        world.repository.unreadable.clear()
-
-    store.read = refusing
-    return end
-
-
-@pytest.mark.parametrize("kind", ["metadata/", "/shared.", "/000", "backups/"])
-async def test_what_the_store_refuses_is_named_and_never_given_up_or_deleted(tmp_path, kind):
-    world = await with_index(tmp_path)
-    before = {str(path.relative_to(tmp_path)) for path in tmp_path.glob("*/*")}
-    end = refuse(world, lambda name: kind in name and name in before)
-    try:
-        said = str((await world.save(skips_missing=True)).job.progress.notes)
-    except BackupError as error:
-        said = str(error)
-    end()
-    assert kind == "metadata/" or ("AccessDenied" in said and "--skip-missing" not in said)
-    assert all((tmp_path / name).exists() for name in before)
-    await world.save()
-    await world.prune()
     assert await world.values() == ["a"]
 
 
@@ -754,170 +651,3 @@ async def test_rule_114_one_garbled_read_is_no_damage(tmp_path):
 
     world.repository.store.read = garbling
     assert not (await world.save()).job.progress.lost
-
-
-# The rule, where the function is, its name, and what its module says rightly and wrongly.
-MUTANTS = {
-    "local retention passes the tier": (93, PartitionTier, "saved_end", "return index.end if", "return 1 << 62 if"),
-    "local retention ignores epochs": (
-        93,
-        PartitionTier,
-        "saved_end",
-        " and self.log_has(index.end, index.end_epoch)",
-        "",
-    ),
-    "local retention ignores failures": (93, PartitionTier, "saved_end", "self.failure is not None or ", ""),
-    "local retention ignores missing segments": (93, PartitionTier, "saved_end", " or self.lacks_segments", ""),
-    "clients hear the local start": (
-        94,
-        PartitionTier,
-        "log_start",
-        "min(pointer.start_offset, local_start) if",
-        "local_start if",
-    ),
-    "searches ignore the tier": (
-        94,
-        Partition,
-        "_find_in_tier",
-        "if self.tier is None:\n            return None",
-        "return None",
-    ),
-    "segments are not read back": (
-        95,
-        SegmentWriter,
-        "write_checked",
-        "await self._repository.read(path)\n        except",
-        "pass\n        except",
-    ),
-    "an index may begin late": (95, manager, "_misfit", "index.start > start or ", ""),
-    "an index may have other records": (
-        95,
-        manager,
-        "_misfit",
-        "index.common_end(tier.epoch_end) < index.end",
-        "False",
-    ),
-    "a tier may become shorter": (96, manager, "_misfit", "max(index.end, start) < pointer.end_offset", "False"),
-    "any sequence may be replaced": (
-        96,
-        manager.TierManager,
-        "_stale_part",
-        "pointer.sequence != request.former_sequence",
-        "False",
-    ),
-    "a former leader changes a tier": (
-        96,
-        apply_tiers,
-        "_stale_part",
-        " or info.leader_epoch != change.leader_epoch",
-        "",
-    ),
-    "former settings change a tier": (96, apply_tiers, "_stale_part", "!= change.config_epoch", "< 0"),
-    "any pointer may be replaced": (96, apply_tiers, "_stale_part", 'else "tier has"', 'else ""'),
-    "segments have no sequence": (97, TierLocation, "open", "self._repository, sequence + 1,", "self._repository, 1,"),
-    "two writers share names": (
-        97,
-        SegmentWriter,
-        "flush",
-        "[self._repository.nonce, *",
-        "[bytes(8), *",
-    ),
-    "retention counts uncommitted bytes": (
-        94,
-        manager.TierManager,
-        "_apply_retention",
-        "state.log_end_offset <= partition.high_watermark and ",
-        "",
-    ),
-    "blocks evict their tables": (99, TierCache, "get", "if part.is_directory else", "if False else"),
-    "a trim leaves the pointer": (
-        98,
-        Partition,
-        "trim",
-        "await self._dependencies.tiers.raise_start(self, start, timeout_s)",
-        "pass",
-    ),
-    "a backup brings its own start": (
-        98,
-        manager.TierManager,
-        "_start_of",
-        "return pointer.start_offset\n",
-        "return 0\n",
-    ),
-    "streams wait for the location": (99, PartitionTier, "read", "if request.reader is None else", "if True else"),
-    "a reader has no window": (99, TierCache, "_make_room", " and self._held[reader] < WINDOW", ""),
-    "read-ahead keeps its room": (99, TierCache, "get", "self._release_read_ahead(reader)", "False"),
-    "the cache has no limit": (
-        99,
-        _Pool,
-        "make_room",
-        "is None:\n                return False",
-        "is None:\n                break",
-    ),
-    "tiers are pruned by age": (100, backup_plan, "pruning", " and parse_name(name) is None", ""),
-    "a running backup is pruned": (100, backup_plan, "unneeded_in_tiers", "name.sequence <= cluster", "0 <= cluster"),
-    "pruning ignores a restore": (100, backup_plan, "unneeded_in_tiers", "if cluster.is_attaching if", "if False if"),
-    "blocks are not checked": (101, tier_format, "batches_of", "google_crc32c.value(data) != block.crc", "False"),
-    "a missing segment is left out": (
-        101,
-        TierWriter,
-        "_take_lost",
-        "self._entries.append(entry)\n        self._m",
-        "self._m",
-    ),
-    "a backup writes gaps unasked": (101, TierWriter, "_empty", "and not self._run.skips_missing:", "and False:"),
-    "the tier is served to its end": (
-        102,
-        partition_tier,
-        "agreed_end",
-        "min(entry.end, epoch_end(entry.leader_epoch) or 0)",
-        "entry.end",
-    ),
-    "forgotten epochs are another history": (102, PartitionTier, "epoch_end", "end_for_consumer(", "end_of("),
-    "a later index is not looked for": (
-        103,
-        TierWriter,
-        "_other_row",
-        "await self._of_format_1()",
-        "attached",
-    ),
-    "a substitute is trusted above the local start": (
-        103,
-        TierWriter,
-        "_check",
-        "if not is_trusted:",
-        "if False:",
-    ),
-    "stored epochs are served": (104, PartitionTier, "_read", "batch.leader_epoch == found.leader_epoch and ", ""),
-    "any cluster may write": (105, BackupRepository, "claim", "if not takes_over:", "if False:"),
-    "a claim overwrites another": (
-        105,
-        BackupRepository,
-        "claim",
-        "self.store.create(NOTICE, notice)",
-        "self.store.write(NOTICE, notice) is None",
-    ),
-    "an earlier catalog is attached": (112, apply_tiers, "_stale_part", "if is_attach and", "if False and"),
-    "pruning passes a commit": (112, PruneJob, "_unneeded_in_tiers", "if tiers.state.catalog != catalog:", "if False:"),
-    "an index has one copy": (113, IndexReader, "content", "read(spare_of(path))", "read(path)"),
-    "a run reads nothing": (114, TierInspection, "verify_part", "for_each(chosen,", "for_each((),"),
-}
-
-
-@pytest.mark.parametrize("name", MUTANTS)
-async def test_the_tests_of_its_rule_find_a_mutant(name, tmp_path, monkeypatch):
-    rule, owner, function, right, wrong = MUTANTS[name]
-    if inspect.isclass(owner):
-        monkeypatch.setattr(owner, function, getattr(mutant_of(owner, right, wrong), function))
-    else:  # others may have imported the function by its name
-        original = getattr(owner, function)
-        monkeypatch.setattr(original, "__code__", mutant_of(original, right, wrong).__code__)
-    failed = 0
-    for test_name, test in vars(sys.modules[__name__]).items():
-        if test_name.startswith(f"test_rule_{rule}_"):
-            (tmp_path / test_name).mkdir()
-            try:
-                await test(tmp_path / test_name)
-            except (AssertionError, BackupError, FileNotFoundError, pytest.fail.Exception):
-                failed += 1
-    assert failed

@@ -5,6 +5,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 from penstock.client import TopicPartition
+from penstock.client.backup import pack_plan
 from penstock.client.backup.backup_format import (
     METADATA,
     BackupManifest,
@@ -19,7 +20,7 @@ from penstock.client.backup.backup_format import (
 from penstock.client.backup.backup_job import BackupJob
 from penstock.client.backup.backup_plan import ResumePosition
 from penstock.client.backup.cluster import LogChangedError
-from penstock.client.backup.errors import BackupError
+from penstock.client.backup.errors import ArchivedObjectError, BackupError, DiskReadError
 from penstock.client.backup.index_tree import IndexReader
 from penstock.client.backup.log_end import LogId
 from penstock.client.backup.prune_job import KeptBackups, prune
@@ -270,3 +271,59 @@ class World:
                 raise LogChangedError(error.message) from error
             raise
         self.attached.append(asked)
+
+
+async def saved(folder, *values):
+    """Return a world whose records are in the tier alone."""
+    world = World(folder)
+    world.write(*values)
+    await world.save()
+    await world.free_disk()
+    assert world.partition.local_start == len(values)
+    return world
+
+
+def segments(folder):
+    return [path for path in (folder / "tier").iterdir() if ".index." not in path.name]
+
+
+async def with_index(folder):
+    """Return a world whose first record is in a segment of its own, below an index."""
+    world = await saved(folder, "a")
+    world.time_ms += pack_plan.PACKED_MS
+    await world.save()
+    await world.prune()
+    world.elect(world.copy_of_log())
+    return world
+
+
+def denied(_name):
+    return BackupError("AccessDenied")
+
+
+REFUSALS = {"denied": denied, "archived": ArchivedObjectError, "EIO": DiskReadError}
+"""The ways in which a store fails to return an object that is intact."""
+
+
+def refuse(repository, is_refused, refusal=denied):
+    """Have the store fail to return some objects. Return what ends that."""
+    store = repository.store
+    before = {name: getattr(store, name) for name in ("read", "read_range", "is_archived")}
+
+    def refusing(read):
+        async def reading(name, *args, **options):
+            if is_refused(name):
+                raise refusal(name)
+            return await read(name, *args, **options)
+
+        return reading
+
+    async def is_archived(name):
+        return refusal is ArchivedObjectError and is_refused(name)
+
+    def end():
+        vars(store).update(before)
+        repository.unreadable.clear()
+
+    store.read, store.read_range, store.is_archived = refusing(store.read), refusing(store.read_range), is_archived
+    return end

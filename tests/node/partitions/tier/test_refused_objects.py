@@ -1,0 +1,164 @@
+"""Nothing is given up for an object that the store fails to return for a while, whichever object it is."""
+
+from contextlib import suppress
+from dataclasses import replace
+from itertools import count
+
+import pytest
+
+from penstock.client.backup import backup_format
+from penstock.client.backup.backup_reader import BackupReader
+from penstock.client.backup.carried_logs import NOTHING, carried
+from penstock.client.backup.errors import BackupError
+from penstock.client.backup.restore_plan import logs_of, targets
+from penstock.client.backup.tier_format import spare_of
+from penstock.client.backup.tier_recovery import save_later_records
+from tests.node.partitions.tier.world import LOG, REFUSALS, World, refuse, saved, with_index
+
+each_refusal = pytest.mark.parametrize("refusal", REFUSALS.values(), ids=REFUSALS)
+
+
+async def indexed(folder):
+    world = await with_index(folder)
+    world.write("b")
+    await world.save()
+    await world.free_disk()
+    return world
+
+
+async def of_format_1(folder, *, with_manifest=True):
+    world = World(folder)
+    world.write("a")
+    await world.save_in_format_1()
+    world.earlier = world.view.image
+    world.write("b")
+    await world.save_in_format_1(with_manifest)
+    await world.free_disk()
+    return world
+
+
+async def gone_back(folder):
+    world = await saved(folder, "a")
+    earlier = world.view.image
+    world.write("b")
+    await world.save()
+    await world.free_disk()
+    world._publish(replace(world.view.image, tiers=earlier.tiers, tier_location=earlier.tier_location))
+    return world
+
+
+async def gone_back_in_format_1(folder):
+    world = await of_format_1(folder, with_manifest=False)
+    world._publish(replace(world.view.image, tiers=world.earlier.tiers))
+    return world
+
+
+async def lost_index_of_format_1(folder):
+    world = await of_format_1(folder)
+    (folder / world.partition.tier.pointer.index).unlink()
+    return world
+
+
+async def lost_catalog(folder):
+    world = await indexed(folder)
+    catalog = (await world.save()).manifest.catalog
+    (folder / catalog).unlink(), (folder / spare_of(catalog)).unlink()
+    return world
+
+
+async def with_each_object_refused(folder, scene, refusal):
+    """Yield the scene once for each of its objects, with what ends the refusal of that one and of its second copy."""
+    for number in count():
+        (own := folder / str(number)).mkdir()
+        world = await scene(own)
+        paths = sorted(str(path.relative_to(own)) for path in own.glob("*/*") if path.parent.name != "spare")
+        if number == len(paths):
+            return
+        world.refused = path = paths[number]
+        world.elect(world.copy_of_log())
+        yield world, refuse(world.repository, {path, spare_of(path)}.__contains__, refusal)
+
+
+@each_refusal
+@pytest.mark.parametrize(
+    "scene", [indexed, gone_back, lost_catalog, of_format_1, gone_back_in_format_1, lost_index_of_format_1]
+)
+async def test_a_run_that_may_skip_what_is_missing_keeps_it(tmp_path, scene, refusal):
+    async for world, end in with_each_object_refused(tmp_path, scene, refusal):
+        with suppress(BackupError):
+            await world.save(skips_missing=True)
+        with suppress(BackupError):
+            await world.prune()
+        end()
+        await world.save()
+        await world.prune()
+        world.elect(world.copy_of_log())
+        assert await world.values() == ["a", "b"], world.refused
+
+
+@each_refusal
+async def test_a_partition_that_cannot_be_read_keeps_all_that_has_left_the_disks(tmp_path, refusal):
+    world = await of_format_1(tmp_path, with_manifest=False)
+    location = (await world.begin()).job.location
+    location.indexes._remembered.clear()
+    end = refuse(world.repository, world.partition.tier.pointer.index.__eq__, refusal)
+    with pytest.raises(BackupError):
+        await carried(location, LOG, NOTHING)
+    end()
+    assert (await carried(location, LOG, NOTHING)).end == 2
+
+
+@each_refusal
+async def test_a_take_over_rescues_the_later_records_of_format_1_or_fails(tmp_path, refusal):
+    async for world, end in with_each_object_refused(tmp_path, gone_back_in_format_1, refusal):
+        try:
+            await save_later_records(world.repository, "new", world.time_ms + 1)
+        except BackupError:
+            end()
+            await save_later_records(world.repository, "new", world.time_ms + 1)
+        end()
+        (topic,) = (await world.repository.find(None)).topics
+        assert (topic.name, topic.partitions[0].end) == ("t", 2), world.refused
+
+
+async def test_a_restore_that_skips_damage_does_not_skip_a_segment_that_is_denied(tmp_path):
+    world = await with_index(tmp_path)
+    manifest, path = await world.repository.find(None), (await world.segments())[0].path(0)
+    reader, (log,) = BackupReader(world.repository, manifest, skips_damaged=True), logs_of(targets(manifest, (), {}))
+    await reader.open()
+    refuse(world.repository, path.__eq__)
+    with pytest.raises(BackupError, match="AccessDenied"):
+        await anext(reader.log_batches(log, 0, 0))
+    assert not reader.lost
+
+
+@each_refusal
+async def test_a_segment_of_an_interrupted_run_is_written_again(tmp_path, monkeypatch, refusal):
+    for name in ("MIN_SEGMENT_BYTES", "MAX_SEGMENT_BYTES"):
+        monkeypatch.setattr(backup_format, name, 100)
+    world, values = World(tmp_path), [f"<{number}>" for number in range(9)]
+    world.write(*values)
+    await (await world.begin())._writer.save(len(values))
+    left = {f"tier/{path.name}" for path in (tmp_path / "tier").iterdir()}
+    world.repository.renew_nonce()
+    refuse(world.repository, left.__contains__, refusal)
+    await world.save()
+    await world.free_disk()
+    assert (len(left) > 1, await world.values()) == (True, values)
+
+
+@pytest.mark.parametrize("kind", ["metadata/", "/shared.", "/000", "backups/"])
+async def test_what_is_denied_is_named_and_never_deleted(tmp_path, kind):
+    world = await with_index(tmp_path)
+    before = {str(path.relative_to(tmp_path)) for path in tmp_path.glob("*/*")}
+    end = refuse(world.repository, lambda name: kind in name and name in before)
+    try:
+        said = str((await world.save(skips_missing=True)).job.progress.notes)
+    except BackupError as error:
+        said = str(error)
+    end()
+    assert kind == "metadata/" or ("AccessDenied" in said and "--skip-missing" not in said)
+    assert all((tmp_path / name).exists() for name in before)
+    await world.save()
+    await world.prune()
+    assert await world.values() == ["a"]
