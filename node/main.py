@@ -164,8 +164,8 @@ def start(config: _ConfigFile) -> None:
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
     import uvloop
 
-    from penstock.node.broker import BrokerStartError
     from penstock.node.listeners.startup import import_listeners
+    from penstock.node.parts.subsystem import BrokerStartError
     from penstock.node.process.event_loop import NodeEventLoop
 
     import_listeners(node_config)

@@ -21,13 +21,12 @@ from typing import Any
 import uvloop
 
 from benchmarks.drive import tune_process
-from benchmarks.requests.wired_nodes import TOPIC, WiredNode, image_of, leader_of, start, wires
+from benchmarks.requests.wired_nodes import TOPIC, WiredNode, image_of, leader_of, locator_of, start, wires
 from penstock.client.bench.machine import interpreter
 from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.guard.quotas.meter import UNLIMITED
 from penstock.node.network.in_flight_limit import InFlightLimit
 from penstock.node.process.clock import monotonic_ms, wall_ms
-from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.records.producer_service import ProduceStreamHandler, read_request
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.batch import NewRecord, ProducerStamp, build
@@ -77,7 +76,7 @@ class Client:
         self._load = load
         self._due: list[int] = []
         self._changed = asyncio.Event()
-        locator, limits = PartitionLocator(node.node_id, view, node.replicas, lambda: True), NodeLimits()
+        locator, limits = locator_of(node.node_id, view, node.replicas), NodeLimits()
         unanswered, meter = InFlightLimit(limits.produce_stream_bytes), UNLIMITED.meter("", "")
         stream = ProduceStreamHandler(server, locator, unanswered, limits, meter)
         self._tasks = [asyncio.create_task(part) for part in (stream.run(), self._write(), self._read())]

@@ -21,7 +21,7 @@ import grpc
 import uvloop
 
 from benchmarks.drive import tune_process
-from benchmarks.requests.wired_nodes import NODES, TOPIC, image_of
+from benchmarks.requests.wired_nodes import NODES, TOPIC, image_of, locator_of
 from penstock.client.bench.machine import interpreter
 from penstock.node.cluster.forwarding import Forwarder
 from penstock.node.cluster.multiplexer import MultiplexService
@@ -70,7 +70,7 @@ class Logs:
     def locator(self, node_id: int) -> PartitionLocator:
         """Return a locator that finds these partitions in a node."""
         replicas: Any = SimpleNamespace(find=lambda _: self)
-        return PartitionLocator(node_id, self.view, replicas, lambda: True)
+        return locator_of(node_id, self.view, replicas)
 
     def append_batch(self, request: AppendRequest, done: Done) -> None:
         """Count the records, and acknowledge them with the next commit."""

@@ -13,9 +13,12 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
+from penstock.node.coordinators.transaction.owners import NO_OWNERS
 from penstock.node.partitions.replicas import ReplicaManager, ReplicaManagerDependencies, ReplicationOptions
 from penstock.node.partitions.replication.wire import REQUESTS, RESPONSES
 from penstock.node.process.clock import monotonic_ms
+from penstock.node.process.counters import NodeCounters
+from penstock.node.requests.locator import PartitionLocator
 from penstock.raft.metadata.image import Address, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
 from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.storage import Committer, Outcome, PartitionKey, RecordStart, Store, StoreOptions, Write, Writer
@@ -112,6 +115,10 @@ class WiredNode:
             unused,
             unused,
             _fail,
+            store_is_full=lambda: False,
+            registrar=unused,
+            tiers=None,
+            repairer=unused,
         )
         options = ReplicationOptions(replica_lag_max_ms=LAG_MAX_MS)
         self.replicas = ReplicaManager(("c", node_id), store, submit, options, dependencies)
@@ -174,3 +181,14 @@ async def start(folder: Path, image: MetadataImage, *, in_loop: bool = False) ->
 def _leads(node: WiredNode, key: PartitionKey) -> bool:
     partition = node.replicas.find(key)
     return partition is not None and partition.is_leader
+
+
+def locator_of(node_id: int, view: Any, replicas: Any) -> PartitionLocator:
+    """Return the locator of a node that always serves, and has no controller."""
+
+    async def no_barrier(_: float) -> int:
+        return 0
+
+    return PartitionLocator(
+        node_id, view, replicas, lambda: True, barrier=no_barrier, counters=NodeCounters(), rack="", owners=NO_OWNERS
+    )

@@ -15,49 +15,54 @@ from penstock.node.listeners.console.rules import PUBLIC, RULES
 from penstock.node.listeners.console.service import ConsoleDependencies, ConsoleService
 from penstock.node.listeners.console.sessions import LoginSessions
 from penstock.node.listeners.grpc_servers import GrpcServers
-from penstock.node.parts.node_parts import BrokerComponents
+from penstock.node.parts.context import NodeContext
+from penstock.node.parts.subsystems import Subsystems
 from penstock.node.process.clock import machine_ms
 from penstock.node.services.admin.schema_service import SchemaService
 from penstock.node.services.admin.topic_service import TopicService
-from penstock.node.services.coordination.queue_service import QueueService
-from penstock.node.services.records.producer_service import ProducerService
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.settings.config import Endpoint
 
 OWN = "penstock.internal.v1.ConsoleService"
 
 
-def console_listener(parts: BrokerComponents, servers: GrpcServers, address: Endpoint) -> ConsoleListener:
+def console_listener(node: NodeContext, parts: Subsystems, servers: GrpcServers, address: Endpoint) -> ConsoleListener:
     """Return the console's port, which is not open yet."""
-    config, guard = parts.config, parts.access.guard
+    config, guard = node.config, parts.access.guard
     sessions = LoginSessions(parts.access.authorizer.is_revoked)
     authenticator = ConsoleAuthenticator(guard, sessions, f"penstock-{config.node_id}-{address.port}", machine_ms)
-    gateway = JsonGrpcGateway(_methods(parts, servers), guard, lambda: parts.view.image, parts.quotas)
+    gateway = JsonGrpcGateway(
+        _methods(node, parts, servers), guard, lambda: parts.cluster.view.image, parts.records.quotas
+    )
     listener_hosts = (one.host for listener in config.listeners.values() for one in listener.advertise.values())
     site = OriginPolicy(
         frozenset({address.host, config.client_advertise.host, *listener_hosts}), config.console_advertise
     )
     shared = ConsoleListenerState(static_files(), authenticator, gateway, site)
-    return ConsoleListener(shared, address, parts.tls, parts.budget)
+    return ConsoleListener(shared, address, node.tls, node.budget)
 
 
-def _methods(parts: BrokerComponents, servers: GrpcServers) -> Mapping[str, GatewayMethod]:
+def _methods(node: NodeContext, parts: Subsystems, servers: GrpcServers) -> Mapping[str, GatewayMethod]:
     """Return the console's calls that gRPC handlers serve."""
-    reader = MetadataReader(parts.view, parts.has_served, check_serving=parts.locator.check_serving)
+    reader = MetadataReader(parts.cluster.view, node.has_served, check_serving=parts.records.locator.check_serving)
     console_service = ConsoleService(
-        ConsoleDependencies(parts.config.node_id, parts.locator, parts.groups.leaders, parts.reads, parts.quotas)
+        ConsoleDependencies(
+            node.config.node_id, parts.records.locator, parts.groups.leaders, parts.records.reads, parts.records.quotas
+        )
     )
-    producer = ProducerService(parts.locator, parts.publisher, parts.producer_ids, parts.config.limits, parts.quotas)
     services: dict[str, Any] = {
         "AccessService": parts.access.service(reader),
         "ClusterService": servers.cluster_service,
-        "TopicService": TopicService(parts.locator, reader, parts.controller_client),
+        "TopicService": TopicService(parts.records.locator, reader, parts.membership.client),
         "GroupService": parts.groups.service(reader),
-        "QueueService": QueueService(parts.queues.router, parts.queues.changes, parts.locator, reader, parts.quotas),
+        "QueueService": parts.queues.service(reader),
         "SchemaService": SchemaService(servers.schemas),
     }
-    handlers = {"Publish": producer.publish, "ListMirrors": parts.groups.mirror_service(reader).list_mirrors}
-    owners = (console_service, ConsoleNodesService(parts, servers.figures))
+    handlers = {
+        "Publish": parts.records.producer_service().publish,
+        "ListMirrors": parts.groups.mirror_service(reader).list_mirrors,
+    }
+    owners = (console_service, ConsoleNodesService(node.config, parts, servers.figures))
     methods = {name: _method(OWN, name, getattr(one, name)) for one in owners for name in RULES if hasattr(one, name)}
     for full_name in PUBLIC:
         service, _, name = full_name.partition("/")

@@ -13,7 +13,8 @@ from penstock.node.listeners.kafka.api import HandlerDependencies
 from penstock.node.listeners.kafka.server.listener import KafkaListener
 from penstock.node.listeners.kafka.startup_gate import startup_gate
 from penstock.node.network.loop_grpc.server import LoopServer
-from penstock.node.parts.node_parts import BrokerComponents
+from penstock.node.parts.context import NodeContext
+from penstock.node.parts.subsystems import Subsystems
 from penstock.node.requests.offset_lookup import LocalOffsetLookup
 from penstock.node.schemas.registrar import SchemaRegistrar
 from penstock.node.services.rpc.server import GrpcListener, ListenError
@@ -45,34 +46,36 @@ def import_listeners(config: NodeConfig) -> None:
             import_module(module)
 
 
-async def start_listeners(parts: BrokerComponents, stack: contextlib.AsyncExitStack) -> None:
+async def start_listeners(node: NodeContext, parts: Subsystems, stack: contextlib.AsyncExitStack) -> None:
     """Open all listeners. Raises ListenError."""
-    servers = GrpcServers(parts, stack)
-    await _start_grpc(parts, servers, stack)
-    config = parts.config
+    servers = GrpcServers(node, parts, stack)
+    await _start_grpc(node, parts, servers, stack)
+    config = node.config
     if config.kafka_listen is not None or config.named_addresses("kafka"):
-        await _start_kafka(_kafka(parts, servers), config, stack)
+        await _start_kafka(_kafka(node, parts, servers), config, stack)
     if config.schemas_listen is not None:
-        schemas = _schemas(parts, config.schemas_listen, servers.schemas)
+        schemas = _schemas(node, parts, config.schemas_listen, servers.schemas)
         await _start(schemas, config.schemas_listen, "listen.schemas", stack)
     if config.metrics_listen is not None:
-        await _start(_metrics(parts, config.metrics_listen), config.metrics_listen, "listen.metrics", stack)
+        await _start(_metrics(node, parts, config.metrics_listen), config.metrics_listen, "listen.metrics", stack)
     if config.console_listen is not None:
-        console = _console(parts, servers, config.console_listen)
+        console = _console(node, parts, servers, config.console_listen)
         await _start(console, config.console_listen, "listen.console", stack)
 
 
-async def _start_grpc(parts: BrokerComponents, servers: GrpcServers, stack: contextlib.AsyncExitStack) -> None:
-    config = parts.config
-    peer_port = GrpcListener(servers.peer, config.peer_listen, "listen.peer", parts.peer_tls)
-    client_port = GrpcListener(servers.client, config.client_listen, "listen.client", parts.tls)
+async def _start_grpc(
+    node: NodeContext, parts: Subsystems, servers: GrpcServers, stack: contextlib.AsyncExitStack
+) -> None:
+    config = node.config
+    peer_port = GrpcListener(servers.peer, config.peer_listen, "listen.peer", node.peer_tls)
+    client_port = GrpcListener(servers.client, config.client_listen, "listen.client", node.tls)
     for name, address in config.named_addresses("client").items():
         client_port.add_port(address, listener_key(name, "client"))
     for port, grace_s in ((peer_port, None), (client_port, CLIENT_STOP_GRACE_S)):
         await port.start()
         stack.push_async_callback(port.stop, grace_s)
     stack.callback(servers.cluster_service.close)
-    stack.push_async_callback(parts.subscriptions.close)
+    stack.push_async_callback(parts.records.subscriptions.close)
 
 
 @contextlib.contextmanager
@@ -99,69 +102,71 @@ async def _start_kafka(listener: KafkaListener, config: NodeConfig, stack: conte
             await listener.open(address, name)
 
 
-def _kafka(parts: BrokerComponents, servers: GrpcServers) -> KafkaListener:
+def _kafka(node: NodeContext, parts: Subsystems, servers: GrpcServers) -> KafkaListener:
     """Return the listener for Kafka's own clients."""
     services = HandlerDependencies(
-        config=parts.config,
-        cluster_id=parts.store.identity.cluster_id,
-        view=parts.view,
-        replicas=parts.replicas,
-        locator=parts.locator,
-        controller=parts.controller_client,
-        offset_lookup=LocalOffsetLookup(parts.locator),
-        producer_ids=parts.producer_ids,
+        config=node.config,
+        cluster_id=parts.storage.store.identity.cluster_id,
+        view=parts.cluster.view,
+        replicas=parts.partitions.replicas,
+        locator=parts.records.locator,
+        controller=parts.membership.client,
+        offset_lookup=LocalOffsetLookup(parts.records.locator),
+        producer_ids=parts.records.producer_ids,
         groups=parts.groups,
         transactions=parts.transactions,
         queues=parts.queues,
-        wall=parts.wall,
-        controller_id=lambda: parts.raft.leader,
-        converted=parts.consumer.converted,
-        room=lambda: parts.store.room.figures,
+        wall=node.wall,
+        controller_id=lambda: parts.cluster.raft.leader,
+        converted=parts.records.consumer.converted,
+        room=lambda: parts.storage.store.room.figures,
         access=parts.access,
-        quotas=parts.quotas,
-        in_flight=parts.publisher.unanswered,
-        first_served_s=parts.first_served_s,
+        quotas=parts.records.quotas,
+        in_flight=parts.records.publisher.unanswered,
+        first_served_s=lambda: node.first_served_s,
     )
     startup_gate(services)
     grpc_server = servers.client if isinstance(servers.client, LoopServer) else None
-    listener = KafkaListener(services, parts.config.kafka_listen, parts.tls, grpc_server, parts.budget)
-    parts.node_health.watch(listener.counts)
+    listener = KafkaListener(services, node.config.kafka_listen, node.tls, grpc_server, node.budget)
+    parts.health.watch(listener.counts)
     return listener
 
 
-def _schemas(parts: BrokerComponents, address: Endpoint, schemas: SchemaRegistrar) -> ClientListener:
+def _schemas(node: NodeContext, parts: Subsystems, address: Endpoint, schemas: SchemaRegistrar) -> ClientListener:
     """Return the listener for the schema registry's HTTP API."""
     from penstock.node.schemas.rest.listener import SchemaRegistryListener  # noqa: PLC0415  most nodes need no HTTP
 
-    return SchemaRegistryListener(schemas, address, parts.tls, parts.access.guard, parts.quotas, parts.budget)
+    return SchemaRegistryListener(schemas, address, node.tls, parts.access.guard, parts.records.quotas, node.budget)
 
 
-def _console(parts: BrokerComponents, servers: GrpcServers, address: Endpoint) -> ClientListener:
+def _console(node: NodeContext, parts: Subsystems, servers: GrpcServers, address: Endpoint) -> ClientListener:
     """Return the listener for the web console."""
     from penstock.node.listeners.console_port import console_listener  # noqa: PLC0415  as above
 
-    return console_listener(parts, servers, address)
+    return console_listener(node, parts, servers, address)
 
 
-def _metrics(parts: BrokerComponents, address: Endpoint) -> ClientListener:
+def _metrics(node: NodeContext, parts: Subsystems, address: Endpoint) -> ClientListener:
     """Return the listener for metrics and health."""
     from penstock.node.listeners.metrics.exporter import MetricsDependencies, MetricsListener  # noqa: PLC0415  as above
 
     dependencies = MetricsDependencies(
-        config=parts.config,
-        cluster_id=parts.store.identity.cluster_id,
-        view=parts.view,
-        controller=lambda: parts.raft.leader,
-        term=lambda: parts.raft.term,
-        is_serving=lambda: parts.is_serving() and not parts.is_stopping(),
-        replicas=parts.replicas,
+        config=node.config,
+        cluster_id=parts.storage.store.identity.cluster_id,
+        view=parts.cluster.view,
+        controller=lambda: parts.cluster.raft.leader,
+        term=lambda: parts.cluster.raft.term,
+        is_serving=lambda: parts.membership.is_serving() and not node.is_stopping(),
+        replicas=parts.partitions.replicas,
         transactions=parts.transactions,
         queues=parts.queues,
-        store_usage=parts.store_usage,
-        commits=parts.writer.commits,
-        tls=parts.tls,
-        scrubber=parts.scrubber,
-        health=parts.node_health,
-        tier_cache=parts.tiers.cache,
+        store_usage=parts.partitions.store_usage,
+        commits=parts.storage.writer.commits,
+        tls=node.tls,
+        scrubber=parts.partitions.scrubber,
+        health=parts.health,
+        tier_cache=parts.partitions.tiers.cache,
+        tier_health=parts.partitions.tier_health,
+        mirror_health=parts.groups.mirror_health,
     )
-    return MetricsListener(dependencies, address, parts.budget)
+    return MetricsListener(dependencies, address, node.budget)

@@ -30,7 +30,7 @@ from penstock.node.partitions.replication.proposals import Alter, AlterPartition
 from penstock.node.partitions.replication.shell import AppendOutcome, ReplicaShell
 from penstock.node.partitions.replication.source import ReassignmentThrottle, ReplicationServer
 from penstock.node.partitions.replication.tail import TailCacheBudget
-from penstock.node.partitions.transaction_ports import NoOpTransactionRegistrar, TransactionRegistrar
+from penstock.node.partitions.transaction_ports import TransactionRegistrar
 from penstock.node.process.counters import NodeCounters
 from penstock.raft.metadata.image import MetadataImage, PartitionInfo, TopicInfo
 from penstock.storage import (
@@ -92,6 +92,18 @@ class ReplicaLogStore(Protocol):
         ...
 
 
+class DamageRepairer(Protocol):
+    """The part of the Repairer that replicas need."""
+
+    def on_damage(self, error: DamagedBlockError) -> None:
+        """Begin to repair a damaged block."""
+        ...
+
+    async def until_repaired(self, error: DamagedBlockError) -> None:
+        """Do the same, and wait for the repair."""
+        ...
+
+
 @dataclass(frozen=True, slots=True)
 class ReplicationOptions:
     """The limits of replication: lag, credit, cache size and throttle."""
@@ -119,8 +131,13 @@ class ReplicaManagerDependencies:
     """Called when a leader's address refuses connections. May be called often."""
     fatal: Callable[[BaseException], None]
     """Ends the node after an unexpected exception."""
-    store_is_full: Callable[[], bool] = lambda: False
+    store_is_full: Callable[[], bool]
     """Whether the store refuses appends because it is full."""
+    registrar: TransactionRegistrar
+    """How leaders reach the coordinators of transactions."""
+    tiers: TierPort | None
+    repairer: Callable[[], DamageRepairer]
+    """Returns the repairer, which is made after the replicas."""
 
 
 class ReplicaManager:
@@ -128,9 +145,6 @@ class ReplicaManager:
 
     The broker connects it with store, writer, metadata and session.
     """
-
-    tiers: TierPort | None = None
-    """The broker sets it when it has the TierManager."""
 
     def __init__(
         self,
@@ -151,11 +165,7 @@ class ReplicaManager:
         self._copy_pace = ReassignmentThrottle(options.copy_bytes_per_second)
         self.submit = submit
         self.store_is_full = dependencies.store_is_full
-        self.registrar: TransactionRegistrar = NoOpTransactionRegistrar()
-        """How leaders reach the coordinators of transactions. The broker sets it when it has them."""
-        self.until_repaired: Callable[[DamagedBlockError], Awaitable[None]] = _unrepaired
-        self.on_damage: Callable[[DamagedBlockError], None] = lambda _: None
-        """These two report a damaged block; the first also waits for its repair. The broker sets them."""
+        self.registrar, self.tiers = dependencies.registrar, dependencies.tiers
         self.searches = asyncio.Semaphore(SEARCHES)
         self.counters = NodeCounters()
         self.source = ReplicationServer(self)  # the leader's side of replication streams
@@ -182,6 +192,14 @@ class ReplicaManager:
         self._acted: dict[bytes, TopicInfo] = {}  # by topic id, the metadata that the replicas have acted on
         self._cold_reads = asyncio.Semaphore(COLD_READS)
         self._probes: dict[int, asyncio.Task[None]] = {}  # see `follower_disconnected`
+
+    def on_damage(self, error: DamagedBlockError) -> None:
+        """Report a damaged block."""
+        self._dependencies.repairer().on_damage(error)
+
+    async def until_repaired(self, error: DamagedBlockError) -> None:
+        """Report a damaged block, and wait for its repair."""
+        await self._dependencies.repairer().until_repaired(error)
 
     # ---- for the broker and the API
 
@@ -572,10 +590,6 @@ def _before_damage(read: Callable[[int, int, int], Found], start: int, end: int,
         if error.start <= start:
             raise
         return read(start, error.start, max_bytes)
-
-
-async def _unrepaired(error: DamagedBlockError) -> None:
-    raise error
 
 
 def _started_again(old_image: MetadataImage, image: MetadataImage) -> set[int]:

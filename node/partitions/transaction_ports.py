@@ -64,21 +64,6 @@ class TransactionRegistrar(Protocol):
         ...
 
 
-class NoOpTransactionRegistrar(TransactionRegistrar):
-    """A registrar that reaches no coordinator and never answers. Its callers keep asking from time to time."""
-
-    def ask(
-        self,
-        transaction: TransactionKey,
-        participant: Participant,
-        answered: Callable[[TransactionRegistrationStatus], None],
-    ) -> None:
-        """See TransactionRegistrar."""
-
-    def abort(self, transaction: TransactionKey, participant: Participant, cause: str) -> None:
-        """See TransactionRegistrar."""
-
-
 EndParticipant = Callable[[TransactionKey, Participant, bool], Awaitable[None]]
 """Ends a transaction in a participant on this node; True: committed.
 

@@ -2,12 +2,13 @@
 
 import asyncio
 import logging
+from collections.abc import Iterable
 from functools import partial
 
 import grpc
 
-from penstock.node.cluster.access_changes import AccessChangeSubmitter, AccessControllerClient
-from penstock.node.cluster.metadata_propagation import MetadataPropagationWaiter
+from penstock.node.cluster.access_changes import AccessChangeSubmitter
+from penstock.node.cluster.vitals.conditions import HealthCondition, of_audit_log
 from penstock.node.guard.access import new_administrator
 from penstock.node.guard.access.audit import AuditLog, ChangesOnlyAuditLog, NoAuditLog, audited
 from penstock.node.guard.access.authentication import Authenticator
@@ -16,16 +17,22 @@ from penstock.node.guard.access.first_administrator import forget_administrator,
 from penstock.node.guard.access.guard import AccessGuard
 from penstock.node.guard.access.identity import CallerIdentity
 from penstock.node.guard.access.interceptor import AccessInterceptor, AuthenticationInterceptor, CredentialLeases
-from penstock.node.guard.access.web_tokens import JwtVerifier
+from penstock.node.guard.access.web_tokens import JwksFileError, JwtVerifier
 from penstock.node.network.tls.subject import subject_of_call
-from penstock.node.partitions.cleanup.cleaner import RetentionClock
+from penstock.node.parts.cluster import ClusterSubsystem
+from penstock.node.parts.context import NodeContext
+from penstock.node.parts.membership import MembershipSubsystem
+from penstock.node.parts.subsystem import (
+    BrokerStartError,
+    ServiceRegistry,
+    Subsystem,
+)
+from penstock.node.process.clock import machine_ms
 from penstock.node.services.admin.access_service import AccessService
 from penstock.node.services.admin.quota_service import QuotaService
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.settings.access import names_by
-from penstock.node.settings.config import NodeConfig
 from penstock.protocol.errors import PenstockError
-from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import access_service_pb2_grpc, quota_service_pb2_grpc
 
 _log = logging.getLogger("penstock.node.parts.access")
@@ -36,40 +43,44 @@ LOOK_S = 1.0
 """How often the node checks whether `penstockd add-administrator` was run."""
 
 
-class AccessControlSubsystem:
+class AccessControlSubsystem(Subsystem):
     """The access control of one node, connected: who may do what here.
 
-    Raises OSError if the audit log cannot be written, and JwksFileError if the keys for JSON Web Tokens cannot be read.
+    Raises BrokerStartError if the audit log cannot be written, or the keys for JSON Web Tokens cannot be read.
     """
 
-    def __init__(
-        self,
-        config: NodeConfig,
-        view: MetadataCache,
-        controller: AccessControllerClient,
-        others: MetadataPropagationWaiter,
-        wall: RetentionClock,
-    ) -> None:
-        settings = config.access
+    def __init__(self, node: NodeContext, cluster: ClusterSubsystem, membership: MembershipSubsystem) -> None:
+        config, settings, view = node.config, node.config.access, cluster.view
         self.is_on = settings.mode != "off"
-        self._view = view
-        self._wall, wall_ms = wall, wall.now_ms
+        self._node, self._view = node, view
+        # Tokens expire by this machine's own clock, so that another node's wrong clock cannot expire them.
+        self._wall = node.wall._replace(now_ms=machine_ms)
+        wall_ms = self._wall.now_ms
         self._data_dir = config.data_dir
         has_audit_log = self.is_on or bool(settings.audit_log)
         path = config.data_dir / (settings.audit_log or "audit.log")
         self.audit: AuditLog | NoAuditLog = NoAuditLog()
-        if has_audit_log:
-            self.audit = (AuditLog if self.is_on else ChangesOnlyAuditLog)(path, wall_ms)
+        try:
+            if has_audit_log:
+                self.audit = (AuditLog if self.is_on else ChangesOnlyAuditLog)(path, wall_ms)
+            web_tokens = None if settings.web_tokens is None else JwtVerifier(settings.web_tokens, wall_ms)
+        except OSError as error:
+            raise BrokerStartError(f"cannot write the audit log {error.filename}: {error.strerror}") from error
+        except JwksFileError as error:
+            raise BrokerStartError(f"security.jwt.keys: {error}") from error
         self.authorizer = Authorizer(
-            lambda: view.image.access, settings.administrators, self.audit, enforces=settings.mode == "on"
+            lambda: view.image.access,
+            settings.administrators,
+            self.audit,
+            is_current=membership.is_current,
+            enforces=settings.mode == "on",
         )
-        web_tokens = None if settings.web_tokens is None else JwtVerifier(settings.web_tokens, wall_ms)
         self.authenticator = Authenticator(
             lambda: view.image.access, names_by(settings.certificate_names), wall_ms, web_tokens
         )
         self.guard = AccessGuard(self.authenticator, self.authorizer, self.audit) if has_audit_log else None
         """The guard in front of the APIs, or None if everything is allowed and nothing is audited."""
-        self.changes = AccessChangeSubmitter(view, controller, others)
+        self.changes = AccessChangeSubmitter(view, membership.client, cluster.others)
 
     def interceptors(self, reader: grpc.aio.ServerInterceptor) -> tuple[grpc.aio.ServerInterceptor, ...]:
         """Return the interceptors that guard the public gRPC API, with the request reader in its position."""
@@ -119,7 +130,20 @@ class AccessControlSubsystem:
         """Return the service for users and ACLs."""
         return AccessService(reader, self.changes, self.authorizer, self._wall)
 
-    def add_service(self, server: grpc.aio.Server, reader: MetadataReader) -> None:
-        """Add the services for users, ACLs and quotas to a server."""
+    def add_services(self, services: ServiceRegistry) -> None:
+        """Add the services for users, ACLs and quotas."""
+        reader, server = services.reader, services.client
         access_service_pb2_grpc.add_AccessServiceServicer_to_server(self.service(reader), server)
         quota_service_pb2_grpc.add_QuotaServiceServicer_to_server(QuotaService(reader, self.changes), server)
+
+    def conditions(self) -> Iterable[HealthCondition]:
+        """See Subsystem."""
+        return of_audit_log(self._node.config.node_id, self.audit.failure)
+
+    def on_first_served(self) -> None:
+        """See Subsystem."""
+        self._node.spawn(self.add_administrators())
+
+    async def close(self) -> None:
+        """See Subsystem."""
+        self.audit.close()

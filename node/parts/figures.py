@@ -10,9 +10,10 @@ from penstock.internal.v1 import figures_pb2_grpc as services
 from penstock.node.cluster.forwarding import Effect, Owner
 from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
 from penstock.node.partitions.sizes import total_bytes
-from penstock.node.parts.node_parts import BrokerComponents
+from penstock.node.parts.subsystems import Subsystems
 from penstock.node.process.clock import loop_s, monotonic_ms
 from penstock.node.services.rpc.status import Context
+from penstock.node.settings.config import NodeConfig
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1.cluster_service_pb2 import GetBrokerUsageResponse
@@ -28,8 +29,8 @@ FiguresOrError = pb.GetFiguresResponse | PenstockError
 class FiguresService(services.FiguresServiceServicer):
     """Reports log sizes, traffic rates and the groups that read a topic, even while the node serves no clients."""
 
-    def __init__(self, parts: BrokerComponents, usage: Callable[[], GetBrokerUsageResponse]) -> None:
-        self._parts = parts
+    def __init__(self, config: NodeConfig, parts: Subsystems, usage: Callable[[], GetBrokerUsageResponse]) -> None:
+        self._config, self._parts = config, parts
         self._usage = usage
 
     async def GetFigures(self, request: pb.GetFiguresRequest, context: Context) -> pb.GetFiguresResponse:  # noqa: N802
@@ -47,20 +48,22 @@ class FiguresService(services.FiguresServiceServicer):
             return services.FiguresServiceStub(channel).GetFigures(request, timeout=left_s)
 
         parts = self._parts
-        if node_id == parts.config.node_id:
+        if node_id == self._config.node_id:
             return self._own(request)
-        node = parts.view.image.nodes.get(node_id)
-        if node is not None and node.fenced and node_id not in parts.links.table.running(monotonic_ms()):
+        node = parts.cluster.view.image.nodes.get(node_id)
+        if node is not None and node.fenced and node_id not in parts.membership.links.table.running(monotonic_ms()):
             return PenstockError(Reason.NOT_SERVING, f"node {node_id} is down")
         if node is not None and node.supported_level < FIGURES_LEVEL:
             return PenstockError(Reason.UNSUPPORTED, f"the version of node {node_id} has no figures")
         try:
-            return await parts.forwarder.call(Owner(node_id, "a node"), send, loop_s() + TIMEOUT_S, Effect.NONE)
+            return await parts.cluster.readers_forwarder.call(
+                Owner(node_id, "a node"), send, loop_s() + TIMEOUT_S, Effect.NONE
+            )
         except PenstockError as error:
             return error
 
     def _own(self, request: pb.GetFiguresRequest) -> pb.GetFiguresResponse:
-        response = pb.GetFiguresResponse(serving=self._parts.is_serving(), usage=self._usage())
+        response = pb.GetFiguresResponse(serving=self._parts.membership.is_serving(), usage=self._usage())
         if request.traffic_of or request.traffic_of_all:
             response.traffic.extend(self._traffic(request))
         if request.sizes_of:
@@ -72,7 +75,7 @@ class FiguresService(services.FiguresServiceServicer):
         return response
 
     def _traffic(self, request: pb.GetFiguresRequest) -> list[pb.TrafficStep]:
-        topics, history = self._parts.view.image.topics, self._parts.node_health.traffic
+        topics, history = self._parts.cluster.view.image.topics, self._parts.health.traffic
         if request.traffic_of_all:
             steps = history.of_all(without=[topic.name for topic in topics.values() if topic.internal])
         else:
@@ -81,9 +84,9 @@ class FiguresService(services.FiguresServiceServicer):
 
     def _sizes(self, topic_ids: Iterable[bytes]) -> list[pb.LogSizes]:
         sizes_by_topic = {topic_id: pb.LogSizes(topic_id=topic_id) for topic_id in topic_ids}
-        for log in self._parts.store.logs():
+        for log in self._parts.storage.store.logs():
             if (sizes := sizes_by_topic.get(log.key.topic_id)) is not None:
-                size, partition = log.state.size_bytes, self._parts.replicas.find(log.key)
+                size, partition = log.state.size_bytes, self._parts.partitions.replicas.find(log.key)
                 sizes.partitions.append(log.key.partition)
                 sizes.size_bytes.append(size)
                 sizes.total_bytes.append(size if partition is None else total_bytes(partition, size))

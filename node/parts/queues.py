@@ -3,111 +3,110 @@
 Contains no other logic.
 """
 
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator
 from functools import partial
 
-import grpc
-
-from penstock.node.cluster.controller import ControllerClient
-from penstock.node.cluster.forwarding import Forwarder
-from penstock.node.cluster.metadata_propagation import MetadataPropagationWaiter
-from penstock.node.cluster.multiplexer import MultiplexClient, MultiplexedHandler
-from penstock.node.coordinators.internal_log.local_coordinators import (
-    CoordinatorHostNode,
-    LocalReplicaLookup,
-    create_internal_topic,
-)
+from penstock.node.cluster.multiplexer import MultiplexClient
+from penstock.node.cluster.vitals.conditions import HealthCondition
+from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
 from penstock.node.coordinators.queue.coordinator import QueueCoordinatorDependencies
 from penstock.node.coordinators.queue.local_coordinators import LocalQueueCoordinators
 from penstock.node.coordinators.queue.reader import QueueSourceReader
-from penstock.node.guard.access.authorizer import Authorizer, CallerPermissions
+from penstock.node.guard.access.authorizer import CallerPermissions
 from penstock.node.guard.access.identity import CallerIdentity
-from penstock.node.guard.quotas.meter import QuotaManager
-from penstock.node.partitions.cleanup.cleaner import RetentionClock
-from penstock.node.requests.locator import PartitionLocator
+from penstock.node.parts.access import AccessControlSubsystem
+from penstock.node.parts.cluster import ClusterSubsystem
+from penstock.node.parts.context import NodeContext
+from penstock.node.parts.membership import MembershipSubsystem
+from penstock.node.parts.records import RecordSubsystem
+from penstock.node.parts.subsystem import CoordinatingSubsystem, ServiceRegistry, Subsystem, Ticks
 from penstock.node.requests.offset_lookup import COMMITTED, LeaderOffsetFetcher
 from penstock.node.requests.queues import leader_reads
 from penstock.node.requests.queues.changes import QueueChanges
 from penstock.node.requests.queues.leader_reads import LeaderReads
 from penstock.node.requests.queues.router import QueueRouter
+from penstock.node.requests.queues.trimmer import FinishedRecordTrimmer
 from penstock.node.services.coordination.queue_service import QueueService
-from penstock.node.services.records.publish import PublishHandler
+from penstock.node.services.health.queue_health import QueueHealthMonitor, WatchedCoordinator
 from penstock.node.services.rpc.metadata_reader import MetadataReader
-from penstock.node.settings.config import NodeConfig
+from penstock.protocol.count_limits import Count, CountLimit
 from penstock.raft.metadata.queues import QueueInfo
-from penstock.raft.metadata.view import MetadataCache
 from penstock.v1.access_service_pb2 import OPERATION_READ, OPERATION_WRITE, RESOURCE_TYPE_TOPIC
 
 LETTER_TIMEOUT_S = 10.0
 """The timeout for publishing dead letters."""
 
 
-@dataclass(frozen=True, slots=True)
-class QueueSubsystemDependencies:
-    """What queues need from their node."""
-
-    config: NodeConfig
-    view: MetadataCache
-    replicas: LocalReplicaLookup
-    locator: PartitionLocator
-    controller: ControllerClient
-    others: MetadataPropagationWaiter
-    """Waits until the other nodes have applied a change of the metadata."""
-    leaders: LeaderOffsetFetcher
-    """Looks up offsets at the partitions' leaders."""
-    publisher: PublishHandler
-    wall: RetentionClock
-    authorizer: Callable[[], Authorizer | None]
-    """Returns the authorizer, or None if access control is off."""
-    forwarder: Forwarder
-    """The forwarder for calls that carry records."""
-
-
-class QueueSubsystem:
+class QueueSubsystem(CoordinatingSubsystem):
     """The queue coordinators of one node, and the router that also reaches those of other nodes.
 
-    The listeners use `router` and `changes`. The broker passes sessions and time to `coordinators`.
+    The listeners use `router` and `changes`.
     """
 
-    def __init__(self, parts: QueueSubsystemDependencies) -> None:
-        self._parts = parts
-        node_id, limits, view = parts.config.node_id, parts.config.limits, parts.view
+    coordinators: LocalQueueCoordinators
+
+    def __init__(
+        self,
+        node: NodeContext,
+        cluster: ClusterSubsystem,
+        membership: MembershipSubsystem,
+        access: AccessControlSubsystem,
+        records: RecordSubsystem,
+        leaders: LeaderOffsetFetcher,
+    ) -> None:
+        """`leaders` looks up offsets at the partitions' leaders."""
+        self._config, self._records = node.config, records
+        self._authorizer = access.authorizer if access.is_on else None
+        node_id, limits, view, locator = node.config.node_id, node.config.limits, cluster.view, records.locator
         self._peers = MultiplexClient()
-        self._reads = LeaderReads(node_id, parts.locator, parts.forwarder, self._peers)
-        create_topic = partial(create_internal_topic, parts.controller, view)
-        host = CoordinatorHostNode(
-            node_id, lambda: view.image, parts.replicas, parts.locator.check_serving, create_topic
-        )
+        self._reads = LeaderReads(node_id, locator, cluster.readers_forwarder, self._peers)
         dependencies = QueueCoordinatorDependencies(
             image=lambda: view.image,
             await_metadata=self._await_metadata,
-            wall=parts.wall,
-            reader=QueueSourceReader(self._reads.ask, lambda *key: parts.locator.known(*key)[1].leader),
-            find_offsets=partial(parts.leaders.find, isolation=COMMITTED),
+            wall=node.wall,
+            reader=QueueSourceReader(self._reads.ask, lambda *key: locator.known(*key)[1].leader),
+            find_offsets=partial(leaders.find, isolation=COMMITTED),
             check_letters=self._check_letters,
-            publish=partial(parts.publisher.publish, time_remaining_s=LETTER_TIMEOUT_S),
+            publish=partial(records.publisher.publish, time_remaining_s=LETTER_TIMEOUT_S),
             cache_bytes=limits.queue_cache_bytes,
             open_jobs=limits.queue_open_jobs,
         )
-        self.coordinators = LocalQueueCoordinators(host, dependencies)
-        self.router = QueueRouter(node_id, view, self.coordinators, parts.forwarder, self._peers)
-        self.changes = QueueChanges(view, parts.controller, parts.others, self.coordinators, self.router)
+        self.coordinators = LocalQueueCoordinators(records.coordinator_host, dependencies)
+        self.router = QueueRouter(node_id, view, self.coordinators, cluster.readers_forwarder, self._peers)
+        self.changes = QueueChanges(view, membership.client, cluster.others, self.coordinators, self.router)
+        self._health = QueueHealthMonitor(node_id, self._serving_coordinators, limits.session_timeout_ms)
 
-    def add_service(self, clients: grpc.aio.Server, reader: MetadataReader, quotas: QuotaManager) -> None:
-        """Add the public service to the client listener."""
-        service = QueueService(self.router, self.changes, self._parts.locator, reader, quotas)
-        clients.add_generic_rpc_handlers((service.handler(),))
+    def service(self, reader: MetadataReader) -> QueueService:
+        """Return the service for callers at any node."""
+        return QueueService(self.router, self.changes, self._records.locator, reader, self._records.quotas)
 
-    def peer_handlers(self) -> dict[str, MultiplexedHandler]:
-        """Return the handlers of other nodes' calls, for MultiplexService."""
-        return self.router.handlers() | {leader_reads.METHOD: self._reads.answer}
+    def add_services(self, services: ServiceRegistry) -> None:
+        """See Subsystem."""
+        services.client.add_generic_rpc_handlers((self.service(services.reader).handler(),))
+        services.multiplexed.update(self.router.handlers() | {leader_reads.METHOD: self._reads.answer})
 
-    def close(self) -> None:
-        """The node stops."""
+    def ticks(self) -> Ticks:
+        """See Subsystem."""
+        return {"watch the queues": self.coordinators.tick, "watch the queues' health": self._health.tick}
+
+    def conditions(self) -> Iterable[HealthCondition]:
+        """See Subsystem."""
+        return self._health.conditions
+
+    def counts(self) -> Iterator[Count]:
+        """Yield the open jobs. A job is open from when the queue reaches its record until it is finished."""
+        config, jobs = self._config, sum(one.core.context.open_jobs for one in self._serving_coordinators())
+        yield Count(CountLimit.QUEUE_OPEN_JOBS, jobs, config.limits.queue_open_jobs, f"broker {config.node_id}")
+
+    async def close(self) -> None:
+        """See Subsystem."""
         self.coordinators.close()
         self._peers.close()
         self.router.close()
+
+    def _serving_coordinators(self) -> list[WatchedCoordinator]:
+        active = (one for one in self.coordinators.all() if one.state is CoordinatorState.ACTIVE)
+        return [WatchedCoordinator(one.core, one.refusal) for one in active]
 
     async def _await_metadata(self, version: int) -> None:
         await self.router.await_metadata(version)
@@ -115,6 +114,21 @@ class QueueSubsystem:
     def _check_letters(self, queue: QueueInfo, source: str, target: str) -> None:
         """Raise ACCESS_DENIED unless the user who set the dead-letter topic may read `source` and write `target`."""
         identity = CallerIdentity(queue.settings.dead_letter_user, queue.settings.dead_letter_host)
-        permissions = CallerPermissions(self._parts.authorizer(), identity, "DeadLetters")
+        permissions = CallerPermissions(self._authorizer, identity, "DeadLetters")
         permissions.check(OPERATION_READ, RESOURCE_TYPE_TOPIC, source)
         permissions.check(OPERATION_WRITE, RESOURCE_TYPE_TOPIC, target)
+
+
+class FinishedRecordSubsystem(Subsystem):
+    """Deletes the records that all queues have finished, in the partitions that this node leads."""
+
+    def __init__(
+        self, node: NodeContext, cluster: ClusterSubsystem, records: RecordSubsystem, queues: QueueSubsystem
+    ) -> None:
+        self._trimmer = FinishedRecordTrimmer(
+            records.locator, queues.router, node.wall, cluster.raft.barrier, node.spawn
+        )
+
+    def ticks(self) -> Ticks:
+        """See Subsystem."""
+        return {"delete finished records": self._trimmer.tick}

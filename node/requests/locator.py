@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
 
 from penstock.node.cluster.metadata_propagation import MetadataPropagationWaiter
-from penstock.node.coordinators.transaction.owners import NO_OWNERS
+from penstock.node.coordinators.transaction.owners import ProducerIdOwnerCache
 from penstock.node.partitions import Partition
 from penstock.node.process.counters import OTHER_RACK, SAME_RACK, UNKNOWN_RACK, NodeCounters
 from penstock.node.requests.schema_barrier import (
@@ -28,12 +28,6 @@ USABLE_S = 5.0
 """The longest wait for new partitions to become usable. After that, clients retry by themselves."""
 
 
-async def _no_barrier(timeout_s: float) -> int:
-    """Without a controller there is nothing to wait for."""
-    del timeout_s
-    return 0
-
-
 class LocalPartitionLookup(Protocol):
     """The lookup of this node's replicas."""
 
@@ -45,13 +39,17 @@ class LocalPartitionLookup(Protocol):
 class PartitionLocator:
     """The lookup of partitions by topic id, in the applied metadata and among this node's replicas."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  its users find these through it
         self,
         node_id: int,
         view: MetadataCache,
         replicas: LocalPartitionLookup,
         serving: Callable[[], bool],
-        barrier: Callable[[float], Awaitable[int]] = _no_barrier,
+        *,
+        barrier: Callable[[float], Awaitable[int]],
+        counters: NodeCounters,
+        rack: str,
+        owners: ProducerIdOwnerCache,
     ) -> None:
         self._node_id = node_id
         self._view = view
@@ -59,12 +57,12 @@ class PartitionLocator:
         self._serving = serving
         self.late_schemas = UnknownSchemaBarrier(barrier)
         """Catches up with the metadata before a schema id, or a topic, is reported as unknown."""
-        self.counters = NodeCounters()
-        """The counters in which the locator's users count errors. The broker sets them to the node's."""
-        self.rack = ""
-        """This node's rack. The broker sets it."""
-        self.owners = NO_OWNERS
-        """The transactional id that has each producer id, for checks of ACLs. The broker sets it."""
+        self.counters = counters
+        """The counters in which the locator's users count errors."""
+        self.rack = rack
+        """This node's rack."""
+        self.owners = owners
+        """The transactional id that has each producer id, for checks of ACLs."""
 
     @property
     def image(self) -> MetadataImage:

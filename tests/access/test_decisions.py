@@ -12,13 +12,13 @@ from penstock.node.guard.access.audit import NoAuditLog
 from penstock.node.guard.access.authorizer import PERMISSIONS, Authorizer, CallerPermissions
 from penstock.node.guard.access.decisions import allows_all
 from penstock.node.guard.access.identity import CallerIdentity
-from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.admin.topic_service import TopicService
 from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.access import AclInfo
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import access_service_pb2 as pb
 from penstock.v1.topic_service_pb2 import DeleteTopicRequest
+from tests.node.requests.locators import lone_locator
 from tests.raft.metadata.metadata_world import World
 
 READ, TOPIC = pb.OPERATION_READ, pb.RESOURCE_TYPE_TOPIC
@@ -78,9 +78,9 @@ async def test_a_topic_that_is_new_to_a_node_is_not_deleted_without_the_right() 
         await view.wait_for(world.index, 60.0)
         return world.index
 
-    locator = PartitionLocator(1, view, SimpleNamespace(find=lambda _: None), lambda: True, barrier)
+    locator = lone_locator(1, view, SimpleNamespace(find=lambda _: None), lambda: True, barrier)
     controller: Any = None  # asking it would fail
-    authorizer = Authorizer(lambda: view.image.access, (), NoAuditLog())
+    authorizer = Authorizer(lambda: view.image.access, (), NoAuditLog(), is_current=lambda: True)
     PERMISSIONS.set(CallerPermissions(authorizer, CallerIdentity("alice", "", "certificate")))
     service = TopicService(locator, controller, controller)
     with pytest.raises(PenstockError, match=f"user 'alice' may not DELETE topic '{topic_id.hex()}'"):

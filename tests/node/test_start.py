@@ -6,8 +6,9 @@ import pytest
 
 from penstock.client.local.plan import make_plan, node_config
 from penstock.client.local.ports import free_ports
-from penstock.node.broker import Broker, BrokerStartError
+from penstock.node.broker import Broker
 from penstock.node.parts.platform import HostPlatform
+from penstock.node.parts.subsystem import BrokerStartError
 from penstock.node.settings.config import load
 from penstock.storage import StoreFullError
 from penstock.storage.state_transaction import StateStoreTransaction

@@ -157,6 +157,8 @@ class ControllerClient:
         leader: Callable[[], int | None],
         forwarder: Forwarder,
         new_id: Callable[[], str] = lambda: f"internal-{uuid.uuid4()}",
+        *,
+        until_usable: Callable[[bytes, int, float], Awaitable[None]],
     ) -> None:
         """`new_id` returns an unused request_id."""
         self._node_id = node_id
@@ -164,7 +166,7 @@ class ControllerClient:
         self._leader = leader
         self._forwarder = forwarder
         self._new_id = new_id
-        self.until_usable: Callable[[bytes, int, float], Awaitable[None]] = _at_once
+        self.until_usable = until_usable
         """Waits until new partitions are usable. It gets the topic id, the metadata version and the seconds left."""
 
     def on_leadership(self, leader: int | None, term: int) -> None:
@@ -303,10 +305,6 @@ class ControllerClient:
         except TimeoutError:
             text = f"the controller did not finish {rpc.name} within {timeout_s:.1f} s"
             raise PenstockError(Reason.OUTCOME_UNKNOWN, text) from None
-
-
-async def _at_once(topic_id: bytes, version: int, timeout_s: float) -> None:
-    """Wait for nothing."""
 
 
 # ---- the service

@@ -227,7 +227,7 @@ class Controller:
     NO_CONTROLLER means that nothing was done, and another node should be asked.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  what it needs from its node
         self,
         raft: ControllerRaftClient,
         view: MetadataCache,
@@ -235,6 +235,9 @@ class Controller:
         refuses: Callable[[int], Awaitable[bool]],
         rng: random.Random | None = None,
         clock: Callable[[], int] = monotonic_ms,
+        *,
+        links: LinkTable | None,
+        has_served: Callable[[], bool],
     ) -> None:
         """`refuses` returns whether a node's peer address refuses connections. `rng`: for topic ids and placement."""
         self.raft = raft
@@ -246,10 +249,10 @@ class Controller:
             limits.session_timeout_ms, limits.heartbeat_interval_ms, limits.preferred_leader_delay_ms
         )
         self._refuses = refuses
-        self.links: LinkTable | None = None
-        """The table of links between nodes. It must be set before `start`."""
-        self.has_served: Callable[[], bool] = bool
-        """Returns whether this node has served since it started. The default, `bool`, returns False."""
+        self.links = links
+        """The table of links between nodes."""
+        self.has_served = has_served
+        """Returns whether this node has served since it started."""
         self._voters = VoterReconciler(raft, view, lambda command: self.submit(command, COMMAND_TIMEOUT_S))
         self.restarts = RestartReservations(view, self._submit_if_active, clock, limits.session_timeout_ms)
         self._term: ControllerTerm | None = None

@@ -146,6 +146,8 @@ class BrokerLifecycleManager:
         view: MetadataCache,
         limits: NodeLimits,
         clock: Callable[[], int] = monotonic_ms,
+        *,
+        store_state: Callable[[], "common_pb2.StoreState.ValueType"],
     ) -> None:
         self.on_change = []
         self.on_accepted = []
@@ -160,7 +162,7 @@ class BrokerLifecycleManager:
         self._limits = limits
         self._clock = clock
         self.wall_clock = machine_ms
-        self.store_state = lambda: common_pb2.STORE_STATE_UNSPECIFIED
+        self.store_state = store_state
         self._core = BrokerLifecycleCore(limits.session_timeout_ms, limits.heartbeat_interval_ms)
         self._announced: tuple[int | None, bool] = (None, False)
         self._logged_refusal = ""

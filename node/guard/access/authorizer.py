@@ -49,13 +49,14 @@ class Authorizer:
         administrators: Iterable[str],
         refusals: AccessDenialLog,
         *,
+        is_current: Callable[[], bool],
         enforces: bool = True,
     ) -> None:
         self._read_table = table
         self.administrators = frozenset(administrators)
         self._refusals = refusals
         self.enforces = enforces
-        self.is_current: Callable[[], bool] = lambda: True  # False while the node starts or is cut off
+        self.is_current = is_current  # False while the node starts or is cut off
         self._table = NO_ACCESS_TABLE
         self._answers: dict[tuple[str, str, int, int, str], bool] = {}
         self._callers: dict[tuple[str, str], tuple[AclInfo, ...]] = {}

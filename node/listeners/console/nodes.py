@@ -12,9 +12,10 @@ from penstock.node.guard.access.authorizer import PERMISSIONS
 from penstock.node.guard.access.call_rules import CLUSTER, CLUSTER_NAME, DESCRIBE, GROUP, TOPIC
 from penstock.node.network.api_messages import broker_message
 from penstock.node.parts.figures import FiguresOrError, FiguresService
-from penstock.node.parts.node_parts import BrokerComponents
+from penstock.node.parts.subsystems import Subsystems
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.services.rpc.status import Context
+from penstock.node.settings.config import NodeConfig
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import OFFSETS_TOPIC, MetadataImage, PartitionInfo, TopicInfo
@@ -59,14 +60,14 @@ class LogSizes:
 class ConsoleNodesService:
     """The handlers of the console's calls that gather statistics ("figures") from other nodes."""
 
-    def __init__(self, parts: BrokerComponents, figures: FiguresService) -> None:
-        self._parts = parts
+    def __init__(self, config: NodeConfig, parts: Subsystems, figures: FiguresService) -> None:
+        self._config, self._parts = config, parts
         self._figures = figures
 
     def _node_ids(self) -> list[int]:
         """Return the ids of all nodes. Before this node has any metadata, it knows only the configured voters."""
-        config = self._parts.config
-        return sorted({config.node_id, *(self._parts.view.image.nodes or config.voters)})
+        config = self._config
+        return sorted({config.node_id, *(self._parts.cluster.view.image.nodes or config.voters)})
 
     async def _sizes(
         self, topics: Iterable[TopicInfo], node_ids: Collection[int], *, with_tiers: bool = False
@@ -77,9 +78,9 @@ class ConsoleNodesService:
     async def MeasureNodes(self, request: pb.MeasureNodesRequest, context: Context) -> pb.MeasureNodesResponse:  # noqa: N802
         """List the nodes with their figures, also without a controller."""
         del context
-        image, sees_all = self._parts.view.image, PERMISSIONS.get().may(DESCRIBE, CLUSTER, CLUSTER_NAME)
+        image, sees_all = self._parts.cluster.view.image, PERMISSIONS.get().may(DESCRIBE, CLUSTER, CLUSTER_NAME)
         if request.topic:
-            topic_ids = [self._parts.locator.topic_named(request.topic).topic_id]
+            topic_ids = [self._parts.records.locator.topic_named(request.topic).topic_id]
             figures_request = GetFiguresRequest(traffic_of=topic_ids, sizes_of=topic_ids)
         elif sees_all:
             figures_request = GetFiguresRequest(traffic_of_all=True)
@@ -88,7 +89,7 @@ class ConsoleNodesService:
                 traffic_of=[topic.topic_id for topic in _visible(image) if not topic.internal]
             )
         answers = await self._figures.of_nodes(self._node_ids(), figures_request)
-        response = pb.MeasureNodesResponse(controller=self._parts.raft.leader)
+        response = pb.MeasureNodesResponse(controller=self._parts.cluster.raft.leader)
         for node_id, answer in answers.items():
             broker = broker_message(image.nodes[node_id]) if node_id in image.nodes else None
             if isinstance(answer, PenstockError):
@@ -102,7 +103,7 @@ class ConsoleNodesService:
     async def MeasureSizes(self, request: pb.MeasureSizesRequest, context: Context) -> pb.MeasureSizesResponse:  # noqa: N802
         """Return the size, with its tier, of each topic that the caller may describe."""
         del request, context
-        topics = _visible(self._parts.view.image)
+        topics = _visible(self._parts.cluster.view.image)
         sizes = await self._sizes(topics, self._node_ids(), with_tiers=True)
         size_by_topic = {topic.name: size for topic in topics if (size := sizes.of_topic(topic)) is not None}
         return pb.MeasureSizesResponse(size_bytes=size_by_topic)
@@ -112,7 +113,7 @@ class ConsoleNodesService:
     ) -> pb.ListTopicGroupsResponse:
         """List the groups that have offsets in a topic, or members that subscribe to it."""
         del context
-        topic, image = self._parts.locator.topic_named(request.topic), self._parts.view.image
+        topic, image = self._parts.records.locator.topic_named(request.topic), self._parts.cluster.view.image
         answers = await self._figures.of_nodes(self._node_ids(), GetFiguresRequest(groups_of=topic.topic_id))
         responses = [answer for answer in answers.values() if isinstance(answer, GetFiguresResponse)]
         group_ids = {group_id for answer in responses for group_id in answer.groups} | set(_subscribed(image, topic))
@@ -125,7 +126,7 @@ class ConsoleNodesService:
     async def DescribeNode(self, request: pb.DescribeNodeRequest, context: Context) -> pb.DescribeNodeResponse:  # noqa: N802
         """Return a node's connectivity, and its replicas and reassignments in the topics that the caller may see."""
         del context
-        image, node_id = self._parts.view.image, request.node_id
+        image, node_id = self._parts.cluster.view.image, request.node_id
         topics = _visible(image)
         moving = [(t, info) for t in topics for info in t.partitions if info.target and node_id in info.replicas]
         listed_moves = moving[:MAX_MOVES]
@@ -133,7 +134,7 @@ class ConsoleNodesService:
         move_sizes = await self._sizes(
             (topic for topic, _ in listed_moves), {one for _, info in listed_moves for one in info.replicas}
         )
-        failures = self._parts.links.table.failures(monotonic_ms())
+        failures = self._parts.membership.links.table.failures(monotonic_ms())
         return pb.DescribeNodeResponse(
             peer_address=str(image.nodes[node_id].peer_address) if node_id in image.nodes else "",
             links=[

@@ -43,6 +43,8 @@ from penstock.node.parts.queues import QueueSubsystem
 from penstock.node.parts.transactions import TransactionSubsystem
 from penstock.node.process.clock import loop_s, wall_ms
 from penstock.node.process.usage import StoreUsage
+from penstock.node.services.health.mirror_health import MirrorHealthMonitor
+from penstock.node.services.health.tier_health import TierHealthMonitor
 from penstock.node.settings.config import Endpoint, NodeConfig
 from penstock.raft.metadata.view import MetadataCache
 from penstock.storage.durations import DurationHistogram
@@ -162,6 +164,8 @@ class MetricsDependencies:
     commits: DurationHistogram
     tls: ClientListenerTls | None
     health: HealthSubsystem
+    tier_health: TierHealthMonitor
+    mirror_health: MirrorHealthMonitor
     scrubber: Scrubber
     tier_cache: TierCache
 
@@ -197,16 +201,16 @@ class MetricsListener:
                 ),
                 lambda: store_metrics(parts.store_usage()),
                 partial(damage_metrics, parts.scrubber),
-                partial(tier_metrics, parts.health.tiers, parts.tier_cache),
+                partial(tier_metrics, parts.tier_health, parts.tier_cache),
                 lambda: location_metrics(parts.health.cluster.location_here(is_serving=parts.is_serving())),
                 self._lag.metrics,
                 lambda: health_metrics(parts.health.cluster.counted_here(is_serving=parts.is_serving())),
-                lambda: limit_metrics(parts.health.counts()),
+                lambda: limit_metrics(parts.health.highest_counts()),
                 partial(certificate_metrics, parts.health.certificates),
             ),
             slow=(
                 lambda: queue_metrics(self._queue_counts.figures, config.limits.queue_cache_bytes),
-                lambda: mirror_metrics(parts.health.mirrors.topics),
+                lambda: mirror_metrics(parts.mirror_health.topics),
                 partial(connection_metrics, _ports(config)),
             ),
             refresh=self._refresh,

@@ -246,7 +246,7 @@ class _CompactionResult(NamedTuple):
 class LogCompactor:
     """The task that compacts this node's logs, one at a time. Created and run by the broker."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  what it needs from its node
         self,
         partitions: Callable[[], Iterable[Partition]],
         image: Callable[[], MetadataImage],
@@ -254,6 +254,8 @@ class LogCompactor:
         planner: CompactionPlanner,
         wall: RetentionClock,
         limits: CompactionLimits,
+        *,
+        on_damage: Callable[[DamagedStoreError], None],
     ) -> None:
         self._partitions = partitions
         self._image = image
@@ -264,7 +266,7 @@ class LogCompactor:
         self._past: dict[PartitionKey, _LastCompaction] = {}
         self._waiting_since: dict[PartitionKey, int | None] = {}
         """Since when tombstones wait, in logs that were not compacted since the node started."""
-        self.on_damage: Callable[[DamagedStoreError], None] = lambda _: None
+        self.on_damage = on_damage
         """Called when the planning process finds damage."""
         self.wanted: set[PartitionKey] = set()
         """Logs that the next round compacts, due or not: another replica waits to repair itself from them."""

@@ -11,7 +11,7 @@ producer states at the leader's log start, sent in portions. Rule numbers refer 
 
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, ClassVar, Protocol, TypeVar
 
@@ -150,10 +150,14 @@ class ReplicaDependencies(Protocol[ReplicaT_contra]):
     tail_budget: TailCacheBudget
     lag_max_ms: int
     registrar: TransactionRegistrar
-    until_repaired: Callable[[DamagedBlockError], Awaitable[None]]
-    """Waits a moment for the repair of damaged batches. Raises PenstockError if they cannot be read by then."""
-    on_damage: Callable[[DamagedBlockError], None]
-    """Starts the repair of damaged batches, without waiting for it."""
+
+    async def until_repaired(self, error: DamagedBlockError) -> None:
+        """Wait a moment for the repair of damaged batches. Raises PenstockError if they cannot be read by then."""
+        ...
+
+    def on_damage(self, error: DamagedBlockError) -> None:
+        """Start the repair of damaged batches, without waiting for it."""
+        ...
 
     def submit(self, write: Write) -> None:
         """Queue a write. Its outcome is reported to `on_appends` or `on_outcome`."""

@@ -23,7 +23,7 @@ from penstock.node.cluster.node_admin import (
 )
 from penstock.node.guard.access.audit import note_settings
 from penstock.node.guard.access.authorizer import PERMISSIONS
-from penstock.node.guard.quotas.meter import UNLIMITED, QuotaManager
+from penstock.node.guard.quotas.meter import QuotaManager
 from penstock.node.guard.quotas.rules import KEYS_OF_CLIENTS
 from penstock.node.guard.quotas.usage import GRPC, KAFKA, MAX_ADDRESSES, ClientUsageTotal, UsageCounters
 from penstock.node.network.api_messages import TopicMessageCache, broker_message, metadata_message
@@ -245,7 +245,13 @@ class ClusterService(services.ClusterServiceServicer):
         logs: LocalLogLookup,
         *,
         client: ControllerClient,
-        quotas: QuotaManager = UNLIMITED,
+        quotas: QuotaManager,
+        health: Callable[[], Awaitable[pb.GetHealthResponse]],
+        undraining: "UndrainBrokerHandler",
+        faults: Callable[[], KnownFaults | None],
+        restarts: RestartReservations,
+        scrubber: Scrubber,
+        locator: PartitionLocator,
     ) -> None:
         self._node_id = node_id
         self._reader = reader
@@ -255,16 +261,15 @@ class ClusterService(services.ClusterServiceServicer):
         self._client = client
         self._quotas = quotas
         self._store_usage = store_usage
-        self.health: Callable[[], Awaitable[pb.GetHealthResponse]]
-        """Returns the cluster's health. The creator of the service sets it."""
-        self.undraining: UndrainBrokerHandler
-        """The handler of UndrainBroker. The creator of the service sets it."""
-        self.faults: Callable[[], KnownFaults | None] = KnownFaults
-        """Returns the known faults, or None if this node does not serve and they may be stale. The creator sets it."""
-        self.restarts: RestartReservations
-        """Knows which nodes have reserved a downtime. The creator sets it, and the next two."""
-        self.scrubber: Scrubber
-        self.locator: PartitionLocator
+        self.health = health
+        """Returns the cluster's health."""
+        self.undraining = undraining
+        self.faults = faults
+        """Returns the known faults, or None if this node does not serve and they may be stale."""
+        self.restarts = restarts
+        """Knows which nodes have reserved a downtime."""
+        self.scrubber = scrubber
+        self.locator = locator
         self._closing = asyncio.Event()
         self._topics = TopicMessageCache()
 

@@ -6,3 +6,7 @@ from penstock.node.cluster.forwarding import Forwarder
 def forwarder_over(channel_to):
     """Return a forwarder that knows no addresses."""
     return Forwarder(channel_to, lambda _: None)
+
+
+async def at_once(*_: object) -> None:
+    """A ControllerClient's `until_usable`, where no node has replicas."""

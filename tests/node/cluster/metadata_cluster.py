@@ -17,7 +17,8 @@ from penstock.raft.metadata.image import PartitionInfo
 from penstock.raft.metadata.machine import MetadataStateMachine
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import common_pb2 as common
-from tests.node.cluster.forwarders import forwarder_over
+from penstock.v1.common_pb2 import STORE_STATE_OK
+from tests.node.cluster.forwarders import at_once, forwarder_over
 from tests.raft.metadata.metadata_world import CLUSTER, id16
 from tests.waiting import until
 
@@ -58,12 +59,25 @@ class MetadataNode:
         self.raft = RaftNode(config, machine)
         await self.raft.start()
         self.peers = PeerChannelPool(lambda node_id: PeerEndpoint(self._address(node_id)), self.raft.addressee)
-        self.controller = Controller(self.raft, self.view, LIMITS, lambda node_id: refuses(self._address(node_id)))
+        self.controller = Controller(
+            self.raft,
+            self.view,
+            LIMITS,
+            lambda node_id: refuses(self._address(node_id)),
+            links=None,
+            has_served=lambda: False,
+        )
         self.client = ControllerClient(
-            self.node_id, self.controller, lambda: self.raft.leader, forwarder_over(self.peers.present)
+            self.node_id,
+            self.controller,
+            lambda: self.raft.leader,
+            forwarder_over(self.peers.present),
+            until_usable=at_once,
         )
         self.raft.on_leadership.append(self.client.on_leadership)
-        self.session = BrokerLifecycleManager(self._registration, self.client, self.view, LIMITS)
+        self.session = BrokerLifecycleManager(
+            self._registration, self.client, self.view, LIMITS, store_state=lambda: STORE_STATE_OK
+        )
         self.server = new_server([PeerTargetCheckInterceptor(lambda: self.raft.addressee(self.node_id))])
         raft_pb2_grpc.add_RaftServiceServicer_to_server(self.raft.servicer(), at_both_paths(self.server))
         controller_pb2_grpc.add_ControllerServiceServicer_to_server(

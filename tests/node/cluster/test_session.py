@@ -92,9 +92,9 @@ class Stand:
             self.view,
             NodeLimits(session_timeout_ms=session_timeout_ms),
             lambda: self.now_ms,
+            store_state=lambda: self.store_state,
         )
         self.session.wall_clock = lambda: 1_000_000 + self.now_ms
-        self.session.store_state = lambda: self.store_state
         self.session.on_cluster_time.append(lambda *told: self.cluster_times.append(told))
         self.session.on_change.append(lambda node_epoch, serving: self.changes.append((node_epoch, serving)))
         self.session.on_accepted.append(self.accepted.append)

@@ -84,6 +84,7 @@ class Bench:
             self,
             RetentionClock(lambda: NOW_MS, lambda: True),
             CompactionLimits(1, key_bytes),
+            on_damage=lambda _: None,
         )
 
     def _submit(self, write: Write) -> None:

@@ -37,7 +37,9 @@ class Node:
         self._queue: list[Write] = []
         self.now_ms = 0
         unused: Any = None
-        dependencies = ReplicaManagerDependencies(lambda: self.now_ms, random.Random(1), *[unused] * 5)
+        dependencies = ReplicaManagerDependencies(
+            lambda: self.now_ms, random.Random(1), *[unused] * 5, lambda: False, unused, None, unused
+        )
         self._new = lambda: ReplicaManager(("c", 1), self.store, self._queue.append, ReplicationOptions(), dependencies)
         self.replicas = self._new()
         node = NodeInfo(1, 1, b"s", b"t", Address("h", 1), Address("h", 2))

@@ -2,6 +2,7 @@
 
 from typing import Any, cast
 
+from penstock.node.guard.quotas.meter import UNLIMITED
 from penstock.node.process.usage import ProcessUsage, StoreUsage
 from penstock.node.services.admin.cluster_service import ClusterService
 from penstock.node.services.rpc.metadata_reader import MetadataReader
@@ -25,7 +26,8 @@ async def test_it_is_told_by_a_node_that_does_not_serve_yet() -> None:
     nothing: Any = None
     store = StoreUsage(1, 2, 3, 4, common_pb2.STORE_STATE_NEARLY_FULL, retention_paused=True)
     reader = MetadataReader(MetadataCache(EMPTY_IMAGE), lambda: False)
-    service = ClusterService(7, reader, lambda: None, lambda: store, nothing, nothing, client=nothing)
+    unused = dict.fromkeys(("client", "health", "undraining", "faults", "restarts", "scrubber", "locator"), nothing)
+    service = ClusterService(7, reader, lambda: None, lambda: store, nothing, nothing, quotas=UNLIMITED, **unused)
     context: Any = None
     used = await service.GetBrokerUsage(pb.GetBrokerUsageRequest(), cast("Any", context))
     assert used.node_id == 7

@@ -9,7 +9,6 @@ from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.partitions.replication.events import FollowerPosition, LeaderAndIsr
 from penstock.node.requests import copied_batches
 from penstock.node.requests.copied_batches import RUN_BATCHES, CopiedBatchWriter
-from penstock.node.requests.locator import PartitionLocator
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage, PartitionInfo, TopicConfig, TopicInfo
 from penstock.raft.metadata.view import MetadataCache
@@ -17,6 +16,7 @@ from penstock.v1 import mirror_service_pb2 as pb
 from tests.cluster.mirrors.mirror_calls import reason, setting
 from tests.node.partitions.replica import KEY, UNCOMMITTED, FollowerSlot, Replica
 from tests.node.partitions.test_restoring import EMPTY, stored
+from tests.node.requests.locators import lone_locator
 
 
 class Leader(Replica):
@@ -27,7 +27,7 @@ class Leader(Replica):
         self._view = MetadataCache()
         self.is_serving = True
         self.no_room = ""
-        locator = PartitionLocator(1, self._view, self, lambda: self.is_serving)
+        locator = lone_locator(1, self._view, self, lambda: self.is_serving)
         self._writer = CopiedBatchWriter(locator, lambda *_: self.no_room)
 
     def find(self, _key):

@@ -6,11 +6,12 @@ import pytest
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.partitions import Partition
-from penstock.node.requests.locator import LocalPartitionLookup, PartitionLocator
+from penstock.node.requests.locator import LocalPartitionLookup
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.view import MetadataCache
 from penstock.storage import PartitionKey
+from tests.node.requests.locators import lone_locator
 from tests.raft.metadata.metadata_world import World
 
 
@@ -32,7 +33,7 @@ class Stand:
         self.serving = True
         self.view = MetadataCache()
         source = cast("LocalPartitionLookup", self.replicas)
-        self.locator = PartitionLocator(1, self.view, source, lambda: self.serving)
+        self.locator = lone_locator(1, self.view, source, lambda: self.serving)
 
     def create(self, label: str) -> bytes:
         topic_id = self.world.create("t", topic_id=label).topic_id

@@ -10,7 +10,6 @@ from google.protobuf.message import Message
 from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.guard.quotas.meter import UNLIMITED
 from penstock.node.network.in_flight_limit import InFlightLimit
-from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.records.producer_service import ProduceStreamHandler, read_request
 from penstock.node.services.rpc.status import ErrorStatusInterceptor
 from penstock.node.settings.config import NodeLimits
@@ -19,6 +18,7 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import common_pb2
 from penstock.v1.producer_service_pb2 import ProduceResponse
+from tests.node.requests.locators import lone_locator
 
 LARGE = 1_000_000
 
@@ -93,7 +93,7 @@ class Stream:
 
 @pytest.mark.parametrize(("serves", "reason"), [(False, Reason.NOT_SERVING), (True, Reason.UNKNOWN_TOPIC)])
 async def test_a_refused_batch_leaves_nothing_large(serves, reason, left):
-    locator = PartitionLocator(1, SimpleNamespace(image=MetadataImage()), None, lambda: serves)
+    locator = lone_locator(1, SimpleNamespace(image=MetadataImage()), None, lambda: serves)
     stream, unanswered = Stream(), InFlightLimit(LARGE)
     await ProduceStreamHandler(stream, locator, unanswered, NodeLimits(), UNLIMITED.meter("", "")).run()
     (result,) = stream.results

@@ -13,6 +13,7 @@ import pytest
 
 from benchmarks.metadata.metadata_steps import large_image
 from penstock.node.guard.access.authorizer import PERMISSIONS
+from penstock.node.guard.quotas.meter import UNLIMITED
 from penstock.node.network import api_messages
 from penstock.node.services.admin.cluster_service import ClusterService
 from penstock.node.services.rpc.metadata_reader import MetadataReader
@@ -35,7 +36,10 @@ class Node:
     def __init__(self, image: MetadataImage = IMAGE) -> None:
         self.view, self.controller = MetadataCache(image), 1
         reader = self.reader = MetadataReader(self.view, lambda: True)
-        self.service = ClusterService(1, reader, lambda: self.controller, UNUSED, UNUSED, UNUSED, client=UNUSED)
+        unused = dict.fromkeys(("client", "health", "undraining", "faults", "restarts", "scrubber", "locator"), UNUSED)
+        self.service = ClusterService(
+            1, reader, lambda: self.controller, UNUSED, UNUSED, UNUSED, quotas=UNLIMITED, **unused
+        )
 
     async def show(self, image: MetadataImage) -> None:
         self.view.publish(replace(image, version=self.view.image.version + 1))

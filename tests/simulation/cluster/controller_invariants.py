@@ -54,7 +54,7 @@ class RefusalsAreOfThePresentProcess(Invariant):
 
     def on_round(self, machine: "Machine", raft: Any) -> None:
         broker, world = machine.broker, self.checks.world
-        term = broker._controller._term if broker is not None and broker.is_composed else None
+        term = broker.parts.membership.controller._term if broker is not None and broker.is_composed else None
         if term is None or term.core is None:
             return
         for node_id, node_epoch in term.core._node_epochs.items():

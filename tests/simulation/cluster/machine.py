@@ -18,7 +18,10 @@ from penstock.node.broker import Broker
 from penstock.node.cluster import peers
 from penstock.node.cluster.controller.shell import AppliedMetadataCommand
 from penstock.node.partitions import AppendRequest, Done, Partition
+from penstock.node.parts.cluster import ClusterSubsystem
 from penstock.node.parts.platform import HostPlatform
+from penstock.node.parts.storage import StorageSubsystem
+from penstock.node.parts.subsystems import Subsystems
 from penstock.node.process.clean_stop import CleanShutdownFile
 from penstock.node.services.rpc import server as servers
 from penstock.node.settings.config import Endpoint, NodeConfig, NodeLimits
@@ -322,9 +325,9 @@ class SimBroker(Broker):
         self._machine = machine
         self.is_composed = False
 
-    def _compose(self, stack: contextlib.AsyncExitStack) -> None:
-        super()._compose(stack)
-        machine, checks, create = self._machine, self._machine.world.checks, self._replicas._create
+    def _compose(self, stack: contextlib.AsyncExitStack, storage: StorageSubsystem, cluster: ClusterSubsystem) -> None:
+        super()._compose(stack, storage, cluster)
+        machine, checks, create = self._machine, self._machine.world.checks, self.replicas._create
 
         def watched(key: Any) -> Partition:
             partition = create(key)
@@ -333,20 +336,22 @@ class SimBroker(Broker):
             partition.on_progress(lambda: checks.on_progress(machine, partition))
             return partition
 
-        self._replicas._create = watched  # type: ignore[method-assign]
+        self.replicas._create = watched
+        self.session._registration = partial(self._registration, self.session._registration)
         self._watch_controller()
         self.is_composed = True
-        self._view.subscribe(lambda old, new: checks.on_view(machine, old, new))
+        cluster.view.subscribe(lambda old, new: checks.on_view(machine, old, new))
 
-    def _registration(self) -> metadata_pb2.Registration:
-        registration = super()._registration()
+    def _registration(self, real: Callable[[], metadata_pb2.Registration]) -> metadata_pb2.Registration:
+        registration = real()
         is_first = self._machine.generations == 1 and self.image.feature_level < UUID_LEVEL
         if self._machine.world.options.upgrading and is_first:
             registration.supported_level = UUID_LEVEL - 1
         return registration
 
     def _watch_controller(self) -> None:
-        world, submit = self._machine.world, self._controller.submit
+        controller = self._parts.membership.controller
+        world, submit = self._machine.world, controller.submit
 
         async def submit_and_tell(command: metadata_pb2.MetadataCommand, timeout_s: float) -> AppliedMetadataCommand:
             if world.options.upgrading and command.HasField("genesis"):
@@ -354,42 +359,46 @@ class SimBroker(Broker):
             world.checks.on_decision(self._machine, command)
             return await submit(command, timeout_s)
 
-        self._controller.submit = submit_and_tell  # type: ignore[method-assign]
+        controller.submit = submit_and_tell  # type: ignore[method-assign]
         if has_late_calls(world.seed):
             purpose = f"late calls {self._machine.node_id} {self._machine.generations}"
-            repeat_late(self._controller, world.scheduler.rng(purpose))
+            repeat_late(controller, world.scheduler.rng(purpose))
 
     # What a world may look at.
 
     @property
+    def parts(self) -> Subsystems:
+        return self._parts
+
+    @property
     def replicas(self) -> Any:
-        return self._replicas
+        return self._parts.partitions.replicas
 
     @property
     def image(self) -> MetadataImage:
-        return self._view.image
+        return self._parts.cluster.view.image
 
     @property
     def raft(self) -> SimRaft:
-        raft: Any = self._raft
+        raft: Any = self._parts.cluster.raft
         return raft  # type: ignore[no-any-return]
 
     @property
     def is_clean(self) -> bool:
         """Whether an orderly stop would leave its mark."""
-        return self._clean.all_clean
+        return self._parts.storage.clean.all_clean
 
     @property
     def session(self) -> Any:
-        return self._session
+        return self._parts.membership.session
 
     @property
     def controller_client(self) -> Any:
-        return self._client
+        return self._parts.membership.client
 
     @property
     def store(self) -> Any:
-        return self._store
+        return self._parts.storage.store
 
 
 THREAD_S = ((0.7, 0.0), (0.2, 0.02), (0.08, 0.5), (0.02, 3.0))

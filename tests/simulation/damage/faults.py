@@ -196,7 +196,7 @@ class DamageFaults(Faults):
 
         if machine.broker is not None:
             loop = machine.process.loop
-            loop.run(lambda: loop.create_task(check(machine.broker._scrubber)))
+            loop.run(lambda: loop.create_task(check(machine.broker.parts.partitions.scrubber)))
 
     def _at_repair(self, _, value):
         self._at_repairs.append(value)

@@ -129,7 +129,7 @@ class DamageWorld(World):
         for machine in self.machines.values():
             if machine.broker is not None:
                 machine.broker.store.checkpoints.is_paused = False
-                machine.broker._scrubber.every_ms = self.check_interval_ms
+                machine.broker.parts.partitions.scrubber.every_ms = self.check_interval_ms
 
     @property
     def check_interval_ms(self):
@@ -141,7 +141,7 @@ class DamageWorld(World):
         return [
             (one.process, damage)
             for one in running
-            for damage in one.broker._repairer.damages()
+            for damage in one.broker.parts.partitions.repairer.damages()
             if damage.why_unrepaired
         ]
 
@@ -162,7 +162,7 @@ class DamageWorld(World):
 
     def _damage_left(self):
         for node, machine in self.machines.items():
-            for damage in machine.broker._repairer.damages():
+            for damage in machine.broker.parts.partitions.repairer.damages():
                 return f"node {node}: {damage.key}: {damage}"
             for key in self.checks.partitions():
                 if node in self.checks.partition(key).replicas and (damaged := machine.disk.survey(key).damaged):

@@ -4,7 +4,7 @@ import asyncio
 import copy
 from dataclasses import replace
 
-from penstock.node.broker import BrokerStartError
+from penstock.node.parts.subsystem import BrokerStartError
 from penstock.node.settings.config import Endpoint, NodeLimits
 from penstock.raft.errors import RaftError
 from penstock.storage import StorageError

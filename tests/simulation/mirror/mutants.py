@@ -7,9 +7,9 @@ from penstock.client.mirror.kafka import batches, reader
 from penstock.client.mirror.partition import PartitionMirrorCore
 from penstock.client.mirror.source import NO_EPOCH
 from penstock.internal.v1.offsets_pb2 import COMMIT_ORIGIN_UNSPECIFIED
-from penstock.node import broker
 from penstock.node.coordinators.group.mirrors import copied_offsets, states
 from penstock.node.coordinators.group.offsets import committer
+from penstock.node.parts import records as record_subsystem
 from penstock.node.requests import copied_batches
 from penstock.raft.metadata import mirrors
 from penstock.v1.mirror_service_pb2 import CopiedBatchesResult
@@ -278,7 +278,7 @@ MUTANTS = [
         "20",
         "both sites count their producer ids from 0",
         ("a site is lost", "Acknowledged"),
-        (broker, "producer_id_base", lambda _: 0),
+        (record_subsystem, "producer_id_base", lambda _: 0),
     ),
     _mutant(
         "open jobs are dropped",

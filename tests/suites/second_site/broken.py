@@ -26,9 +26,9 @@ def _lag_ends_at_a_transaction() -> None:
 
 
 def _ids_from_zero() -> None:
-    from penstock.node import broker  # noqa: PLC0415  not in a command
+    from penstock.node.parts import records  # noqa: PLC0415  not in a command
 
-    broker.producer_id_base = lambda _: 0
+    records.producer_id_base = lambda _: 0
 
 
 class Bug(NamedTuple):

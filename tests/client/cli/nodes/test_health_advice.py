@@ -36,7 +36,9 @@ SERVER = "".join(
 
 
 def test_there_is_advice_for_every_problem_that_nodes_report() -> None:
-    assert set(re.findall(r'"([A-Z]+(?:_[A-Z]+)+)"', SERVER)) == ADVICE.keys()
+    subsystems = "".join(path.read_text() for path in (ROOT / "node/parts").glob("*.py"))
+    of_subsystems = re.findall(r'HealthCondition\(\s*"(\w+)"', subsystems)
+    assert {*re.findall(r'"([A-Z]+(?:_[A-Z]+)+)"', SERVER), *of_subsystems} == ADVICE.keys()
 
 
 def test_the_manual_names_every_problem() -> None:

@@ -32,7 +32,14 @@ class ControllerDriver:
         times = {"session_timeout_ms": 1_500, "preferred_leader_delay_ms": preferred_leader_delay_ms}
         limits = NodeLimits(**times | limited)
         self.controller = Controller(
-            self.raft, self.view, limits, self.refuses, random.Random(7), clock=lambda: self.now_ms
+            self.raft,
+            self.view,
+            limits,
+            self.refuses,
+            random.Random(7),
+            clock=lambda: self.now_ms,
+            links=None,
+            has_served=lambda: False,
         )
         self.loop_ms = 0
         """The event loop's time for the controller. It is fixed, so a slow test machine extends no session."""

@@ -20,7 +20,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import topic_service_pb2 as v1
-from tests.node.cluster.forwarders import forwarder_over
+from tests.node.cluster.forwarders import at_once, forwarder_over
 
 WAIT_S = 60.0
 NO_CONTROLLER = PenstockError(Reason.NO_CONTROLLER, "not here")
@@ -80,7 +80,12 @@ class Cluster:
         self.servers: dict[int, grpc.aio.Server] = {}
         self.channels: dict[int, grpc.aio.Channel] = {}
         self.client = ControllerClient(
-            1, self.answers[1], lambda: self.leader, forwarder_over(self.channels.get), lambda: "drawn"
+            1,
+            self.answers[1],
+            lambda: self.leader,
+            forwarder_over(self.channels.get),
+            lambda: "drawn",
+            until_usable=at_once,
         )
 
     async def start(self) -> None:

@@ -21,7 +21,7 @@ from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import cluster_service_pb2 as v1
 from tests.mutation import SourceMutant
 from tests.node.cluster.controller.test_raft import controller_of
-from tests.node.cluster.forwarders import forwarder_over
+from tests.node.cluster.forwarders import at_once, forwarder_over
 from tests.node.cluster.metadata_cluster import WAIT_S, MetadataCluster
 from tests.raft.metadata.metadata_world import World
 
@@ -194,7 +194,9 @@ async def test_rule_83_a_reservation_outlives_the_controller(tmp_path):
 
 async def test_an_older_controller_is_not_asked_and_the_answer_says_so():
     older = MetadataCache(World.with_nodes(3, level=15).image)
-    client = ControllerClient(2, SimpleNamespace(view=older), lambda: 1, forwarder_over(lambda _: None))
+    client = ControllerClient(
+        2, SimpleNamespace(view=older), lambda: 1, forwarder_over(lambda _: None), until_usable=at_once
+    )
     answer = await reserve_downtime(client, older.image, v1.CheckDowntimeRequest(node_id=1), NO_FAULTS, 1.0)
     assert (list(answer.objections), answer.reserved_ms) == ([], 0)
     assert answer.caveat == "nothing is reserved, because the controller has an older version"

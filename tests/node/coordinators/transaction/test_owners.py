@@ -61,7 +61,8 @@ def rights() -> CallerPermissions:
     )
     table = AccessControlImage(acls=frozenset({acl}))
     return CallerPermissions(
-        Authorizer(lambda: table, (), NoAuditLog()), CallerIdentity("alice", "host", "certificate")
+        Authorizer(lambda: table, (), NoAuditLog(), is_current=lambda: True),
+        CallerIdentity("alice", "host", "certificate"),
     )
 
 

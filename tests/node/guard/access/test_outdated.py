@@ -15,9 +15,7 @@ from tests.mutation import mutant_of
 
 
 def authorizer(*, serves: bool) -> Authorizer:
-    made = Authorizer(lambda: NO_ACCESS_TABLE, (), NoAuditLog())
-    made.is_current = lambda: serves
-    return made
+    return Authorizer(lambda: NO_ACCESS_TABLE, (), NoAuditLog(), is_current=lambda: serves)
 
 
 async def test_an_unknown_token_is_invalid_only_on_a_node_that_serves() -> None:

@@ -38,9 +38,9 @@ def test_an_older_node_is_not_asked() -> None:
     """Its answer that it lacks the method would close the channel under the calls of clients."""
     older = SimpleNamespace(fenced=False, supported_level=FIGURES_LEVEL - 1)
     view = SimpleNamespace(image=SimpleNamespace(nodes={2: older}))
-    without_forwarder: Any = SimpleNamespace(config=SimpleNamespace(node_id=1), view=view)
-    answer = asyncio.run(FiguresService(without_forwarder, GetBrokerUsageResponse).of_nodes([2], GetFiguresRequest()))[
-        2
-    ]
+    without_forwarder: Any = SimpleNamespace(cluster=SimpleNamespace(view=view))
+    config: Any = SimpleNamespace(node_id=1)
+    service = FiguresService(config, without_forwarder, GetBrokerUsageResponse)
+    answer = asyncio.run(service.of_nodes([2], GetFiguresRequest()))[2]
     assert isinstance(answer, PenstockError)
     assert answer.reason is Reason.UNSUPPORTED

@@ -10,11 +10,11 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from penstock.node.broker import Broker
 from penstock.node.cluster.vitals.conditions import of_certificates
 from penstock.node.listeners.metrics.families import certificate_metrics
 from penstock.node.network.tls import credentials
 from penstock.node.network.tls.credentials import CertificateFileError, CertificateFiles, CertificatePaths
+from penstock.node.parts.context import read_certificates
 from penstock.node.settings.config import load
 from tests.access.issuer import CLIENTS, DAY, EXPIRED, NO_SIGNATURES, NOT_BEGUN, SERVERS, Issued, issue
 from tests.mutation import SourceMutant
@@ -249,14 +249,13 @@ def test_behind_a_proxy_the_advertised_name_is_not_needed(folder: Folder) -> Non
 def test_the_only_voter_keeps_its_host_and_named_listeners_theirs(folder: Folder) -> None:
     config = folder.path / "node.toml"
     config.write_text(ONLY_VOTER)
-    broker = Broker(load(config))
-    broker._read_certificates()
+    _, peer_tls = read_certificates(load(config))
     folder.renew(host="10.0.0.1")
-    assert "is not valid for 127.0.0.1" in broker._peer_tls.files.in_use().refusal
+    assert "is not valid for 127.0.0.1" in peer_tls.files.in_use().refusal
     folder.renew(host="10.0.0.2")
-    broker._read_certificates()
+    tls, _ = read_certificates(load(config))
     folder.renew()
-    assert "is not valid for the advertised 10.0.0.2" in broker._tls.files.in_use().refusal
+    assert "is not valid for the advertised 10.0.0.2" in tls.files.in_use().refusal
 
 
 def test_an_ended_ca_at_the_end_of_a_chain_is_a_warning(folder: Folder) -> None:

@@ -22,13 +22,13 @@ from penstock.node.partitions.replication.fetcher import ReplicaFetcher
 from penstock.node.partitions.replication.source import FollowerStream
 from penstock.node.partitions.replication.tail import TailCacheBudget
 from penstock.node.partitions.replication.wire import REQUESTS, RESPONSES
-from penstock.node.requests.locator import PartitionLocator
 from penstock.protocol.address import Address
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage, NodeInfo, PartitionInfo, TopicConfig, TopicInfo
 from penstock.storage import CreateLog
 from tests.node.partitions.replica import COMMITTED, KEY, Replica, request
+from tests.node.requests.locators import lone_locator
 from tests.simulation.store.memory_disk import MemoryDisk
 
 RACKS = {1: "a", 2: "b", 3: "c"}
@@ -53,7 +53,7 @@ class Node(Replica):
         self.is_serving = True
         self.partition = Partition(KEY, self)
         self.partition.shell.attach(self.log)
-        self.locator = PartitionLocator(node_id, view, self, lambda: self.is_serving)
+        self.locator = lone_locator(node_id, view, self, lambda: self.is_serving)
         self.locator.rack = RACKS[node_id]
         self.config = SimpleNamespace(node_id=node_id, kafka_read_from_followers=True)
         self.state, self.converted, self.quotas = HandlerState(), BatchConversionCache(), UNLIMITED

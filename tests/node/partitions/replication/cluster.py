@@ -67,6 +67,7 @@ class TestNode:
             self.fatal.append,
         )
         self.writer.start()
+        unused: Any = None
         dependencies = ReplicaManagerDependencies(
             now_ms=monotonic_ms,
             rng=random.Random(self.id),
@@ -76,6 +77,9 @@ class TestNode:
             connection_refused=self.refused.append,
             fatal=self.fatal.append,
             store_is_full=lambda: self.store.room.state is DiskSpaceState.FULL,
+            registrar=unused,
+            tiers=None,
+            repairer=unused,
         )
         self.replicas = ReplicaManager(
             ("c", self.id), self.store, self.writer.submit, self.cluster.options, dependencies

@@ -3,7 +3,6 @@
 import grpc
 
 from penstock.node.partitions import AppendRequest
-from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.records.consumer_service import ConsumerService
 from penstock.node.services.rpc.server import new_server
 from penstock.node.settings.config import NodeLimits
@@ -11,6 +10,7 @@ from penstock.protocol.batch import NewRecord, build, header_of
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import common_pb2, consumer_service_pb2, consumer_service_pb2_grpc
 from tests.node.partitions.replica import KEY, TIMEOUT_MS, Replica
+from tests.node.requests.locators import lone_locator
 
 VALUE = bytes(900_000)
 """More than gRPC takes before the client reads."""
@@ -33,7 +33,7 @@ async def test_a_stream_that_ends_during_a_write_has_the_status_ok() -> None:
             return replica.partition if key == KEY else None
 
     server = new_server()
-    locator = PartitionLocator(1, MetadataCache(), Replicas(), lambda: True)  # type: ignore[arg-type]  # the only replica here
+    locator = lone_locator(1, MetadataCache(), Replicas(), lambda: True)
     server.add_generic_rpc_handlers((ConsumerService(locator, NodeLimits()).handler(),))
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()

@@ -15,7 +15,6 @@ from penstock.node.network.loop_grpc import memory as limits
 from penstock.node.network.loop_grpc.memory import CallMemory
 from penstock.node.network.loop_grpc.server import Admission
 from penstock.node.partitions import AppendRequest
-from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.records.consumer_service import SERVICE, ConsumerService
 from penstock.node.services.rpc.requests import RequestReader
 from penstock.node.services.rpc.server import new_server
@@ -29,6 +28,7 @@ from tests.nghttp2 import needs_nghttp2
 from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import frame, message, raw_client, reset
 from tests.node.partitions.replica import KEY, TIMEOUT_MS, Replica
+from tests.node.requests.locators import lone_locator
 from tests.waiting import spin_until
 
 pytestmark = needs_nghttp2
@@ -58,7 +58,7 @@ async def serving(*sizes: int) -> AsyncIterator[Node]:
         def find(self, key: object) -> object:
             return replica.partition if key == KEY else None
 
-    locator = PartitionLocator(1, MetadataCache(), Replicas(), lambda: True)  # type: ignore[arg-type]  # the only replica here
+    locator = lone_locator(1, MetadataCache(), Replicas(), lambda: True)
     server = new_server((RequestReader(1_000),), ends.options(**ends.PATIENT), on_loop=True)
     memory = CallMemory(MIB, SUM_BYTES)
     server.admit_by(Admission(NodeBudget(), lambda _: True, memory))

@@ -4,7 +4,6 @@ import grpc
 import pytest
 
 from penstock.node.partitions import AppendRequest
-from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.records.consumer_service import ConsumerService
 from penstock.node.services.rpc.server import new_server
 from penstock.node.settings.config import NodeLimits
@@ -15,6 +14,7 @@ from penstock.raft.metadata.view import MetadataCache
 from penstock.storage import MoveStart
 from penstock.v1 import common_pb2, consumer_service_pb2, consumer_service_pb2_grpc
 from tests.node.partitions.replica import KEY, TIMEOUT_MS, Replica
+from tests.node.requests.locators import lone_locator
 
 
 @pytest.mark.parametrize(
@@ -39,7 +39,7 @@ async def test_beside_an_error_stand_the_bounds_of_the_log(position: dict[str, i
             return replica.partition if key == KEY else None
 
     server = new_server()
-    locator = PartitionLocator(1, MetadataCache(), Replicas(), lambda: True)  # type: ignore[arg-type]  # the only replica here
+    locator = lone_locator(1, MetadataCache(), Replicas(), lambda: True)
     server.add_generic_rpc_handlers((ConsumerService(locator, NodeLimits()).handler(),))
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()

@@ -9,7 +9,6 @@ import pytest
 from penstock.client.consumer.fetched import FetchedBatch, FetchedKafkaBatch, fetched
 from penstock.client.records import Record, TopicPartition
 from penstock.node.partitions import AppendRequest, AppendResult
-from penstock.node.requests.locator import PartitionLocator
 from penstock.node.requests.validation import admit_kafka
 from penstock.node.services.records.consumer_service import ConsumerService
 from penstock.node.services.rpc.server import new_server
@@ -21,6 +20,7 @@ from penstock.raft.metadata.image import TopicConfig, TopicInfo
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import common_pb2, consumer_service_pb2, consumer_service_pb2_grpc, record_pb2
 from tests.node.partitions.replica import KEY, TIMEOUT_MS, Replica
+from tests.node.requests.locators import lone_locator
 
 NOW = 1_700_000_000_000
 TOPIC = TopicInfo(KEY.topic_id, "t", TopicConfig(), ())
@@ -59,7 +59,7 @@ async def consumer(replica: Replica) -> AsyncIterator[consumer_service_pb2_grpc.
         def find(self, key: object) -> object:
             return replica.partition if key == KEY else None
 
-    locator = PartitionLocator(1, MetadataCache(), Replicas(), lambda: True)  # type: ignore[arg-type]  # the only replica here
+    locator = lone_locator(1, MetadataCache(), Replicas(), lambda: True)
     server = new_server()
     server.add_generic_rpc_handlers((ConsumerService(locator, NodeLimits()).handler(),))
     port = server.add_insecure_port("127.0.0.1:0")

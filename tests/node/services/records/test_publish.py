@@ -17,7 +17,6 @@ from penstock.node.cluster.multiplexer import MultiplexService
 from penstock.node.cluster.peers import channel_to
 from penstock.node.network import in_flight_limit
 from penstock.node.partitions import AppendRequest, AppendResult, Done
-from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.records.publish import (
     FORWARD_METHOD,
     MULTIPLEXED_BYTES,
@@ -33,6 +32,7 @@ from penstock.raft.metadata.command import MULTIPLEXED_LEVEL
 from penstock.raft.metadata.image import MetadataImage, NodeInfo, PartitionInfo, TopicConfig, TopicInfo
 from penstock.v1 import producer_service_pb2 as pb
 from tests.node.cluster.forwarders import forwarder_over
+from tests.node.requests.locators import lone_locator
 
 TOPIC = b"t" * 16
 HERE, LEADER = 1, 2
@@ -81,7 +81,7 @@ async def leader(request: pytest.FixtureRequest) -> Any:
     await server.start()
     async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
         view, replicas = SimpleNamespace(image=image), SimpleNamespace(find=lambda key: None)
-        locator = PartitionLocator(HERE, view, replicas, lambda: True)  # type: ignore[arg-type]  # what is asked of them
+        locator = lone_locator(HERE, view, replicas, lambda: True)
 
         def channel_to(node_id: int) -> grpc.aio.Channel:
             assert node_id == LEADER
@@ -189,7 +189,7 @@ async def test_a_call_waits_for_a_leader_that_cannot_be_reached_yet() -> None:
             tried.put_nowait(None)
             return channel
 
-        locator = PartitionLocator(HERE, SimpleNamespace(image=IMAGE), SimpleNamespace(), lambda: True)  # type: ignore[arg-type]
+        locator = lone_locator(HERE, SimpleNamespace(image=IMAGE), SimpleNamespace(), lambda: True)
         leader = SimpleNamespace(publisher=PublishHandler(HERE, locator, forwarder_over(to_leader), NodeLimits()))
         publishing = asyncio.create_task(publish(leader))
         try:
@@ -233,7 +233,7 @@ class Led:
 async def test_calls_of_own_clients_and_of_other_nodes_share_a_batch() -> None:
     partition, image = Led(), replace(IMAGE, topics={TOPIC: replace(IMAGE.topics[TOPIC], partitions=(OWN,))})
     replicas = SimpleNamespace(find=lambda key: partition)
-    locator = PartitionLocator(HERE, SimpleNamespace(image=image), replicas, lambda: True)  # type: ignore[arg-type]  # as above
+    locator = lone_locator(HERE, SimpleNamespace(image=image), replicas, lambda: True)
     leader = SimpleNamespace(publisher=PublishHandler(HERE, locator, forwarder_over(to_nobody), NodeLimits()))
     service = LeaderForwardService(leader.publisher, reads=None)  # type: ignore[arg-type]  # it reads nothing
     records = pb.PublishRequest(topic="t", records=[pb.PublishRecord(value=b"v")] * 2)

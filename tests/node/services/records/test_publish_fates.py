@@ -11,7 +11,6 @@ import pytest
 
 from penstock.internal.v1 import forward_pb2
 from penstock.node.partitions import AppendResult
-from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.records.publish import PublishHandler
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.batch import parse, read
@@ -21,6 +20,7 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage, PartitionInfo, TopicConfig, TopicInfo
 from penstock.v1 import producer_service_pb2 as pb
 from tests.node.cluster.forwarders import forwarder_over
+from tests.node.requests.locators import lone_locator
 from tests.simulation.kernel.loop import SimLoop
 from tests.simulation.kernel.scheduler import Scheduler
 
@@ -42,7 +42,7 @@ class Node:
         replicas = SimpleNamespace(find=self._partition)
         self.publisher = PublishHandler(
             HERE,
-            PartitionLocator(HERE, self.view, replicas, lambda: True),
+            lone_locator(HERE, self.view, replicas, lambda: True),
             forwarder_over(self._channel_to),
             NodeLimits(),
         )

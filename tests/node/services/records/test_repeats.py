@@ -7,7 +7,6 @@ from unittest import mock
 import pytest
 
 from penstock.node.coordinators.queue.coordinator import QueueCoordinator
-from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.records.publish import PublishHandler
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError
@@ -19,6 +18,7 @@ from penstock.storage.batch_records import contents_of, sealed
 from penstock.v1 import producer_service_pb2 as pb
 from tests.node.cluster.forwarders import forwarder_over
 from tests.node.partitions.replica import KEY, Replica
+from tests.node.requests.locators import lone_locator
 from tests.waiting import until
 
 LEFT, RIGHT = (next(key for key in (b"%d" % n for n in range(99)) if partition_of(key, 2) == at) for at in (0, 1))
@@ -32,7 +32,7 @@ class Node:
         self.view, self.replicas = SimpleNamespace(), []
         self.grow(partitions)
         replicas = SimpleNamespace(find=lambda key: self.replicas[key.partition].partition)
-        locator = PartitionLocator(1, self.view, replicas, lambda: True)
+        locator = lone_locator(1, self.view, replicas, lambda: True)
         self.publisher = PublishHandler(1, locator, forwarder_over(lambda _: None), NodeLimits())
 
     def grow(self, count):

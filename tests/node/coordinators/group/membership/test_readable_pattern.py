@@ -20,7 +20,8 @@ class User:
     def __init__(self) -> None:
         self.table = AccessControlImage()
         self.rights = CallerPermissions(
-            Authorizer(lambda: self.table, (), NoAuditLog()), CallerIdentity("alice", "h", "certificate")
+            Authorizer(lambda: self.table, (), NoAuditLog(), is_current=lambda: True),
+            CallerIdentity("alice", "h", "certificate"),
         )
 
     def may_read(self, *names: str, **fields: Any) -> None:

@@ -41,7 +41,7 @@ def services() -> Any:
     access = SimpleNamespace(
         authenticator=authenticator,
         audit=NoAuditLog(),
-        authorizer=Authorizer(lambda: NO_ACCESS_TABLE, (), NoAuditLog()),
+        authorizer=Authorizer(lambda: NO_ACCESS_TABLE, (), NoAuditLog(), is_current=lambda: True),
     )
     return SimpleNamespace(config=SimpleNamespace(access=AccessSettings()), access=access, state=HandlerState())
 

@@ -1,0 +1,240 @@
+"""Connects a node's replicas with what keeps their logs: retention, tiers, compaction, repair and the scrubber.
+
+Rule numbers refer to docs/replication-rules.md.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from functools import partial
+
+from penstock.client.backup.errors import BackupError
+from penstock.internal.v1 import repair_pb2_grpc
+from penstock.node.cluster.vitals.conditions import HealthCondition, highest, of_damage, of_wear
+from penstock.node.partitions import Partition
+from penstock.node.partitions.cleanup.cleaner import RetentionCleaner, RetentionClock, local_retention, topic_retention
+from penstock.node.partitions.cleanup.log_compactor import CompactionLimits, LogCompactor
+from penstock.node.partitions.participant import OPEN_TRANSACTIONS
+from penstock.node.partitions.repair.repairer import Repairer
+from penstock.node.partitions.repair.service import RepairService
+from penstock.node.partitions.replicas import ReplicaManager, ReplicaManagerDependencies, ReplicationOptions
+from penstock.node.partitions.scrub.scrubber import Scrubber
+from penstock.node.partitions.tier.cache import TierCache
+from penstock.node.partitions.tier.manager import TierManager, TierManagerDependencies
+from penstock.node.partitions.transaction_ports import TransactionRegistrar
+from penstock.node.parts.cluster import ClusterSubsystem
+from penstock.node.parts.context import NodeContext
+from penstock.node.parts.membership import MembershipSubsystem
+from penstock.node.parts.storage import StorageSubsystem
+from penstock.node.parts.subsystem import BrokerStartError, ServiceRegistry, Subsystem, Ticks, close_all
+from penstock.node.process.clock import monotonic_ms, wall_ms
+from penstock.node.process.usage import STORE_STATES, StoreUsage
+from penstock.node.requests.copy_room import CopyRoomGuard
+from penstock.node.services.health.tier_health import TierHealthMonitor, TierHealthSources
+from penstock.protocol.count_limits import Count, CountLimit
+from penstock.raft.metadata.image import MetadataImage
+from penstock.storage import DamagedBlockError, DamagedStoreError, ExpireProducers, Outcome, Write
+from penstock.storage.disk_space import DiskSpaceState
+
+_log = logging.getLogger("penstock.node.broker")
+
+EXPIRY_INTERVAL_S = 1.0
+ALTER_TIMEOUT_S = 5.0
+LAST_APPENDS_S = 1.0
+"""Appends have this time to be acknowledged after the session has ended."""
+
+
+class PartitionSubsystem(Subsystem):
+    """The replicas of one node and their upkeep. Raises BrokerStartError if the tiers' location is invalid."""
+
+    def __init__(
+        self,
+        node: NodeContext,
+        storage: StorageSubsystem,
+        cluster: ClusterSubsystem,
+        membership: MembershipSubsystem,
+        registrar: TransactionRegistrar,
+    ) -> None:
+        self._node, self._storage, self._view, self._session = node, storage, cluster.view, membership.session
+        config, store = node.config, storage.store
+        self.tiers = self._new_tiers(membership)
+        self.replicas = self._new_replicas(cluster, membership, registrar)
+        cleaner = partial(RetentionCleaner, self._partitions, self._image, node.wall, membership.is_serving)
+        self._cleaner, self._local_cleaner = cleaner(topic_retention(self.tiers.expire)), cleaner(local_retention())
+        on_damage = partial(self._on_damage, asyncio.get_running_loop())
+        self.compactor = self._new_compactor(on_damage)
+        self.repairer = Repairer(self.replicas, store, self._image, cluster.read_channels.present)
+        store.on_damage(on_damage)
+        self.scrubber = Scrubber(
+            store, self.repairer, cluster.view, node.platform.scrub_file(config), config.limits.store_check_interval_ms
+        )
+        self.copy_room = CopyRoomGuard(config.node_id, config.tier_location, store.room, self._image)
+        """Tells the service for mirrors when a tiered copy must wait for a backup."""
+        self.tier_health = TierHealthMonitor(
+            TierHealthSources(
+                config.node_id,
+                bool(config.tier_location),
+                config.limits.tier_unsaved_ms,
+                self._image,
+                self._partitions,
+                lambda: store.room.figures.capacity - store.room.figures.used,
+            )
+        )
+
+    def _new_tiers(self, membership: MembershipSubsystem) -> TierManager:
+        node, location = self._node, self._node.config.tier_location
+        try:
+            objects = node.platform.open_location(location) if location else None
+        except BackupError as error:
+            raise BrokerStartError(f"tier.location: {error}") from error
+        dependencies = TierManagerDependencies(
+            self._view, self._partitions, membership.client.change_tiers, node.wall, membership.is_serving, node.spawn
+        )
+        return TierManager(location, TierCache(objects, node.config.limits.tier_cache_bytes), dependencies)
+
+    def _new_replicas(
+        self, cluster: ClusterSubsystem, membership: MembershipSubsystem, registrar: TransactionRegistrar
+    ) -> ReplicaManager:
+        node, store, limits = self._node, self._storage.store, self._node.config.limits
+        options = ReplicationOptions(
+            limits.replica_lag_max_ms,
+            limits.replication_credit_bytes,
+            limits.tail_cache_bytes,
+            limits.copy_bytes_per_second,
+        )
+        dependencies = ReplicaManagerDependencies(
+            now_ms=monotonic_ms,
+            rng=node.platform.rng,
+            dial=cluster.channels.dial,
+            refuses=cluster.refuses,
+            alter=lambda request: membership.own_client.alter_partitions(request, ALTER_TIMEOUT_S),
+            connection_refused=membership.report_unreachable,
+            fatal=node.fatal,
+            store_is_full=lambda: store.room.state is DiskSpaceState.FULL,
+            registrar=registrar,
+            tiers=self.tiers,
+            repairer=lambda: self.repairer,
+        )
+        identity = (store.identity.cluster_id, node.config.node_id)
+        return ReplicaManager(identity, store, self._storage.writer.submit, options, dependencies)
+
+    def _new_compactor(self, on_damage: Callable[[DamagedStoreError], None]) -> LogCompactor:
+        node, limits = self._node, self._node.config.limits
+        return LogCompactor(
+            self._partitions,
+            self._image,
+            self._storage.writer.submit,
+            node.platform.compaction_planner(node.config),
+            node.wall,
+            CompactionLimits(
+                limits.compaction_interval_ms, limits.compaction_key_bytes, limits.internal_compaction_bytes
+            ),
+            on_damage=on_damage,
+        )
+
+    def _partitions(self) -> Iterable[Partition]:
+        return self.replicas.partitions()
+
+    def _image(self) -> MetadataImage:
+        return self._view.image
+
+    def _on_damage(self, loop: asyncio.AbstractEventLoop, error: DamagedStoreError) -> None:
+        """Handle a report of damage, from any thread. A block is repaired while the node serves."""
+        if isinstance(error, DamagedBlockError):
+            loop.call_soon_threadsafe(self.repairer.on_damage, error)
+        else:
+            self._node.fatal(error)
+
+    def on_outcomes(self, outcomes: Sequence[Outcome]) -> None:
+        """Receive the outcomes of the store's writes."""
+        self.replicas.on_outcomes(outcomes)
+        self.compactor.on_outcomes(outcomes)
+        self.repairer.writes.on_outcomes(outcomes)
+
+    def store_usage(self) -> StoreUsage:
+        """Return how full the store is, whether retention pauses, and when the store was last checked."""
+        room = self._storage.store.room
+        states = (STORE_STATES[room.state], not self._node.clock_trust.trusted)
+        return StoreUsage(*room.figures, *states, self.scrubber.checked_ms)
+
+    def add_services(self, services: ServiceRegistry) -> None:
+        """See Subsystem."""
+        repairs = RepairService(self._storage.store, self.compactor.wanted.add)
+        repair_pb2_grpc.add_RepairServiceServicer_to_server(repairs, services.peer)
+        services.peer.add_generic_rpc_handlers((self.replicas.handler(),))
+
+    def ticks(self) -> Ticks:
+        """See Subsystem."""
+        return {
+            "watch the replicas": self.replicas.tick,
+            "repair damaged blocks": self.repairer.tick,
+            "delete old records": self._cleaner.tick,
+            "delete what the tiers have": self._local_cleaner.tick,
+            "watch the tiers": self.tiers.tick,
+            "watch the tiers' health": self.tier_health.tick,
+        }
+
+    def tasks(self) -> Iterable[Coroutine[None, None, None]]:
+        """See Subsystem."""
+        yield expire_producers(
+            self._node.wall, self._storage.writer.submit, self._node.config.limits.producer_expiry_ms
+        )
+        yield self.compactor.run()
+
+    def conditions(self) -> Iterable[HealthCondition]:
+        """See Subsystem."""
+        return self.tier_health.conditions
+
+    def costly_conditions(self) -> Iterator[HealthCondition]:
+        """Yield the store's damage, and whether the disk "wears": it is damaged often, or is overdue for a check."""
+        node_id, scrubber = self._node.config.node_id, self.scrubber
+        yield from of_damage(node_id, scrubber.damages(), scrubber.under_way())
+        damage_ages_ms = [monotonic_ms() - at_ms for at_ms in self.repairer.counts.found_ms]
+        since_last_check_ms = wall_ms() - (scrubber.checked_ms or scrubber.started_ms)
+        yield from of_wear(node_id, damage_ages_ms, since_last_check_ms, scrubber.every_ms)
+
+    def counts(self) -> Iterator[Count]:
+        """See Subsystem."""
+        open_counts = ((count, one.name) for one in self._partitions() if (count := one.open_transaction_count))
+        yield highest(CountLimit.OPEN_TRANSACTIONS, OPEN_TRANSACTIONS, "partition", open_counts)
+
+    def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
+        """See Subsystem."""
+        del old
+        self.replicas.apply(new, self._session.node_epoch, self._view.take_deleted())
+
+    def on_session(self, node_epoch: int | None, serving: bool) -> None:
+        """See Subsystem."""
+        if not serving and self._session.trouble:
+            self._node.spawn(self._end_waits())
+        self.replicas.apply(self._view.image, node_epoch, self._view.take_deleted())
+
+    async def _end_waits(self) -> None:
+        """End waiting requests after the session is lost, or Kafka clients would wait here for a former leader."""
+        await asyncio.sleep(LAST_APPENDS_S)
+        if not self._session.serving:
+            self.replicas.end_waits()
+
+    def on_first_served(self) -> None:
+        """Warn of logs whose topics the cluster does not know, which are kept (rule 28). Begin to check the store."""
+        if strays := self.replicas.strays():
+            _log.warning(
+                "the store has %d stray logs, of topics that the cluster does not know; they are kept: %s",
+                len(strays),
+                ", ".join(str(key) for key in strays[:10]),
+            )
+        if self.scrubber.file is not None:
+            self._node.spawn(self.scrubber.run(self.scrubber.file))
+
+    async def close(self) -> None:
+        """See Subsystem."""
+        parts = (self.repairer, self._local_cleaner, self._cleaner, self.tiers.cache, self.replicas)
+        await close_all(*(part.close for part in parts))
+
+
+async def expire_producers(wall: RetentionClock, submit: Callable[[Write], None], expiry_ms: int) -> None:
+    """Let the store forget idle producers, until cancelled."""
+    while True:
+        await asyncio.sleep(EXPIRY_INTERVAL_S)
+        if (now_ms := wall.trusted_ms()) is not None:  # rule 30
+            submit(ExpireProducers(now_ms - expiry_ms))

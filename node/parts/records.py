@@ -1,0 +1,89 @@
+"""Connects what clients write and read with: finding a partition, publishing, consuming, subscribing, quotas."""
+
+from collections.abc import Iterable
+from functools import partial
+
+from penstock.internal.v1 import applied_pb2_grpc, forward_pb2_grpc
+from penstock.node.cluster.metadata_propagation import AppliedMetadataVersionService
+from penstock.node.cluster.producer_ids import ProducerIdManager, producer_id_base
+from penstock.node.coordinators.internal_log.local_coordinators import CoordinatorHostNode, create_internal_topic
+from penstock.node.coordinators.transaction.owners import ProducerIdOwnerCache
+from penstock.node.guard.quotas.meter import QuotaManager
+from penstock.node.parts.cluster import ClusterSubsystem
+from penstock.node.parts.context import NodeContext
+from penstock.node.parts.membership import MembershipSubsystem
+from penstock.node.parts.partitions import PartitionSubsystem
+from penstock.node.parts.subsystem import ServiceRegistry, Subsystem, close_all
+from penstock.node.requests.locator import NewPartitionWaiter, PartitionLocator
+from penstock.node.services.records.consumer_service import ConsumerService
+from penstock.node.services.records.partition_reads import ForwardingPartitionReader
+from penstock.node.services.records.producer_service import ProducerService
+from penstock.node.services.records.publish import FORWARD_METHOD, LeaderForwardService, PublishHandler
+from penstock.node.services.subscriptions.service import SubscriptionService
+from penstock.protocol.count_limits import Count
+
+
+class RecordSubsystem(Subsystem):
+    """The way from clients to the partitions of one node, and to those of other nodes."""
+
+    def __init__(
+        self,
+        node: NodeContext,
+        cluster: ClusterSubsystem,
+        membership: MembershipSubsystem,
+        partitions: PartitionSubsystem,
+        owners: ProducerIdOwnerCache,
+    ) -> None:
+        config, view, replicas = node.config, cluster.view, partitions.replicas
+        node_id, self._limits, self._view = config.node_id, config.limits, view
+        self.locator = locator = PartitionLocator(
+            node_id,
+            view,
+            replicas,
+            membership.is_serving,
+            barrier=cluster.raft.barrier,
+            counters=replicas.counters,
+            rack=config.rack,
+            owners=owners,
+        )
+        self.new_partitions = NewPartitionWaiter(view, locator, cluster.others)
+        self.publisher = PublishHandler(node_id, locator, cluster.new_forwarder(cluster.write_channels), self._limits)
+        self.quotas = QuotaManager(lambda: view.image.quotas)
+        self.consumer = ConsumerService(locator, self._limits, self.quotas)
+        self.reads = ForwardingPartitionReader(node_id, locator, self.consumer.converted, cluster.readers_forwarder)
+        self.subscriptions = SubscriptionService(
+            config, locator, self.quotas, cluster.read_channels, cluster.readers_forwarder
+        )
+        self.producer_ids = ProducerIdManager(
+            membership.client.allocate_producer_ids, lambda: producer_id_base(view.image)
+        )
+        create_topic = partial(create_internal_topic, membership.client, view)
+        self.coordinator_host = CoordinatorHostNode(
+            node_id, lambda: view.image, replicas, locator.check_serving, create_topic
+        )
+        """What coordinators need to keep their state in an internal topic."""
+
+    def producer_service(self) -> ProducerService:
+        """Return the service for producers."""
+        return ProducerService(self.locator, self.publisher, self.producer_ids, self._limits, self.quotas)
+
+    def add_services(self, services: ServiceRegistry) -> None:
+        """See Subsystem."""
+        handlers = (self.producer_service().handler(), self.consumer.handler(), self.subscriptions.handler())
+        services.client.add_generic_rpc_handlers(handlers)
+        services.peer.add_generic_rpc_handlers((self.consumer.peer_handler(),))
+        forwarded = LeaderForwardService(self.publisher, self.reads)
+        forward_pb2_grpc.add_ForwardServiceServicer_to_server(forwarded, services.peer)
+        applied = AppliedMetadataVersionService(self._view, self.locator.leads)
+        applied_pb2_grpc.add_AppliedServiceServicer_to_server(applied, services.peer)
+        services.multiplexed[FORWARD_METHOD] = self.publisher.append_multiplexed
+        unlimited = ConsumerService(self.locator, self._limits)  # the relaying node enforces the quotas
+        services.relayed.extend((unlimited.handler(), self.subscriptions.peer_handler()))
+
+    def counts(self) -> Iterable[Count]:
+        """See Subsystem."""
+        return self.subscriptions.counts()
+
+    async def close(self) -> None:
+        """See Subsystem."""
+        await close_all(self.publisher.close, self.locator.late_schemas.close)
