@@ -350,6 +350,12 @@ LASTING = WorkloadOptions(
 ).only("senders", "members", "workers")
 """Producers, a group and workers of both protocols. None is disturbed, so each has to make progress. librdkafka's
 delivery timeout is long: after a timeout it would resend other records under a new producer epoch, as duplicates."""
+_ON_FIVE = replace(
+    LASTING,
+    topics=tuple(replace(one, replication=5) for one in (*LASTING.topics, TopicPlan(TRANSFERS, 3))),
+    transactors=Transactors(count=8, rate=1.0, crash_every_s=None),
+)
+"""The same with transactions, in topics that survive the loss of two nodes."""
 
 RACKS = ("rack-a", "rack-b", "rack-c")
 NEAREST = replace(
@@ -490,6 +496,17 @@ _ALL: tuple[Scenario, ...] = (
         LASTING,
     ),
     _lasting("nearest-lasting", "the same while groups read from followers", replace(LASTING, racks=RACKS)),
+    Scenario(
+        "two-of-five",
+        "two of five voters stay down for 50 s: groups, queues and transactions must go on",
+        Profile({"kill-minority": 1.0}, (50.0, 50.0), quiet_s=(25.0, 25.0), warm_up_s=20.0),
+        380.0,
+        _ON_FIVE,
+        nodes=5,
+        limits=QUEUE_LIMITS,
+        kafka=True,
+        lasting=True,
+    ),
     _long("processes", "nodes are killed, frozen, restarted", ["process"]),
     _long("links", "links are cut, slow, broken again and again", ["link"]),
     _long("disks", "full disks, failing and slow syncs, damage, loss of power", ["disk"], disk=DiskKind.EXT4),

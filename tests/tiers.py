@@ -350,6 +350,7 @@ COMPUTING = (
     "simulation/test_tiering.py",
     "simulation/test_tolerances.py",
     "simulation/test_transactions.py",
+    "simulation/test_two_of_five.py",
     "simulation/test_voters.py",
     "storage/test_model.py",
 )

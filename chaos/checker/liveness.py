@@ -74,7 +74,7 @@ class FalseRed:
 
 
 class NoProgress:
-    """Under a lasting fault, a writer, a group or a queue's workers make no progress for more than BOUND_S."""
+    """Under a lasting fault, a writer, a group, transactions or workers make no progress for more than BOUND_S."""
 
     kind: ClassVar[str] = "no-progress"
 
@@ -165,11 +165,17 @@ def _names_fault(answer: Entry, fault: Fault) -> bool:
 
 
 def _between_steps(facts: Facts) -> Iterator[tuple[tuple[str, float], float]]:
-    """Return the times in which groups committed nothing new and workers settled no job, as ((who, start), end)."""
+    """Return the times in which groups and transactions committed nothing new, and workers settled no job.
+
+    Each is ((who, start), end).
+    """
     progress_times: dict[str, dict[object, float]] = defaultdict(dict)
     for commit in (commit for commit in facts.groups.commits if commit.outcome == OK):
         who = f"group {facts.groups.groups[commit.share.group]} on {facts.spots[commit.share.spot]}"
         progress_times[who].setdefault(commit.offset, commit.completed)
+    for transaction in (one for one in facts.transactions.every if one.outcome == OK):
+        program = facts.processes[transaction.process].rpartition(".")[0]
+        progress_times[f"the transactions of {program}"][transaction.op] = transaction.asked
     for queue in facts.queues:
         for one in (one for deliveries in queue.deliveries.values() for one in deliveries):
             for where in (facts.spots[one.job.spot], f"host {host_of(one.worker)}"):

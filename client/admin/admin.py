@@ -539,6 +539,7 @@ class Admin:
             text = f"node {successor} cannot take partitions, only {sorted(racks)} can{hindrances(described, node_id)}"
             raise InvalidRequestError(Reason.INVALID_ARGUMENT, text)
         load = BrokerLoads.of(racks, partitions, ClusterTopology.of(described.brokers))
+        load.voters = frozenset(broker.node_id for broker in described.brokers if broker.voter)
         try:
             return MovePlan.of(partitions, without_node(partitions, node_id, load, successor))
         except InvalidRequestError as error:
@@ -553,6 +554,7 @@ class Admin:
         node_ids = cluster.nodes_on_machine(described, machine)
         partitions = placed_partitions(described, await self.list_logs())
         load = BrokerLoads.of(racks_of(described, node_ids), partitions, ClusterTopology.of(described.brokers))
+        load.voters = frozenset(broker.node_id for broker in described.brokers if broker.voter)
         try:
             return MovePlan.of(partitions, without_nodes(partitions, node_ids, load))
         except InvalidRequestError as error:

@@ -14,6 +14,7 @@ from math import inf
 from penstock.client.admin.descriptions import BrokerLogs, ClusterDescription
 from penstock.client.errors import InvalidRequestError
 from penstock.client.records import TopicPartition
+from penstock.protocol.limits import INTERNAL_TOPICS
 from penstock.protocol.reasons import Reason
 from penstock.protocol.topology import ClusterTopology
 
@@ -72,6 +73,7 @@ class BrokerLoads:
     """How many partitions a node leads as the preferred leader."""
     topology: ClusterTopology = field(default_factory=ClusterTopology)
     """The topology of all nodes, including those that cannot take replicas."""
+    voters: frozenset[int] = frozenset()
 
     @classmethod
     def of(
@@ -184,6 +186,9 @@ def _move(one: PartitionPlacement, replicas: tuple[int, ...]) -> PlannedMove:
 
 # ---- Plans a new replication factor, and the moves that empty a node.
 
+_INTERNAL_TOPICS = INTERNAL_TOPICS | {"__queues"}
+_USUAL_REPLICAS = 3
+
 ReplicaAssignments = dict[TopicPartition, tuple[int, ...]]
 """The replicas of the partitions that change, the preferred leader first."""
 
@@ -225,13 +230,19 @@ def without_node(
 ) -> ReplicaAssignments:
     """Move every replica of a node to other nodes, or to `successor` unless its machine has a replica already.
 
-    `load` must exclude the node. Raises InvalidRequestError if a partition needs more nodes than are left.
+    `load` must exclude the node. Raises InvalidRequestError if a partition needs more nodes than are left. But an
+    internal topic has a fourth and fifth replica only for the voters' sake. If no node can take one of those, a voter
+    keeps it as the last choice for a leader, and another node just gives it up.
     """
     plan: ReplicaAssignments = {}
     for partition in _largest_first(partitions):
         if node_id not in partition.replicas:
             continue
         kept = [node for node in partition.replicas if node != node_id]
+        if _is_for_voters(partition) and not load.topology.on_other_machines(load.racks, kept):
+            if (replicas := (*kept, node_id) if node_id in load.voters else tuple(kept)) != partition.replicas:
+                plan[partition.name] = replicas
+            continue
         leads = partition.replicas[0] == node_id
         new = successor if successor is not None and load.topology.on_other_machines([successor], kept) else None
         new = load.best(partition, kept, leads=leads) if new is None else new
@@ -239,6 +250,10 @@ def without_node(
         load.leaders[new] += leads
         plan[partition.name] = tuple(new if node == node_id else node for node in partition.replicas)
     return plan
+
+
+def _is_for_voters(partition: PartitionPlacement) -> bool:
+    return partition.name.topic in _INTERNAL_TOPICS and len(partition.replicas) > _USUAL_REPLICAS
 
 
 def without_nodes(
@@ -485,9 +500,9 @@ class _Balance:
         held = [index for index in indexes if source in self.placed[index].replicas]
         for index in sorted(held, key=lambda index: -self.placed[index].size_bytes):
             kept = [node for node in self.placed[index].replicas if node != source]
-            used_racks = {topology.racks[node] for node in kept if node in topology.racks}
+            in_rack = Counter(topology.racks[node] for node in kept if node in topology.racks)
             for target in topology.on_other_machines(self._load.racks, kept):
-                if topology.racks[source] in used_racks or topology.racks[target] not in used_racks:
+                if in_rack[topology.racks[target]] <= in_rack[topology.racks[source]]:
                     by_target[target].append(index)
         return by_target
 

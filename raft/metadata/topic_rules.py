@@ -70,6 +70,11 @@ def with_chosen_minimum(config: TopicConfig) -> TopicConfig:
     return replace(config, explicit=config.explicit - {_DERIVED} | ({_CHOSEN} if is_chosen_one else set()))
 
 
+def with_fixed_minimum(config: TopicConfig, minimum: int) -> TopicConfig:
+    """Return the settings with a min_insync_replicas above 1, which moves of partitions leave alone."""
+    return with_chosen_minimum(replace(config, min_insync_replicas=minimum))
+
+
 def with_replication_factor(config: TopicConfig, former_factor: int, factor: int) -> TopicConfig:
     """Return a topic's settings after its replication factor has changed.
 

@@ -20,6 +20,7 @@ def test_without_the_libraries_they_are_not_possible(monkeypatch: pytest.MonkeyP
         (
             "lasting",
             "nearest-lasting",
+            "two-of-five",
             "nearest",
             "kafka",
             "quick-kafka",

@@ -17,6 +17,7 @@ from typing import Protocol, TypeVar
 
 from penstock.internal.v1 import controller_pb2 as pb
 from penstock.internal.v1 import metadata_pb2 as metadata
+from penstock.node.cluster.controller import internal_replicas
 from penstock.node.cluster.controller.core import ControllerCore, ControllerTimeouts
 from penstock.node.cluster.controller.election import preferred_election, resignation
 from penstock.node.cluster.controller.event_log import event_lines
@@ -457,12 +458,20 @@ class Controller:
     async def _reconcile(self, term: ControllerTerm) -> None:
         while term is self._term:
             try:
+                await self._adapt_internal_topics()
                 await self._voters.take_step(COMMAND_TIMEOUT_S, term.number)
             except (SubmitRefused, OutcomeUnknown, PenstockError) as error:
                 _log.info("a change of the voters is delayed: %s", error)
             with contextlib.suppress(PenstockError):  # the next round tries again
                 await self.restarts.remove_if_over(COMMAND_TIMEOUT_S)
             await asyncio.sleep(VOTERS_INTERVAL_S)
+
+    async def _adapt_internal_topics(self) -> None:
+        """Let the internal topics follow the voters. This comes before a voter is added, so no controller misses it."""
+        for _ in range(ATTEMPTS):
+            if (command := internal_replicas.next_command(self.view.image, self.raft.voters)) is None:
+                return
+            await self.submit(command, COMMAND_TIMEOUT_S)
 
     # ---- calls: nodes
 
@@ -642,6 +651,8 @@ class Controller:
         waiting = list(range(len(request.targets)))
         results: dict[int, metadata.ChangeResult] = {}
         for _ in range(ATTEMPTS):
+            for lowering in internal_replicas.before_moves(self.view.image, request.targets):
+                await self.submit(lowering, timeout_s)
             planned = [reassignment(self.view.image, request.targets[index]) for index in waiting]
             command = metadata.ReassignPartitions(reassignments=planned)
             outcome = await self.submit(metadata.MetadataCommand(reassign_partitions=command), timeout_s)

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.controller.election import initial_isr
+from penstock.node.cluster.controller.internal_replicas import MAJORITY, needed_replicas, voter_ids
 from penstock.node.cluster.controller.placement import TooFewNodesError, candidates, place
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError
@@ -389,7 +390,7 @@ def _refuse_internal(topic: TopicInfo) -> None:
 # Invariant: the number of partitions never changes, because it determines which partition holds a record.
 
 INTERNAL_REPLICATION_FACTOR = 3
-"""The replication factor of internal topics. It is lower if the cluster has fewer machines."""
+"""The replication factor of internal topics. It is lower with fewer machines, and higher with five voters."""
 
 _OFFSETS = v1.TopicConfig(cleanup_policy=common.CLEANUP_POLICY_COMPACT, min_dirty_ratio=0.3)
 _OFFSETS.min_compaction_lag.FromSeconds(600)  # `group history` shows every commit of the last 10 minutes
@@ -401,7 +402,7 @@ class _InternalTopicSpec(NamedTuple):
     """The settings, partition count and feature level with which an internal topic is created."""
 
     settings: v1.TopicConfig
-    """The topic's settings. Its min_insync_replicas is the default for the number of replicas."""
+    """The topic's settings. `internal_replicas` says what its min_insync_replicas is."""
     partitions: Callable[[NodeLimits], int]
     level: int
     """The feature level that its records need."""
@@ -440,18 +441,32 @@ def plan_internal(
     topic_id = image.topic_ids.get(name)
     if topic_id is not None:
         return TopicChangePlan(None, image.topics[topic_id])
-    _check_nodes(image, name, voters)
-    factor = min(INTERNAL_REPLICATION_FACTOR, _machine_count(image))
-    assigned = place_on(image, spec.partitions(limits), factor, seed.placement)
-    config = topic_config.initial(spec.settings, len(assigned[0]))
+    voters = voter_ids(image, voters)
+    needed = needed_replicas(image, voters)
+    has_five_voters = needed > INTERNAL_REPLICATION_FACTOR
+    eligible = _for_five_voters(image, voters) if has_five_voters else image
+    _check_nodes(eligible, name, voters)
+    factor = min(max(INTERNAL_REPLICATION_FACTOR, needed), _machine_count(eligible))
+    assigned = place_on(eligible, spec.partitions(limits), factor, seed.placement)
+    config = topic_config.initial(spec.settings, factor)
+    if has_five_voters:
+        config = topic_rules.with_fixed_minimum(config, MAJORITY)
     return _creation(image, TopicInfo(seed.topic_id, name, config, (), internal=True), assigned, spec.level)
 
 
-def _check_nodes(image: MetadataImage, name: str, voters: Collection[int]) -> None:
-    """Raise LEADER_NOT_AVAILABLE until all voters have registered once.
+def _for_five_voters(image: MetadataImage, voters: Collection[int]) -> MetadataImage:
+    """Return the image with the nodes that may get replicas: all, or only the voters while a voter cannot take any.
 
-    Created earlier, the topic would have too few replicas forever.
+    Observers in the place of voters that are down could put three replicas into one rack.
     """
+    live = candidates(image)
+    if all(node_id in live and not is_full(image.nodes, node_id) for node_id in voters):
+        return image
+    return replace(image, nodes={node_id: node for node_id, node in image.nodes.items() if node_id in voters})
+
+
+def _check_nodes(image: MetadataImage, name: str, voters: Collection[int]) -> None:
+    """Raise LEADER_NOT_AVAILABLE until all voters, or nodes on three machines, have registered once."""
     missing = [str(node_id) for node_id in sorted(voters) if node_id not in image.nodes]
     if missing and _machine_count(image) < INTERNAL_REPLICATION_FACTOR:
         nodes = f"node {missing[0]} has" if len(missing) == 1 else f"nodes {', '.join(missing)} have"

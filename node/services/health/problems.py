@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
+from penstock.node.cluster.controller.internal_replicas import with_too_few_replicas
 from penstock.node.services.health import spread
 from penstock.node.settings.config import listener_key
 from penstock.protocol.versions import NodeVersion
@@ -38,7 +39,8 @@ def warnings(image: MetadataImage) -> list[pb.HealthProblem]:
 
 def _cluster_warnings(image: MetadataImage) -> list[pb.HealthProblem]:
     of_listeners = [*_open_listeners(image), *_missing_listeners(image)]
-    return [*_even_voters(image), *of_listeners, *_versions(image), *spread.unnamed_machines(image)]
+    of_voters = [*_even_voters(image), *_too_few_replicas(image)]
+    return [*of_voters, *of_listeners, *_versions(image), *spread.unnamed_machines(image)]
 
 
 def _voters(image: MetadataImage) -> list[int]:
@@ -59,6 +61,13 @@ def _even_voters(image: MetadataImage) -> Iterator[pb.HealthProblem]:
     if image.voter_change is None and len(voters) % 2 == 0 and len(voters) > 2:
         message = f"there are {len(voters)} voters, {voters}, which are no safer than {len(voters) - 1} voters"
         yield pb.HealthProblem(reason="EVEN_VOTERS", message=message)
+
+
+def _too_few_replicas(image: MetadataImage) -> Iterator[pb.HealthProblem]:
+    for name, count, needed in with_too_few_replicas(image):
+        message = f"the internal topic {name!r} needs {needed} replicas to survive what the voters do, and has {count}"
+        metadata = {"internal_topic": name, "replication_factor": str(needed)}
+        yield pb.HealthProblem(reason="TOO_FEW_REPLICAS", message=message, metadata=metadata)
 
 
 def _open_listeners(image: MetadataImage) -> list[pb.HealthProblem]:

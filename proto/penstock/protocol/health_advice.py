@@ -184,6 +184,10 @@ ADVICE: Mapping[str, Advice] = {
         "nothing changes; but one voter more or less would do as well, or better",
         "`penstock cluster add-voter NODE` or `penstock cluster remove-voter NODE`",
     ),
+    "TOO_FEW_REPLICAS": Advice(
+        "nothing changes yet; a loss of nodes that the voters survive may stop groups, queues or transactions",
+        "`penstock topic alter {internal_topic} --replication-factor {replication_factor} --wait`",
+    ),
     "RESTORE_UNFINISHED": Advice(
         "nobody can publish to the topic, and consumers get only what was restored so far",
         "nothing, while `penstock backup restore` runs. If it was interrupted, this goes on where it was, with "
@@ -397,6 +401,8 @@ def _filled(match: re.Match[str], names: Mapping[str, str]) -> str:
 def advice_for_all(problems: Sequence[Problem]) -> Advice | None:
     """Return the advice for problems of one reason: with the names of the first, and the other nodes that need it."""
     advice = advice_for(problems[0])
+    if advice is not None and "{internal_topic}" in ADVICE[problems[0].reason].remedy:  # there are at most three
+        return Advice(advice.effect, ", and ".join(one.remedy for one in map(advice_for, problems) if one))
     others = [node for node in nodes_of(problems) if node not in nodes_of(problems[:1])]
     if advice is None or not others or "{node_id}" not in ADVICE[problems[0].reason].remedy:
         return advice

@@ -40,6 +40,8 @@ class Story:
     """When node 2 answers."""
     uncommitted: range = range(0)
     """The group commits the same offset."""
+    aborted: range = range(0)
+    """The transactions that begin then fail."""
     unsettled: range = range(0)
     """The worker of Kafka settles nothing; the other one does."""
     flaps: range = range(0)
@@ -53,7 +55,7 @@ class Story:
         queue = {"queue": "q", "topics": [], "max_deliveries": 3, "ordered": False, "lease_s": 5}
         lines += [(0, "c1/pool1.0", "ok", "queue", queue)]
         for at in (at for at in range(1, self.end) if at not in self.frozen):
-            lines += [*self._send(at), *self._consume(at), *self._observe(at)]
+            lines += [*self._send(at), *self._consume(at), *self._transact(at), *self._observe(at)]
         path = folder / "history.jsonl"
         with path.open("w") as file:
             for at, process, kind, f, fields in sorted(lines, key=lambda line: line[0]):
@@ -75,6 +77,12 @@ class Story:
         yield at, process, "invoke", "send", {"op": at, **asked}
         kind = "info" if at in self.refused else "ok"
         yield ends, process, kind, "send", {"op": at, "offset": at, "leader_epoch": 0}
+
+    def _transact(self, at):
+        op, process = 1_000 + at, f"c1/transact1.{at}"
+        yield at, process, "invoke", "transaction", {"op": op, "writes": [["x", 0, op]]}
+        ended = {"op": op, "asked": at, "offsets": [at], "leader_epochs": [0]}
+        yield at, process, "fail" if at in self.aborted else "ok", "transaction", ended
 
     def _consume(self, at):
         offsets = [["t", 0, self.uncommitted.start if at in self.uncommitted else at]]
@@ -132,6 +140,7 @@ STORIES = {
     "a group stands still": (Story(uncommitted=range(60, 95)), "no-progress"),
     "a group stands still to the end": (Story(uncommitted=range(60, 240)), "no-progress"),
     "the workers of one protocol stand still": (Story(unsettled=range(60, 95)), "no-progress"),
+    "transactions stand still": (Story(aborted=range(60, 95)), "no-progress"),
     "an ISR flaps": (Story(flaps=range(20, 110, 5)), "no-rest"),
     "controllers take turns": (Story(elections=range(20, 110, 5)), "no-rest"),
     "an ISR flaps at first": (Story(flaps=range(20, 54)), ""),

@@ -3,7 +3,13 @@
 import pytest
 
 from penstock.client import InvalidRequestError, TopicPartition
-from penstock.client.admin.move_plans import BrokerLoads, PartitionPlacement, with_replication_factor, without_node
+from penstock.client.admin.move_plans import (
+    BrokerLoads,
+    PartitionPlacement,
+    balanced,
+    with_replication_factor,
+    without_node,
+)
 
 MIB = 1 << 20
 
@@ -54,3 +60,27 @@ def test_a_node_that_leaves_is_replaced_in_its_place_by_the_successor_where_it_c
     assert {name.partition: replicas for name, replicas in plan.items()} == {0: (3, 1), 1: (2, 3), 3: (1, 3)}
     with pytest.raises(InvalidRequestError, match="needs another live node"):
         without_node([partition(0, (1, 2, 3, 4))], 4, BrokerLoads.of(racks, []))
+
+
+@pytest.mark.parametrize(
+    ("others", "voters", "replicas"),
+    [
+        ((2, 3, 4, 5), {1}, (2, 3, 4, 5, 1)),
+        ((2, 3, 4, 5), set(), (2, 3, 4, 5)),
+        ((2, 3, 4, 5, 6), {1}, (6, 2, 3, 4, 5)),
+    ],
+    ids=["a voter keeps it", "a former voter gives it up", "another node takes it"],
+)
+def test_the_fifth_replica_of_an_internal_topic_keeps_no_node_from_leaving(others, voters, replicas) -> None:
+    name, load = TopicPartition("__queues", 0), BrokerLoads(dict.fromkeys(others, ""), voters=frozenset(voters))
+    assert without_node([PartitionPlacement(name, (1, 2, 3, 4, 5), (1, 2, 3, 4, 5), 0)], 1, load) == {name: replicas}
+    with pytest.raises(InvalidRequestError, match="needs another live node"):
+        without_node([PartitionPlacement(name, (1, 2, 3), (1, 2, 3), 0)], 1, BrokerLoads({2: "", 3: ""}))
+
+
+def test_balancing_puts_no_third_of_five_replicas_into_a_rack() -> None:
+    racks = dict(enumerate("aabbca", 1))
+    partitions = [partition(index, (1, 2, 3, 4, 5), 10) for index in range(12)]
+    plan = balanced(partitions, BrokerLoads.of(racks, partitions))
+    assert any(6 in replicas for replicas in plan.values())
+    assert {"".join(sorted(racks[node] for node in replicas)) for replicas in plan.values()} == {"aabbc"}

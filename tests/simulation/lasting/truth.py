@@ -67,8 +67,9 @@ class Truth:
         return image.version, machine.broker.raft.term
 
     def _is_demanded(self, activity, *more):
+        """Internal topics must survive what the voters do, wherever their replicas are."""
         image = self._world.checks.image
-        infos = (image.partition(image.topic_ids[name], at) for name, at in activity.needs)
+        infos = (image.partition(image.topic_ids[name], at) for name, at in activity.needs if not name.startswith("__"))
         return all(self.is_covered(info.replicas, *(one for one in more if one.node_id in info.isr)) for info in infos)
 
     def _going_on(self):
