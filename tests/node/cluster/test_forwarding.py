@@ -193,7 +193,8 @@ FETCHES_A_CHANNEL = re.compile(r"channel_to\b|PeerChannelPool|aio\.Channel \| No
 NO_FORWARDING = {
     "cluster/forwarding.py": "it is the one way",
     "cluster/peers.py": "it owns the channels",
-    "broker.py": "wiring",
+    "parts/cluster.py": "it makes the channels and the forwarders",
+    "parts/membership.py": "it makes the clients of the controller",
     "parts/platform.py": "it opens channels",
     "parts/health": "wiring",
     "partitions/replica": "replication",
