@@ -58,7 +58,7 @@ from penstock.client.backup.leaders import BackupLeaders, has_retention, is_comp
 from penstock.client.backup.log_end import LogEnd, LogId
 from penstock.client.backup.log_saver import ATTEMPTS, COMPACTED, LogSaver, PartitionRange
 from penstock.client.backup.object_store import is_same_location
-from penstock.client.backup.queue_plan import saved_state
+from penstock.client.backup.queue_plan import saved_state, state_at_start
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository
 from penstock.client.backup.restore_point import BackupEnds, NoRestorePointError, RestorePointFinder
@@ -399,16 +399,18 @@ class BackupJob:
             return ()
         except PenstockError as error:
             self._attempt.miss("the state of queues", error)
-            for queue in self._former_manifest.queues if self._former_manifest is not None else ():
-                if queue.name not in saved:
-                    await save(queue.name, queue.settings, [await self._former_state(queue)])
+            if (former := self._former_manifest) is not None:
+                for queue in (one for one in former.queues if one.name not in saved):
+                    await save(queue.name, queue.settings, [await self._former_state(queue, former)])
         return tuple(queue for _, queue in sorted(saved.items()))
 
-    async def _former_state(self, queue: QueueBackup) -> QueueStatePage:
+    async def _former_state(self, queue: QueueBackup, former: BackupManifest) -> QueueStatePage:
         """Return a queue's state in the former backup. If that cannot be read, no job is done."""
-        with suppress(ObjectError):
+        try:
             return QueueStatePage.FromString(await self.repository.read(METADATA + queue.state))
-        return QueueStatePage()
+        except ObjectError as error:
+            self._note(f"queue {queue.name} is saved with no job done, since its former state cannot be read: {error}")
+            return state_at_start(queue, former)
 
     async def _write_state(self, state: QueueStatePage) -> str:
         """Write the state of a queue, and return the name of its object."""
@@ -463,9 +465,9 @@ class BackupJob:
         former_queues, earlier = {one.name: one for one in former.queues} if former else {}, []
         for queue in queues:
             state = QueueStatePage.FromString(await self.repository.read(METADATA + queue.state))
-            then = (
-                await self._former_state(former_queues[queue.name]) if queue.name in former_queues else QueueStatePage()
-            )
+            then = QueueStatePage()
+            if former is not None and queue.name in former_queues:
+                then = await self._former_state(former_queues[queue.name], former)
             earlier.append(replace(queue, state=await self._write_state(positions.earlier_state(state, then))))
         return positions.earlier_offsets(offsets, former, found), tuple(earlier)
 

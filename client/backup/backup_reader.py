@@ -51,12 +51,15 @@ PARTITIONS_AT_ONCE = 4
 class BackupReader:
     """A reader of one backup for a restore. All methods raise BackupError.
 
-    Damage ends the restore. With `skips_damaged`, the damaged parts are left out and listed instead.
+    Damage ends the restore. With `skips_damaged`, the damaged parts are left out and listed instead. So are objects
+    that are archived or that a disk fails to read, although they may be intact.
     """
 
     def __init__(self, place: BackupRepository, manifest: BackupManifest, *, skips_damaged: bool) -> None:
         self.lost: list[LostOffsets] = []
         """The offsets that were left out so far."""
+        self.skipped_intact = ""
+        """An object that was left out although it may be intact, if there is one."""
         self.lacks_metadata = False
         self.lost_queues: dict[str, None] = {}
         self.deleted: dict[tuple[str, int], int] = {}
@@ -101,6 +104,7 @@ class BackupReader:
                 # The refusal names only the first ones.
                 if error and (self._skips_damaged or len(damaged) <= NAMED) and not await self._is_pruned():
                     damaged.append(error)
+                    self._note_skipped(error)
                     self._note(await self._lost(log, segment))
 
         await for_each(logs, check, PARTITIONS_AT_ONCE)
@@ -134,6 +138,7 @@ class BackupReader:
         except DamagedObjectError as error:
             if not self._skips_damaged:
                 raise await self._refusal(error, ["users, ACLs, limits and schemas"]) from error
+            self._note_skipped(error)
             self.lacks_metadata = True
             return ()
         return RestoreMetadataRequest.FromString(content).entries
@@ -142,7 +147,10 @@ class BackupReader:
         """Return the same, or None if it is damaged. A restore without metadata does not depend on it."""
         try:
             content = await self._repository.read(METADATA + self._manifest.metadata)
-        except DamagedObjectError:
+        except DamagedObjectError as error:
+            if may_be_intact(error) and not self._skips_damaged:  # other schemas would get the ids in the records
+                raise await self._refusal(error, ["schemas"]) from error
+            self._note_skipped(error)
             return None
         return RestoreMetadataRequest.FromString(content).entries
 
@@ -167,6 +175,7 @@ class BackupReader:
         except DamagedObjectError as error:
             if not self._skips_damaged:
                 raise self._damaged(error, [f"which jobs of queue {queue.name!r} are done"]) from error
+            self._note_skipped(error)
             self.lost_queues[queue.name] = None
             return state_at_start(queue, self._manifest)
 
@@ -218,6 +227,7 @@ class BackupReader:
                 lost = await self._lost(log, stored)
                 if not self._skips_damaged:
                     raise self._damaged(error, lost) from error
+                self._note_skipped(error)
                 self._note(lost)
                 batches = without_gaps(stored.listed, await stored.whole_batches(self._repository), log_end)
                 return batches if stored is segment else _up_to(batches, log.saved.stable.end)
@@ -281,6 +291,10 @@ class BackupReader:
     def _note(self, lost: Iterable[LostOffsets]) -> None:
         self.lost = merged([*self.lost, *lost])
 
+    def _note_skipped(self, error: DamagedObjectError) -> None:
+        if may_be_intact(error):
+            self.skipped_intact = error.name
+
     async def _refusal(self, error: DamagedObjectError, lost: Sequence[object]) -> BackupError:
         """Return the error for damage that was found before anything was changed."""
         older = await self._repository.newest_complete(self._manifest.name, without=error.name)
@@ -290,6 +304,8 @@ class BackupReader:
     def _damaged(self, error: DamagedObjectError, lost: Sequence[object]) -> BackupError:
         missing = "; ".join(map(str, lost[:NAMED])) + ("; and more" if len(lost) > NAMED else "")
         text = f"backup {self._manifest.name} is damaged: {error}. Missing: {missing or 'no record'}"
+        if may_be_intact(error):
+            return BackupError(f"{text}. The object may be intact, so run this again once the store returns it")
         return BackupError(f"{text}. `penstock backup verify` lists all damage, --skip-damaged restores the rest")
 
 

@@ -20,11 +20,12 @@ async def carried(location: TierLocation, log: LogId, former: PartitionBackup) -
     location.to_attach.pop(log, None)
     catalog.rows.pop(log, None)
     row = catalog.former(log) or IndexRow()
-    if pointer is not None and pointer.index and pointer.end_offset > row.end:
+    listed_end = former.stable.end if former.index else 0  # the manifest lists a tier of format 1 by itself
+    if pointer is not None and pointer.index and pointer.end_offset > max(row.end, listed_end):
         with suppress_lost():
             row = (await location.indexes.read(pointer.index)).row(log)
     log_start = max(former.log_start, row.log_start, 0 if pointer is None else pointer.start_offset)
-    if former.index and former.stable.end > row.end:  # a tier of format 1, which the manifest lists by itself
+    if listed_end > row.end:
         return former
     if row.end <= log_start:  # the former manifest lists all that is left
         is_listed = (

@@ -41,7 +41,9 @@ def state_at_start(queue: QueueBackup, manifest: BackupManifest) -> QueueStatePa
     """Return a state in which all records of the queue's topics are jobs, whatever its setting `start` says."""
     return QueueStatePage(
         partitions=(
-            QueuePartitionState(topic=topic.name, partition=partition, cursor=LOG_START)
+            QueuePartitionState(
+                topic=topic.name, topic_id=bytes.fromhex(topic.topic_id), partition=partition, cursor=LOG_START
+            )
             for topic in manifest.topics
             if topic.name in queue.topics
             for partition in range(len(topic.partitions))

@@ -32,7 +32,7 @@ from penstock.client.backup.backup_reader import BackupReader as BackupReader
 from penstock.client.backup.cluster import BackupAdmin, RestoreLogWriter
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import NAMED as NAMED
-from penstock.client.backup.errors import BackupError, some
+from penstock.client.backup.errors import BackupError, ObjectError, some
 from penstock.client.backup.metadata_restore import MetadataRestore
 from penstock.client.backup.object_store import DryRunStore, is_same_location
 from penstock.client.backup.queue_restore import QueueRestore, queue_names
@@ -55,7 +55,7 @@ from penstock.client.backup.restore_plan import (
     with_damage,
 )
 from penstock.client.backup.restore_room import RestoreRoom
-from penstock.client.backup.tier_job import attach_restored
+from penstock.client.backup.tier_job import attach_restored, row_of_format_1
 from penstock.client.backup.tier_recovery import save_later_records
 from penstock.client.errors import UnknownGroupError
 from penstock.client.records import CommitPoint, TopicPartition
@@ -167,11 +167,24 @@ class RestoreJob:
         if not validate_only:
             for _, step in steps:
                 await step.write()
+            await self._hold_skipped(restore)
             for target in to_restore:
                 await self._open(target, restore)
             if restore.holder and manifest.name not in (await self._begun()).values():
                 await self._repository.release(manifest.name, restore.holder)
         self.result.lost, self.result.lost_queues = reader.lost, list(reader.lost_queues)
+
+    async def _hold_skipped(self, restore: _Restore) -> None:
+        """Keep the backup from being pruned if it may have the only copy of something that was left out."""
+        name, skipped = restore.manifest.name, restore.reader.skipped_intact
+        begun = [restore.present[one.name] for one in restore.topics if one.name in restore.present]
+        if not skipped and not any(SKIPPING in one.config.restoring for one in begun):
+            return
+        why = f"a restore has skipped {skipped}" if skipped else "an interrupted restore may have skipped a part of it"
+        try:
+            self.result.notes.append(await self._repository.hold(name, why, "skipped"))
+        except BackupError as error:
+            self.result.notes.append(f"{why}, which may be intact, and may be pruned with backup {name}: {error}")
 
     async def _open(self, target: TopicToRestore, restore: _Restore) -> None:
         """Open a complete topic to producers, with its final lineage."""
@@ -232,12 +245,22 @@ class RestoreJob:
     def _record_step(self, restore: _Restore) -> _Step:
         options, cluster_uuid = restore.options, ""
 
+        async def check_index(log: PartitionToRestore) -> None:
+            if log.saved.index:
+                skips = _missing_end(log, restore.reader) > 0
+                try:
+                    await row_of_format_1(self._repository, log.partition, log.saved.stable, skips=skips)
+                except ObjectError as error:
+                    text = f"the tier of topic {log.topic} lacks its index, and {error}"
+                    raise BackupError(f"{text}. Nothing was changed. Choose the other topics with --topics") from error
+
         async def plan() -> list[str]:
             nonlocal cluster_uuid
             counts = {name: sum(one.end - one.log_start for one in topic.partitions) for topic, name in restore.topics}
             self.result.total_records = sum(counts.values())
             await restore.reader.check(logs_of(restore.topics))
             cluster_uuid = await self._check_location(options) if options.attaches else ""
+            await for_each(logs_of(restore.topics) if options.attaches else (), check_index, PARTITIONS_AT_ONCE)
             for topic, name in restore.topics:
                 if options.attaches and restore.is_tiered(topic) and not has_tier(topic):
                     self.say(f"topic {name} is copied: this location has a second copy of it, not its tier")
@@ -355,8 +378,7 @@ class RestoreJob:
         partition, saved = TopicPartition(log.topic, log.partition), log.saved.stable
         for filler in empty_batches(OffsetGap(log_end := await writer.write([]), saved.end)):
             await writer.write([filler])
-        lost = [one for one in reader.lost if one[:2] == partition and one.first_offset < saved.end]
-        missing_end = max((min(one.last_offset + 1, saved.end) for one in lost), default=0)
+        missing_end = _missing_end(log, reader)
         if log_end <= saved.end:  # a longer log has its tier from an interrupted restore
             row = None if saved.index else reader.row(log)
             await attach_restored(self._cluster, self._repository, (partition, topic_id), saved, missing_end, row)
@@ -452,6 +474,13 @@ _LARGER_THAN_DISKS = (
     "start that, and run this again"
 )
 _WAYS_OUT = "Stop the consumers and run this again, or leave groups out with --skip-groups"
+
+
+def _missing_end(log: PartitionToRestore, reader: BackupReader) -> int:
+    """Return the offset after the last one that a log's tier has lost, or 0."""
+    end = log.saved.stable.end
+    lost = [one for one in reader.lost if one[:2] == (log.topic, log.partition) and one.first_offset < end]
+    return max((min(one.last_offset + 1, end) for one in lost), default=0)
 
 
 def _targets(

@@ -332,6 +332,16 @@ async def rebuilt(
     return IndexRow(tuple(entries))
 
 
+async def row_of_format_1(
+    repository: BackupRepository, partition: int, saved: PartitionBackup, *, skips: bool
+) -> IndexRow:
+    """Return the index of a manifest's partition. It is rebuilt if it cannot be read. Raises as `rebuilt` does."""
+    try:
+        return IndexRow(tuple((await read_index(repository, saved.index)).entries()))
+    except ObjectError:
+        return await rebuilt(repository, partition, saved, TierIndex(), skips=skips)
+
+
 # ---- Restores.
 
 
@@ -351,10 +361,7 @@ async def attach_restored(
     partition, topic_id = target
     log, own = await cluster.describe_tier(partition, topic_id), LogId(topic_id, partition.partition)
     if row is None:
-        try:
-            row = IndexRow(tuple((await read_index(repository, saved.index)).entries()))
-        except ObjectError:
-            row = await rebuilt(repository, own.partition, saved, TierIndex(), skips=missing_end > 0)
+        row = await row_of_format_1(repository, own.partition, saved, skips=missing_end > 0)
     segments, epochs = await IndexReader(repository).segments(row.entries, own.partition, 0), LogEpochs(log)
     if any(entry.height and entry.end > missing_end for entry in segments):
         raise BackupError(f"an index of partition {own.partition} of {partition.topic!r} cannot be read: try again")

@@ -113,8 +113,8 @@ async def _save_later_schemas(
         saved = MetadataEntries(request.entries)
     known_id = max(one.last_schema_id for one in (first, *registries))
     wanted = range(first.last_schema_id + 1, known_id + MAX_LATER_IDS + 1)
-    used = await _later_ids(repository, last, topics, saved, wanted)
-    if (last_id := max([known_id, *used])) > saved.last_schema_id:
+    used, is_all_read = await _later_ids(repository, last, topics, saved, wanted)
+    if (last_id := max([known_id, *used]) if is_all_read else wanted[-1]) > saved.last_schema_id:
         request.entries.extend(one.SerializeToString() for one in reservation(last_id))
     content = request.SerializeToString()
     if name_of(content) != last.metadata:
@@ -149,8 +149,12 @@ async def _later_ids(
     topics: Sequence[TopicBackup],
     saved: MetadataEntries,
     wanted: range,
-) -> dict[int, str]:
-    """Read the records that `last` lacks. Return their schema ids among `wanted`, each with a topic that has it."""
+) -> tuple[dict[int, str], bool]:
+    """Read the records that `last` lacks. Return their schema ids among `wanted`, each with a topic that has it.
+
+    Also return whether all could be read. A segment that the store returns only later may have any of these ids.
+    """
+    unread: list[ObjectError] = []
     ends = {(topic.topic_id, at): one.end for topic in last.topics for at, one in enumerate(topic.partitions)}
     finders = {one.name: SchemaIdFinder(one.name, saved, wanted, wanted[-1] - saved.last_schema_id) for one in topics}
 
@@ -159,10 +163,13 @@ async def _later_ids(
         start = max(partition.log_start, ends.get((topic.topic_id, log[1]), 0))
         for segment in partition.segments:
             if segment.end > start:
-                finders[topic.name].add(await repository.whole_batches(segment), start)
+                try:
+                    finders[topic.name].add(await repository.whole_batches(segment), start)
+                except ObjectError as error:
+                    unread.append(error)
 
     await for_each([(topic, at) for topic in topics for at in range(len(topic.partitions))], search, OBJECTS_AT_ONCE)
-    return {one: name for name, finder in finders.items() for one in finder.ids if one in wanted}
+    return {one: name for name, finder in finders.items() for one in finder.ids if one in wanted}, not unread
 
 
 def _has_own_records(topic: TopicBackup) -> bool:

@@ -12,7 +12,7 @@ import pytest
 
 from penstock.client.backup.backup_format import METADATA, SEGMENTS, LostOffsets, SegmentWithContent, path_of
 from penstock.client.backup.backup_job import BackupJob
-from penstock.client.backup.errors import BackupError, DamagedObjectError
+from penstock.client.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError, DiskReadError
 from penstock.client.backup.folder_store import FolderObjectStore
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository
@@ -22,6 +22,7 @@ from penstock.client.records import TopicPartition
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.empty_batch import EMPTY_PAYLOAD
 from tests.client.backup.world import cut_of, write_backup
+from tests.node.partitions.tier.world import refuse
 
 FIRST, SECOND, THIRD = cut_of(3, 3), cut_of(2, 2, start=6), cut_of(5, start=10)
 OLD, NEW = "2026-01-01T00-00-00.000Z", "2026-01-02T00-00-00.000Z"
@@ -252,3 +253,40 @@ async def test_the_lineage_covers_all_that_may_be_left_out(
     if interrupted is not None:
         assert await lineage_after(interrupted, 1) == (":15/d0+15" if interrupted is DAMAGED else ":15")
     assert await lineage_after(DAMAGED, 1000) == (":15/d0+15" if interrupted is DAMAGED else ":15/d8+2")
+
+
+MAY_BE_INTACT = pytest.mark.parametrize("refusal", [ArchivedObjectError, DiskReadError])
+
+
+@MAY_BE_INTACT
+async def test_a_backup_is_held_if_a_restore_skips_a_segment_that_may_be_intact(place, refusal):
+    refuse(place, (SEGMENTS + SECOND.segment.name).__eq__, refusal)
+    with pytest.raises(BackupError, match="may be intact") as error:
+        await restored(MemoryCluster(), place)
+    await restored(MemoryCluster(), place, DAMAGED, validate_only=True)
+    assert ("--skip-damaged" in str(error.value), await place.held()) == (False, {})
+    result = await restored(MemoryCluster(), place, DAMAGED)
+    assert (result.lost, [*await place.held()]) == ([LostOffsets("orders", 0, 6, 9)], [NEW])
+    assert any(f"backup {NEW} is never pruned" in note for note in result.notes)
+
+
+@MAY_BE_INTACT
+async def test_a_restore_of_some_topics_awaits_schemas_that_may_be_intact(place, refusal):
+    refuse(place, lambda name: name.startswith(METADATA), refusal)
+    cluster, options = MemoryCluster(), RestoreOptions(topics=["orders"], with_metadata=False)
+    with pytest.raises(BackupError, match="may be intact"):
+        await restored(cluster, place, options)
+    assert cluster.restoring == {}
+    await restored(cluster, place, replace(options, skips_damaged=True))
+    assert [*await place.held()] == [NEW]
+
+
+async def test_a_backup_is_held_if_an_interrupted_restore_has_skipped_what_is_back(place):
+    end, cluster = refuse(place, (SEGMENTS + FIRST.segment.name).__eq__, DiskReadError), MemoryCluster()
+    cluster.room = 2
+    with pytest.raises(ConnectionError):
+        await restored(cluster, place, DAMAGED)
+    end()
+    cluster.room = 1000
+    await restored(cluster, place, DAMAGED)
+    assert (0 in cluster.offsets("orders"), [*await place.held()]) == (False, [NEW])

@@ -2,17 +2,25 @@
 
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from itertools import count
+from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
 from penstock.client.backup import backup_format
+from penstock.client.backup.backup_format import METADATA, QueueBackup, name_of
 from penstock.client.backup.backup_reader import BackupReader
 from penstock.client.backup.carried_logs import NOTHING, carried
-from penstock.client.backup.errors import BackupError
+from penstock.client.backup.errors import BackupError, DamagedObjectError
+from penstock.client.backup.queue_plan import LOG_START
 from penstock.client.backup.restore_plan import logs_of, targets
 from penstock.client.backup.tier_format import spare_of
 from penstock.client.backup.tier_recovery import save_later_records
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.v1.queue_service_pb2 import QueueStatePage
 from tests.node.partitions.tier.world import LOG, REFUSALS, World, refuse, saved, with_index
 
 each_refusal = pytest.mark.parametrize("refusal", REFUSALS.values(), ids=REFUSALS)
@@ -162,3 +170,23 @@ async def test_what_is_denied_is_named_and_never_deleted(tmp_path, kind):
     await world.save()
     await world.prune()
     assert await world.values() == ["a"]
+
+
+@each_refusal
+async def test_a_partition_that_the_last_manifest_has_whole_needs_no_index_to_be_kept(tmp_path, refusal):
+    world = await of_format_1(tmp_path)
+    former, run = (await world.repository.find(None)).topics[0].partitions[0], await world.begin()
+    refuse(world.repository, former.index.__eq__, refusal)
+    assert await carried(run.job.location, LOG, former) == former
+
+
+@pytest.mark.parametrize("refusal", [*REFUSALS.values(), partial(DamagedObjectError, problem="it is missing")])
+async def test_a_queue_without_a_coordinator_and_a_former_state_skips_no_job(tmp_path, refusal):
+    world = await saved(tmp_path, "a")
+    job, queue = (await world.begin()).job, QueueBackup("q", {"start": "latest"}, ("t",), (), name_of(b"state"))
+    job._former_manifest = replace(job._former_manifest, queues=(queue,))
+    world.list_queues = mock.AsyncMock(side_effect=PenstockError(Reason.LEADER_NOT_AVAILABLE, "none"))
+    refuse(world.repository, (METADATA + queue.state).__eq__, refusal)
+    (kept,) = await job._save_queues([SimpleNamespace(name="t", topic_id=LOG.topic_id, partitions=[0])], every=True)
+    (state,) = QueueStatePage.FromString(await world.repository.read(METADATA + kept.state)).partitions
+    assert (kept.topics, state.cursor, queue.state in job.progress.notes[0]) == (("t",), LOG_START, True)
