@@ -21,11 +21,18 @@ Portion = tuple[str, int, DamagedBlockError | None]
 def portions(store: Store, logs: Iterable[Log], position: str = "") -> Iterator[Portion]:
     """Read the logs from `position` on, and report damage. Any thread may advance this. Raises StorageError."""
     resume_key, *offsets = position.split(" ")
-    for name, log in sorted({str(log.key): log for log in logs if str(log.key) >= resume_key}.items()):
+    for log in logs_from(logs, position):
         with suppress(LogDroppedError):
             yield from _of_log(
-                store, log, *(map(int, offsets) if name == resume_key else (0, log.state.log_end_offset))
+                store, log, *(map(int, offsets) if str(log.key) == resume_key else (0, log.state.log_end_offset))
             )
+
+
+def logs_from(logs: Iterable[Log], position: str) -> list[Log]:
+    """Return the logs with batches that a check has yet to finish at `position`, in its order."""
+    resume_key = position.partition(" ")[0]
+    left = (log for log in logs if str(log.key) >= resume_key and log.state.first_offset < log.state.log_end_offset)
+    return sorted(left, key=lambda log: str(log.key))
 
 
 def _of_log(store: Store, log: Log, offset: int, end: int) -> Iterator[Portion]:

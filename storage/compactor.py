@@ -9,9 +9,10 @@ argument. Each message on the pipes is a protobuf after its length; those to the
 import contextlib
 import os
 import secrets
+import signal
 import struct
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any, BinaryIO
 
@@ -41,10 +42,12 @@ from penstock.storage.errors import (
 from penstock.storage.legacy import LEGACY_FILE, LegacyStoreFile
 from penstock.storage.log import Log
 from penstock.storage.segment_files import SegmentFiles
-from penstock.storage.snapshots import LogSnapshotSource
+from penstock.storage.snapshots import BlockParts, LogSnapshotSource
 
 LENGTH = struct.Struct(">I")
 NICENESS = 10
+READ_LIMIT_S = 60
+"""How long the read of one block may take."""
 
 
 class ReadOnlyEnvironment:
@@ -75,6 +78,15 @@ class ReadOnlyEnvironment:
     def reading(self) -> contextlib.AbstractContextManager[None]:
         """Return a context that does nothing: this process never resizes LMDB's map, so readers need no lock."""
         return contextlib.nullcontext()
+
+    def away(self, txn: Any, read: Callable[[], BlockParts]) -> BlockParts:
+        """Read a segment. If that hangs, SIGALRM ends the process, so that the node goes on with other logs."""
+        del txn
+        signal.alarm(READ_LIMIT_S)
+        try:
+            return read()
+        finally:
+            signal.alarm(0)
 
     def legacy(self) -> LegacyStoreFile:
         """Return the file with the batches from before a migration of the format. Raises SegmentGoneError."""

@@ -14,11 +14,10 @@ too new, cut short or older than its last commit is refused and not changed.
 import errno
 import logging
 import os
-import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -48,6 +47,7 @@ from penstock.storage.errors import (
 from penstock.storage.journal_file import StoreJournalFile
 from penstock.storage.layout import DATABASES, FIRST_FORMAT, FORMAT_VERSION, LOCAL, REPAIR, U64, damaged, unseal
 from penstock.storage.legacy import FORMATS, LEGACY_FILE, LegacySpaceReclaimer, LegacyStoreFile, OldFormatStore
+from penstock.storage.locks import Found, StateReaders
 from penstock.storage.meta_pages import (
     EXISTING_FILE,
     DamagedMetaPagesError,
@@ -200,7 +200,7 @@ class StoreEnvironment:
         self.legacy_space: LegacySpaceReclaimer | None = None
         self._unneeded_bytes = 0  # the size of a legacy file in which no log ever had batches
         self._legacy: LegacyStoreFile | None = None
-        self._readers = _MapResizeLock()
+        self._readers = StateReaders()
         with ExitStack() as closing:
             try:
                 self._lock = lock_directory(path)
@@ -329,9 +329,13 @@ class StoreEnvironment:
         """Begin a transaction. Reads return memoryviews that are valid until it ends."""
         return self.lmdb.begin(write=write, buffers=True)
 
-    def reading(self) -> "_MapResizeLock":
+    def reading(self) -> StateReaders:
         """Return the context that a thread must enter for a read transaction, unless it is the one that commits."""
         return self._readers
+
+    def away(self, txn: Any, read: Callable[[], Found]) -> Found:
+        """Read a segment within `reading`. Raises SnapshotRevokedError."""
+        return self._readers.away(txn, read)
 
     def commit_number(self) -> int:
         """Return the number of the last commit."""
@@ -345,7 +349,8 @@ class StoreEnvironment:
         self._fit_map()
 
     def _fit_map(self) -> None:
-        while 2 * self.paged_bytes() > self.lmdb.info()["map_size"]:
+        self._readers.note_size(paged_bytes := self.paged_bytes())
+        while 2 * paged_bytes > self.lmdb.info()["map_size"]:
             self.grow_map()
 
     def grow_map(self) -> None:
@@ -458,38 +463,6 @@ class StoreEnvironment:
         length = (self.path / DATA_FILE).stat().st_size
         if length < needed:
             raise damaged(f"{self.path / DATA_FILE} was cut short: it has {length} of {needed} bytes")
-
-
-class _MapResizeLock:
-    """A count of the threads that read, because the map can only be replaced while there is no transaction."""
-
-    def __init__(self) -> None:
-        self._changed = threading.Condition(threading.Lock())
-        self._count = 0
-        self._is_excluded = False
-
-    def __enter__(self) -> None:
-        with self._changed:
-            while self._is_excluded:
-                self._changed.wait()
-            self._count += 1
-
-    def __exit__(self, *_: object) -> None:
-        with self._changed:
-            self._count -= 1
-            if self._is_excluded:
-                self._changed.notify_all()
-
-    @contextmanager
-    def excluded(self) -> Iterator[None]:
-        with self._changed:
-            self._is_excluded = True
-            try:
-                self._changed.wait_for(lambda: not self._count)
-                yield
-            finally:
-                self._is_excluded = False
-                self._changed.notify_all()
 
 
 def _open(path: Path, options: StoreOptions) -> Any:

@@ -45,6 +45,10 @@ class UnreadableBatchError(SegmentGoneError):
         self.damage = damage
 
 
+class SnapshotRevokedError(StorageError):
+    """A reader has lost its transaction while it read a segment (locks.StateReaders). It must begin again."""
+
+
 class SegmentRefusedError(StorageError):
     """A segment cannot be written now, for lack of space, descriptors or memory."""
 

@@ -22,7 +22,7 @@ import lmdb
 
 from penstock.protocol.batch import NO_PRODUCER, NO_TIMESTAMP
 from penstock.storage.compaction import LogChunk, StoredBatchRow
-from penstock.storage.errors import DamagedStoreError, SegmentGoneError, StorageError
+from penstock.storage.errors import DamagedStoreError, SegmentGoneError, SnapshotRevokedError, StorageError
 from penstock.storage.layout import EPOCH_KEY, LOCAL, NO_MAXIMUM, damaged, unpack_epoch, unpack_marker_undo, unseal
 from penstock.storage.producer_rows import scan_producers, state_before
 from penstock.storage.producers import ProducerState
@@ -52,14 +52,14 @@ SEARCHED_FOR_MARKERS = 1_000
 
 
 def _repeated(read: Callable[P, T]) -> Callable[P, T]:
-    """Repeat a read, with a new snapshot, if a segment that it needs was removed meanwhile."""
+    """Repeat a read, with a new snapshot, if a segment that it needs was removed meanwhile, or its snapshot revoked."""
 
     @wraps(read)
     def repeated(*args: P.args, **kwargs: P.kwargs) -> T:
         while True:
             try:
                 return read(*args, **kwargs)
-            except SegmentGoneError:
+            except (SegmentGoneError, SnapshotRevokedError):
                 continue
 
     return repeated

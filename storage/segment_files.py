@@ -5,8 +5,8 @@ big-endian). Rows are only appended. A file is open for one call, so the number 
 address space. LMDB only writes segments. They are read without mmap, so that a bad sector or pointer is an error and
 not a signal.
 
-LMDB's own locks would need a second file for each segment. Instead, calls of one process take turns, and `flock` keeps
-an append away from a reader in another process.
+LMDB's own locks would need a second file for each segment. Instead, a `SegmentLock` keeps an append away from the
+readers of this process, and `flock` from those of another. No append or removal waits long for a read, which may hang.
 """
 
 import contextlib
@@ -29,11 +29,14 @@ from penstock.storage.blocks import EncodedBlock
 from penstock.storage.errors import CommitFailedError, SegmentGoneError, SegmentRefusedError
 from penstock.storage.layout import damaged
 from penstock.storage.lmdb_pages import LmdbPageReader
+from penstock.storage.locks import SegmentLock
 from penstock.storage.meta_pages import NEW_FILE, DamagedMetaPagesError, read_meta_page
 from penstock.storage.rows import STRUCTURE_ERRORS, unreadable
 
 SLACK_BYTES = 1024 * 1024
 """An upper bound on the space that an append needs for LMDB's own pages."""
+READER_WAIT_S = 1.0
+"""How long an append waits for the reads of its segment. After that, its batches go elsewhere."""
 DENIED = "the node's user may not read the file"
 """The message for a file without read permission. That counts as damage, since a repair helps too."""
 _KEY = struct.Struct(">I")
@@ -48,7 +51,7 @@ class SegmentFiles:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._turns: WeakValueDictionary[int, threading.Lock] = WeakValueDictionary()  # a lock for each segment in use
+        self._turns: WeakValueDictionary[int, SegmentLock] = WeakValueDictionary()  # a lock for each segment in use
         self._turns_lock = threading.Lock()
 
     def file(self, segment: int) -> Path:
@@ -70,7 +73,7 @@ class SegmentFiles:
         """
         keys = [_KEY.pack(2 * number + part) for part in range(1 + payloads)]
         try:
-            with self._locked(segment, os.O_RDONLY, fcntl.LOCK_SH, 0) as descriptor:
+            with self._turn(segment).reading(), self._locked(segment, os.O_RDONLY, fcntl.LOCK_SH, 0) as descriptor:
                 pages = LmdbPageReader(self.file(segment), descriptor)
                 nodes = list(islice(pages.nodes(pages.main, keys[0]), len(keys)))
                 if [node.key for node in nodes] != keys or any(node.size > length for node in nodes):
@@ -99,7 +102,9 @@ class SegmentFiles:
                 self._uncache(segment, max(length, _LARGEST_PAGE))  # the next append needs the first pages
             return self.file(segment).stat().st_size
         except (BlockingIOError, FileNotFoundError) as error:
-            raise SegmentGoneError(segment) from error  # another process reads it, or it has just been removed
+            raise SegmentGoneError(
+                segment
+            ) from error  # another process reads it, a read hangs, or it has just been removed
         except (*_DAMAGE, lmdb.KeyExistsError) as error:
             raise damaged(f"{self.file(segment)}: {error}") from error
         except (OSError, lmdb.Error) as error:
@@ -113,6 +118,7 @@ class SegmentFiles:
     def _append(self, segment: int, length: int, blocks: Sequence[EncodedBlock], map_bytes: int) -> None:
         flags = os.O_RDWR if length else os.O_RDWR | os.O_CREAT | os.O_EXCL
         with (
+            self._turn(segment).appending(READER_WAIT_S),
             self._locked(segment, flags, fcntl.LOCK_EX | fcntl.LOCK_NB, length) as descriptor,
             self._open(segment, map_bytes, readahead=False) as environment,
         ):
@@ -139,28 +145,27 @@ class SegmentFiles:
 
     def remove(self, segment: int) -> None:
         """Remove a segment, if it is there. A power loss may bring it back."""
-        with self._turn(segment):
+        turn = self._turn(segment)  # it exists only while it is referred to
+        with turn.changing:
             self.file(segment).unlink(missing_ok=True)
 
-    def _turn(self, segment: int) -> threading.Lock:
+    def _turn(self, segment: int) -> SegmentLock:
         with self._turns_lock:
-            return self._turns.setdefault(segment, threading.Lock())
+            return self._turns.setdefault(segment, SegmentLock())
 
     @contextlib.contextmanager
     def _locked(self, segment: int, flags: int, operation: int, length: int) -> Iterator[int]:
-        turn = self._turn(segment)
-        with turn:
-            try:
-                descriptor = os.open(self.file(segment), flags | os.O_CLOEXEC, 0o600)
-            except FileNotFoundError as error:
-                raise SegmentGoneError(segment) from error
-            try:
-                fcntl.flock(descriptor, operation)
-                if length:
-                    self._check(segment, os.fstat(descriptor).st_size, length)
-                yield descriptor
-            finally:
-                os.close(descriptor)
+        try:
+            descriptor = os.open(self.file(segment), flags | os.O_CLOEXEC, 0o600)
+        except FileNotFoundError as error:
+            raise SegmentGoneError(segment) from error
+        try:
+            fcntl.flock(descriptor, operation)
+            if length:
+                self._check(segment, os.fstat(descriptor).st_size, length)
+            yield descriptor
+        finally:
+            os.close(descriptor)
 
     def _open(self, segment: int, map_bytes: int, **options: Any) -> Any:
         """Open LMDB, which maps at least the pages in use."""

@@ -13,9 +13,10 @@ this gap waits until it is over, and begins again. It never waits for the disk t
 
 import threading
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
-from operator import itemgetter
+from functools import partial
+from operator import call, itemgetter
 from typing import Any, NamedTuple, Protocol
 
 from penstock.storage import layout
@@ -38,6 +39,9 @@ from penstock.storage.types import BatchSummary, LogBatch, LogState
 # range [start, end), and yield the batches from the one that contains `start` on, as long as they begin before `end`.
 # They raise DamagedBlockError for batches that cannot be read, DamagedStoreError for damage of the index, and
 # SegmentGoneError if a file was removed since the transaction began.
+
+BlockParts = tuple[bytes, bytes]
+"""The heads and the payloads of a block."""
 
 
 class SegmentReader(Protocol):
@@ -88,8 +92,19 @@ class BatchFiles(Protocol):
 class LogBatchReader:
     """A reader of one log's batches. Valid until the transaction ends."""
 
-    def __init__(self, rows: ChecksummedRows, files: BatchFiles, row: LogRow, pending: Sequence[BatchRow] = ()) -> None:
-        """`pending` has the rows of the log's memtable. Those beyond the log end of `row` are ignored."""
+    def __init__(
+        self,
+        rows: ChecksummedRows,
+        files: BatchFiles,
+        row: LogRow,
+        pending: Sequence[BatchRow] = (),
+        away: Callable[[Callable[[], BlockParts]], BlockParts] = call,
+    ) -> None:
+        """`pending` has the rows of the log's memtable. Those beyond the log end of `row` are ignored.
+
+        Each read of a segment is made through `away`.
+        """
+        self._away = away
         self._rows = rows
         self._files = files
         self._row = row
@@ -203,7 +218,7 @@ class LogBatchReader:
         data = self._row.data
         if block.segment == INLINE:
             return DecodedBlock(data, block, *read_inline(self._rows, data, block, payloads=payloads))
-        parts = self._files.segments.read(block.segment, length, block.number, payloads=payloads)
+        parts = self._away(partial(self._files.segments.read, block.segment, length, block.number, payloads=payloads))
         return DecodedBlock(data, block, *parts)
 
     @contextmanager
@@ -271,6 +286,10 @@ class ReadableEnvironment(BatchFiles, Protocol):
         """Return the context that a thread must enter for a read transaction, unless it is the one that commits."""
         ...
 
+    def away(self, txn: Any, read: Callable[[], BlockParts]) -> BlockParts:
+        """Read a segment for a transaction. Raises SnapshotRevokedError if that was ended meanwhile."""
+        ...
+
     def report_damage(self, error: DamagedStoreError) -> None:
         """Report damage that a read has found."""
         ...
@@ -325,7 +344,8 @@ class LogSnapshotSource:
             rows = ChecksummedRows(txn, self.environment.db)
             try:
                 pending = () if memtable is None else memtable.rows
-                yield row and LogSnapshot(rows, row, memtable, LogBatchReader(rows, self.environment, row, pending))
+                batches = row and LogBatchReader(rows, self.environment, row, pending, partial(self._away, rows))
+                yield LogSnapshot(rows, row, memtable, batches) if row and batches else None
             finally:
                 txn.abort()
                 rows.txn = txn = None  # a traceback would otherwise hold its slot in LMDB's reader table
@@ -338,6 +358,9 @@ class LogSnapshotSource:
             txn.abort()
             raise
         return txn, None if body is None else layout.unpack_log(body)[0], None
+
+    def _away(self, rows: ChecksummedRows, read: Callable[[], BlockParts]) -> BlockParts:
+        return self.environment.away(rows.txn, read)
 
     def check_gone(self, data: int, error: SegmentGoneError) -> None:
         """Raise DamagedStoreError if the state store still names a segment or a batch that was not found."""

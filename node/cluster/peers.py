@@ -9,6 +9,7 @@ from typing import NamedTuple, cast
 import grpc
 
 from penstock.node.network.loop_grpc.channel import LoopChannel
+from penstock.node.network.loop_grpc.dialing import connect_by_name
 from penstock.node.network.loop_grpc.options import PENDING_CALLS
 from penstock.node.network.tls.credentials import channel_context
 from penstock.node.process.clock import loop_s
@@ -132,7 +133,7 @@ async def refuses(endpoint: Endpoint | None, timeout_s: float = 0.5) -> bool:
 
 async def _closes(endpoint: Endpoint) -> bool:
     """Connect, and return whether the other side closes without sending anything. A gRPC server greets first."""
-    reader, writer = await asyncio.open_connection(endpoint.host, endpoint.port)
+    reader, writer = await connect_by_name(endpoint, asyncio.open_connection)
     try:
         async with asyncio.timeout(GREETING_S):
             return not await reader.read(1)

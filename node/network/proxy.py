@@ -8,9 +8,11 @@ arrived. Only grpcio's server needs this module: our own gRPC server takes the c
 import asyncio
 import logging
 import socket
+from functools import partial
 from typing import cast
 
 from penstock.node.network.addresses import begin_passing, end_passing
+from penstock.node.network.loop_grpc.dialing import connect_by_name
 from penstock.node.settings.config import Endpoint
 from penstock.protocol.address import unmapped
 
@@ -167,6 +169,7 @@ def _address(name: SocketName) -> Endpoint:
 async def _connect(target: Endpoint, client: SocketName, local: SocketName) -> tuple[asyncio.Transport, _ProxyPipe]:
     """Connect for a client, whose address and port of arrival the server will ask for. Raises OSError."""
     host = "127.0.0.1" if target.is_wildcard else target.host
-    server, pipe = await asyncio.get_running_loop().create_connection(_UpstreamProxyPipe, host, target.port)
+    connect = partial(asyncio.get_running_loop().create_connection, _UpstreamProxyPipe)
+    server, pipe = await connect_by_name(Endpoint(host, target.port), connect)
     begin_passing(pipe.address, _address(client), _address(local).port)
     return server, pipe

@@ -8,6 +8,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
+from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.batch import InvalidBatchError
 from penstock.protocol.kafka_batch import HIDDEN, is_kafka, kafka_prefix
 from penstock.protocol.payload import Conversion, kafka_records, to_kafka, to_record_batch
@@ -148,7 +149,7 @@ async def _ends_without_record(batch: LogBatch, payload: bytes, end: int) -> boo
     if batch.last_offset + 1 < end or batch.header.record_count > last_delta:
         return False
     try:
-        records = await asyncio.to_thread(kafka_records, payload)
+        records = await in_thread(Work.CONVERT, kafka_records, payload)
     except InvalidBatchError:  # its readers will notice
         return False
     return records.offset_deltas[-1] < last_delta
@@ -179,9 +180,9 @@ async def _in_pieces(conversion: Conversion) -> bytes:
     """Convert a batch in pieces. Compression runs in a thread, since it releases the GIL."""
     pieces = []
     try:
-        for piece in conversion.pieces(await asyncio.to_thread(conversion.decompress)):
+        for piece in conversion.pieces(await in_thread(Work.CONVERT, conversion.decompress)):
             pieces.append(piece)
             await asyncio.sleep(0)
     except InvalidBatchError:
         return conversion.unreadable()
-    return await asyncio.to_thread(conversion.seal, b"".join(pieces))
+    return await in_thread(Work.CONVERT, conversion.seal, b"".join(pieces))

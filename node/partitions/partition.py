@@ -38,6 +38,7 @@ from penstock.node.partitions.transaction_ports import TransactionKey, Transacti
 from penstock.node.partitions.transactions import has_transactions, visible
 from penstock.node.process.clock import loop_s, monotonic_ms, wall_ms
 from penstock.node.process.counters import NodeCounters, ReplicationWaitTimer, TopicTrafficCounters
+from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.batch import NO_PRODUCER, NO_TIMESTAMP, BatchHeader, header_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.markers import marker
@@ -94,8 +95,6 @@ class TierPort(Protocol):
 class PartitionDependencies(ReplicaDependencies[ReplicaShell], Protocol):
     """The part of the node that a partition needs."""
 
-    searches: asyncio.Semaphore
-    """Limits the threads in which all partitions search their logs."""
     tiers: TierPort | None
 
 
@@ -120,7 +119,7 @@ class Partition:
         """The tiered storage with the records below the local start, if the topic has or had `remote_storage`."""
         self.compaction = CompactionBounds()
         self._follower_reader = FollowerReader(self.shell)
-        self._producers = ProducerStateManager(self._load_producer, self._load_end)
+        self._producers = ProducerStateManager(self._load_producer, self._load_end, key)
         # Appends with acks ALL wait in `_in_sync` for the high watermark, the others in `_local` for the durable end.
         self._in_sync: OffsetWaitQueue[PendingAppend] = OffsetWaitQueue()
         self._local: OffsetWaitQueue[PendingAppend] = OffsetWaitQueue()
@@ -483,8 +482,7 @@ class Partition:
         """Return what the last step yields. A thread takes a few steps at a time, so a cancelled search stops soon."""
         steps, result, leader_epoch = search(), None, self.leader_epoch
         while True:
-            async with self._dependencies.searches:
-                step_results = await asyncio.to_thread(list, islice(steps, SEARCH_STEPS))
+            step_results: list[Found] = await in_thread(Work.SEARCH, list, islice(steps, SEARCH_STEPS), key=self.key)
             result = step_results[-1] if step_results else result
             if len(step_results) < SEARCH_STEPS:
                 return result

@@ -5,11 +5,12 @@ Invariant: a state that includes a batch above the durable end is removed only b
 Rule numbers refer to docs/replication-rules.md.
 """
 
-import asyncio
 from collections.abc import Callable
+from functools import partial
 
+from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.batch import NO_PRODUCER, BatchHeader
-from penstock.storage import LogBatch, TransactionEnd
+from penstock.storage import LogBatch, PartitionKey, TransactionEnd
 from penstock.storage.producers import ACCEPT, ProducerState, SequenceRefusal, Verdict, advance, check, next_sequence
 from penstock.storage.transactions import ended_by
 
@@ -33,7 +34,9 @@ class ProducerStateManager:
         self,
         load: Callable[[int], ProducerState | None],
         load_end: Callable[[int], TransactionEnd | None] = _unknown,
+        key: PartitionKey | None = None,
     ) -> None:
+        self._key = key
         self._load = load
         self._load_end = load_end
         self._states: dict[int, tuple[ProducerState | None, int]] = {}
@@ -53,7 +56,8 @@ class ProducerStateManager:
         while producer_id not in self._states or (with_end and producer_id not in self._ends):
             recall = self._recalls.setdefault(producer_id, object())
             try:
-                state, end = await asyncio.to_thread(self._read, producer_id, with_end=with_end)
+                read = partial(self._read, producer_id, with_end=with_end)
+                state, end = await in_thread(Work.PRODUCERS, read, key=self._key)
             finally:
                 is_current = self._recalls.get(producer_id) is recall
                 if is_current:

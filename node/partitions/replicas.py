@@ -32,6 +32,7 @@ from penstock.node.partitions.replication.source import ReassignmentThrottle, Re
 from penstock.node.partitions.replication.tail import TailCacheBudget
 from penstock.node.partitions.transaction_ports import TransactionRegistrar
 from penstock.node.process.counters import NodeCounters
+from penstock.node.process.threads import Work, in_thread
 from penstock.raft.metadata.image import MetadataImage, PartitionInfo, TopicInfo
 from penstock.storage import (
     ActIn,
@@ -57,10 +58,6 @@ from penstock.v1 import common_pb2
 LOG = logging.getLogger("penstock.node.partitions.replicas")
 
 Found = TypeVar("Found")
-COLD_READS = 4
-"""Number of simultaneous reads from the store for followers and consumers that are behind."""
-SEARCHES = 2
-"""Number of threads that search logs by time or offset at once. Further searches take turns with them."""
 TICK_MS = 200
 """How often `tick` must be called."""
 CHECKPOINT_TICKS = 25
@@ -166,7 +163,6 @@ class ReplicaManager:
         self.submit = submit
         self.store_is_full = dependencies.store_is_full
         self.registrar, self.tiers = dependencies.registrar, dependencies.tiers
-        self.searches = asyncio.Semaphore(SEARCHES)
         self.counters = NodeCounters()
         self.source = ReplicationServer(self)  # the leader's side of replication streams
         self._store = store
@@ -190,7 +186,6 @@ class ReplicaManager:
         self._durabilities: dict[frozenset[int], int] = {}
         """Answers of `durability_of`, which hold for this image."""
         self._acted: dict[bytes, TopicInfo] = {}  # by topic id, the metadata that the replicas have acted on
-        self._cold_reads = asyncio.Semaphore(COLD_READS)
         self._probes: dict[int, asyncio.Task[None]] = {}  # see `follower_disconnected`
 
     def on_damage(self, error: DamagedBlockError) -> None:
@@ -523,7 +518,7 @@ class ReplicaManager:
 
     async def read_cold(self, log: Log, start: int, end: int, max_bytes: int) -> list[LogBatch]:
         """Read a log from the store in a thread. Damage that is not confined to blocks of batches ends the node."""
-        return await self._read(partial(_before_damage, log.read, start, end, max_bytes))
+        return await self._read(log, partial(_before_damage, log.read, start, end, max_bytes))
 
     async def read_for_follower(self, follower: int, log: Log, start: int, max_bytes: int) -> list[LogBatch]:
         """Read a log for another node. If a reassignment adds that node, this waits for its turn."""
@@ -537,22 +532,21 @@ class ReplicaManager:
 
     async def read_seed(self, log: Log, first_id: int, limit: int) -> SeedPortion:
         """Read, in a thread, a portion of a *seed*: the state at the log start, from which a follower starts anew."""
-        return await self._read(partial(log.seed_portion, first_id, limit))
+        return await self._read(log, partial(log.seed_portion, first_id, limit))
 
     async def read_decided(
         self, log: Log, start: int, end: int, max_bytes: int
     ) -> tuple[list[LogBatch], frozenset[int]]:
         """Like `read_cold`. Also return the base offsets of the batches that are part of aborted transactions."""
-        return await self._read(partial(_before_damage, log.read_decided, start, end, max_bytes))
+        return await self._read(log, partial(_before_damage, log.read_decided, start, end, max_bytes))
 
-    async def _read(self, read: Callable[[], Found]) -> Found:
-        async with self._cold_reads:
-            try:
-                return await asyncio.to_thread(read)
-            except DamagedStoreError as error:
-                if not isinstance(error, DamagedBlockError):
-                    self._dependencies.fatal(error)
-                raise
+    async def _read(self, log: Log, read: Callable[[], Found]) -> Found:
+        try:
+            return await in_thread(Work.READ, read, key=log.key)
+        except DamagedStoreError as error:
+            if not isinstance(error, DamagedBlockError):
+                self._dependencies.fatal(error)
+            raise
 
     # ---- followers that disconnect
 

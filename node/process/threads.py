@@ -8,10 +8,12 @@ All state belongs to the running event loop, because a simulation has many nodes
 """
 
 import asyncio
+import contextlib
 import contextvars
+import subprocess
 import threading
 import weakref
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Mapping
 from concurrent.futures import Executor, Future
 from dataclasses import dataclass
 from enum import Enum
@@ -20,10 +22,13 @@ from queue import SimpleQueue
 from typing import Any, NamedTuple, TypeVar, TypeVarTuple
 
 Result = TypeVar("Result")
+Key = TypeVar("Key", bound=Hashable)
 _Arguments = TypeVarTuple("_Arguments")
 
 STALLED_S = 1.0
 """Work that has run for this long no longer counts towards `at_once`: it probably waits, and needs no processor."""
+PATIENCE_S = 10.0
+"""How long a task that has other things to do waits for a thread."""
 
 
 class ThreadLimits(NamedTuple):
@@ -59,7 +64,8 @@ class Work(Enum):
     REWRITE = ThreadLimits("the preparation of a compaction or a repair", 2, 16)
     LOAD = ThreadLimits("the loading of a coordinator", 4, 4)
     CONVERT = ThreadLimits("the decoding or encoding of records", 4, 4)
-    DECOMPRESS = ThreadLimits("the decompression of a request", 1, 1)
+    DECOMPRESS = ThreadLimits("the decompression of a gRPC message", 1, 1)
+    VALIDATE = ThreadLimits("the check of a large Kafka batch", 1, 1)
     CONSOLE = ThreadLimits("a request of the console", 2, 2)
     PASSWORD = ThreadLimits("a check of a password", 2, 2)
     METRICS = ThreadLimits("the collection of metrics", 2, 2)
@@ -93,15 +99,56 @@ async def in_thread(
     Work with the same `key` may hang for the same reason, so it gets only `per_key` places. It begins in order.
     """
     loop = asyncio.get_running_loop()
+    result: Result = await _pool_of(loop, kind).perform(loop, _Job(key), partial(function, *arguments))
+    return result
+
+
+async def in_thread_for_each(kind: Work, calls: Mapping[Key, Callable[[], Result]]) -> dict[Key, Result]:
+    """Make several calls in one thread, and return their results by key. Raises what a call raises.
+
+    This is for tasks that go through all logs, and must get past one whose reads hang. A call that hangs has no result.
+    Its key is left out at once, here and in later rounds, until that call has ended.
+    """
+    loop = asyncio.get_running_loop()
+    pool, results, left = _pool_of(loop, kind), dict[Key, Result](), dict(calls)
+    while True:
+        stalled = pool.stalled_keys(loop.time())
+        left = {key: call for key, call in left.items() if key not in results and key not in stalled}
+        if not left:
+            return results
+        job, found = _Job(None), dict[Key, Result]()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(PATIENCE_S):
+                await pool.perform(loop, job, partial(_call_each, job, left, found, loop.time))
+        in_hand = job.in_hand
+        results |= found.copy()  # the thread may still add to it
+        if in_hand is None:  # it has made all calls, or it got no thread
+            return results
+        left = {key: call for key, call in left.items() if key != in_hand[0]}
+
+
+def _call_each(
+    job: "_Job", calls: Mapping[Key, Callable[[], Result]], results: dict[Key, Result], now_s: Callable[[], float]
+) -> None:
+    """Runs in a thread, until the caller has left."""
+    for key, call in calls.items():
+        if job.outcome is None:
+            break
+        job.in_hand = (key, now_s())
+        results[key] = call()
+    job.in_hand = None
+
+
+def _pool_of(loop: asyncio.AbstractEventLoop, kind: Work) -> "_Pool":
     pools = _pools.setdefault(loop, {})
-    pool = pools.get(kind) or pools.setdefault(kind, _Pool(kind))
-    job = _Job(key, loop.time(), partial(contextvars.copy_context().run, function, *arguments), loop.create_future())
-    try:
-        pool.add(loop, job)
-        result: Result = await job.outcome
-        return result
-    finally:
-        pool.leave(loop, job)
+    return pools.get(kind) or pools.setdefault(kind, _Pool(kind))
+
+
+async def wait_for_exit(process: "subprocess.Popen[bytes]") -> None:
+    """Wait for a child that was killed, for PATIENCE_S at most: one that hangs on a disk may not end even then."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(PATIENCE_S):
+            await in_thread(Work.CHILD_EXIT, process.wait)
 
 
 def oldest_disk_work() -> PendingWork | None:
@@ -117,9 +164,11 @@ def oldest_disk_work() -> PendingWork | None:
 @dataclass(slots=True, eq=False)
 class _Job:
     key: Hashable
-    asked_s: float
-    call: Any
-    outcome: Any
+    asked_s: float = 0.0
+    in_hand: tuple[Hashable, float] | None = None
+    """For a job of several calls, the key of the present one and when it began. The job's thread sets it."""
+    call: Any = None
+    outcome: Any = None
     """The future for which the caller waits. It and `call` are None once the caller has left, so that a job that hangs
     does not keep its loop alive."""
 
@@ -173,9 +222,23 @@ class _Pool:
         if job is None:
             return None
         running_s = now_s - self._running.get(job, now_s)
-        return PendingWork(self._kind, job.key, int(1000 * (now_s - job.asked_s)), int(1000 * running_s))
+        key, _ = job.in_hand or (job.key, 0.0)
+        return PendingWork(self._kind, key, int(1000 * (now_s - job.asked_s)), int(1000 * running_s))
 
-    def add(self, loop: asyncio.AbstractEventLoop, job: _Job) -> None:
+    def stalled_keys(self, now_s: float) -> set[Hashable]:
+        in_hand = filter(None, (job.in_hand for job in self._running))
+        return {key for key, began_s in in_hand if now_s - began_s >= STALLED_S}
+
+    async def perform(self, loop: asyncio.AbstractEventLoop, job: _Job, call: Callable[[], object]) -> Any:
+        job.asked_s, job.outcome = loop.time(), loop.create_future()
+        job.call = partial(contextvars.copy_context().run, call)
+        try:
+            self._add(loop, job)
+            return await job.outcome
+        finally:
+            self._leave(loop, job)
+
+    def _add(self, loop: asyncio.AbstractEventLoop, job: _Job) -> None:
         self._jobs[job] = None
         if job.key is not None:
             same_key = self._by_key.setdefault(job.key, [])
@@ -185,7 +248,7 @@ class _Pool:
         self._ready[job] = None
         self._start_ready(loop)
 
-    def leave(self, loop: asyncio.AbstractEventLoop, job: _Job) -> None:
+    def _leave(self, loop: asyncio.AbstractEventLoop, job: _Job) -> None:
         """The caller no longer waits. A job that runs keeps its place."""
         job.call = job.outcome = None
         if job in self._jobs and job not in self._running:

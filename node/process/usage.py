@@ -12,6 +12,7 @@ from typing import Self
 from penstock import _system
 from penstock._system import established_by_port
 from penstock.node.process.clock import monotonic_ms
+from penstock.node.process.threads import Work, in_thread
 from penstock.storage.disk_space import DiskSpaceState
 from penstock.v1 import common_pb2
 
@@ -92,5 +93,5 @@ class PortConnectionCounter:
         if not self._may_be_many():
             self._count = None
         elif self._counting is None:
-            self._counting = asyncio.get_running_loop().run_in_executor(None, established_by_port)
+            self._counting = asyncio.create_task(in_thread(Work.METRICS, established_by_port))
         return self._count

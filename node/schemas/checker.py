@@ -12,6 +12,7 @@ from typing import Protocol
 
 from penstock.internal.v1 import schemas_pb2 as pb
 from penstock.node.process.scheduling import shielded
+from penstock.node.process.threads import wait_for_exit
 from penstock.node.schemas.checker_process import LENGTH, MEMORY_BYTES, TASK_CPU_S
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -66,7 +67,7 @@ class _CheckerSubprocess:
         self._reading.close()
         if not self._writing.is_closing():
             self._writing.abort()
-        await asyncio.to_thread(self.process.wait)
+        await wait_for_exit(self.process)
 
 
 class SchemaCheckerProcess:

@@ -50,6 +50,7 @@ from penstock.node.partitions.cleanup.cleaner import RetentionClock
 from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrar
 from penstock.node.process.clock import loop_s, monotonic_ms
 from penstock.node.process.scheduling import LoopWorkBudget
+from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.count_limits import Count, CountLimit, excess
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_GROUP_MEMBERS, MAX_GROUP_PRODUCERS, MAX_GROUPS
@@ -124,7 +125,7 @@ class GroupCoordinator(BaseCoordinator):
         table = await self._load_table(load, LOG)
         if table is None:
             return
-        await asyncio.to_thread(self._groups)  # fills the cache of which partition each group belongs to
+        await in_thread(Work.LOAD, self._groups)  # fills the cache of which partition each group belongs to
         # Wait for a turn of the event loop that has time left for this many groups.
         await self._dependencies.pace.admit(len(self._dependencies.image().groups))
         self._start_serving(table)

@@ -22,6 +22,7 @@ from typing import Any, Generic, Protocol, TypeAlias, TypeVar
 from penstock.node.partitions import AppendRequest, AppendResult, Done, Partition, PartitionReadRequest
 from penstock.node.partitions.requests import NEVER_MS
 from penstock.node.process.clock import wait_with_timeout, wall_ms
+from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.batch import NOT_STAMPED, BatchHeader, header_of, parse, seal
 from penstock.protocol.batch import read as read_records
 from penstock.protocol.errors import PenstockError
@@ -289,7 +290,7 @@ async def load_latest(partition: Partition, leader_epoch: int) -> Latest:
             raise PenstockError(
                 Reason.NOT_LEADER, f"the log of {partition.key} ends before the offset that was its end at election"
             )
-        await asyncio.to_thread(collect_latest, latest, batches)
+        await in_thread(Work.LOAD, collect_latest, latest, batches)
         offset = batches[-1].last_offset + 1
     return latest
 

@@ -30,6 +30,7 @@ from penstock.node.partitions import AppendResult, Partition, PartitionReadReque
 from penstock.node.partitions.cleanup.cleaner import RetentionClock
 from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.node.process.log_output import RateLimitedLogger
+from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.batch import parse
 from penstock.protocol.batch import read as read_records
 from penstock.protocol.errors import REUSED_REQUEST_ID, PenstockError
@@ -130,7 +131,7 @@ class QueueCoordinator(BaseCoordinator):
             if not batches:
                 text = f"the log of {partition.key} ends before the offset that was its end at election"
                 raise PenstockError(Reason.NOT_LEADER, text)
-            await asyncio.to_thread(_apply_batches, table, batches)
+            await in_thread(Work.LOAD, _apply_batches, table, batches)
             offset = batches[-1].last_offset + 1
         await self.dependencies.await_metadata(table.metadata_version)
         return table

@@ -13,6 +13,7 @@ from penstock.node.coordinators.queue.contents import BatchSplitter, JobContent,
 from penstock.node.coordinators.queue.partition import NO_EPOCH
 from penstock.node.coordinators.queue.reads import QueueRead, ReadResult
 from penstock.node.partitions.batch_formats import AT_ONCE_BYTES
+from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.batch import InvalidBatchError
 from penstock.protocol.transcoding import PIECE_RECORDS
 
@@ -101,7 +102,7 @@ class QueueSourceReader:
                 if is_strict:
                     return None
                 async with self._large:
-                    return await kept.take(splitter, await asyncio.to_thread(splitter.decompress), first_offset)
+                    return await kept.take(splitter, await in_thread(Work.CONVERT, splitter.decompress), first_offset)
             return await kept.take(splitter, data, first_offset)
         except InvalidBatchError as error:
             if not kept.contents or kept.contents[-1].offset < batch.last_offset:

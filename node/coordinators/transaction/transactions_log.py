@@ -1,6 +1,5 @@
 """Appends to one partition of __transactions, and reads it when a new coordinator starts."""
 
-import asyncio
 import logging
 from collections.abc import Callable, Sequence
 
@@ -18,6 +17,7 @@ from penstock.node.coordinators.transaction.records import (
     encode,
 )
 from penstock.node.partitions import AppendRequest, Done, Partition
+from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.errors import PenstockError
 
 LOG = logging.getLogger("penstock.node.coordinators.transaction.loading")
@@ -68,7 +68,7 @@ class TransactionLogWriter(CoordinatorLogWriter[TransactionStateRecord]):
 
 async def load(partition: Partition, leader_epoch: int) -> TransactionStateTable:
     """Read the states of all ids. Raises NOT_LEADER or STALE_LEADER_EPOCH if the leadership ends."""
-    return await asyncio.to_thread(build_table, await load_latest(partition, leader_epoch))
+    return await in_thread(Work.LOAD, build_table, await load_latest(partition, leader_epoch))
 
 
 def build_table(latest: Latest) -> TransactionStateTable:

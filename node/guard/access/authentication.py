@@ -3,7 +3,6 @@
 Credentials that are presented must be valid: a wrong token is refused, even if there is also a certificate.
 """
 
-import asyncio
 import base64
 import hmac
 import secrets
@@ -20,6 +19,7 @@ from penstock.node.guard.access.identity import (
     without_tokens,
 )
 from penstock.node.guard.access.web_tokens import JwtVerifier
+from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.bearer import MAX_TOKEN
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -147,7 +147,6 @@ class PasswordVerifier:
         self._key = secrets.token_bytes(32)
         self._verified: dict[str, _VerifiedPassword] = {}
         self._running = Counter[str]()  # by address
-        self._turn = asyncio.Semaphore(2)
 
     async def credential(
         self, table: AccessControlImage, user: str, password: str, host: str
@@ -173,10 +172,9 @@ class PasswordVerifier:
             raise PenstockError(Reason.OVERLOADED, "this node checks too many passwords at the moment; try again")
         self._running[host] += 1
         try:
-            async with self._turn:
-                proof = await asyncio.to_thread(
-                    proof_of, password, credential.mechanism, credential.salt, credential.iterations
-                )
+            proof = await in_thread(
+                Work.PASSWORD, proof_of, password, credential.mechanism, credential.salt, credential.iterations
+            )
         finally:
             self._running -= Counter([host])
         return hmac.compare_digest(proof.stored_key, credential.stored_key)

@@ -17,12 +17,15 @@ from penstock.node.guard.access.guard import AccessGuard
 from penstock.node.guard.access.identity import CallerIdentity
 from penstock.node.guard.quotas.interceptor import pay
 from penstock.node.guard.quotas.meter import QuotaManager
+from penstock.node.process.threads import Work, in_thread
 from penstock.node.services.rpc.status import Context
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage
 
 TIMEOUT_S = 20.0
+_JSON_TURN = "json"
+"""Conversions share this key, so that only one at a time needs memory."""
 AT_ONCE_BYTES = 8 * 1024
 """Larger messages are converted in a thread, one at a time, so that the event loop serves others meanwhile."""
 CLIENT_ID = "penstock-console"
@@ -79,7 +82,6 @@ class JsonGrpcGateway:
         self._guard = guard
         self._image = image
         self._quotas = quotas
-        self._converting = asyncio.Lock()
 
     async def call(self, name: str, data: bytes, identity: CallerIdentity) -> bytes:
         """Return the JSON of the response. Raises ACCESS_DENIED, THROTTLED, and the handler's errors."""
@@ -101,16 +103,14 @@ class JsonGrpcGateway:
         try:
             if len(data) <= AT_ONCE_BYTES:
                 return Parse(data or b"{}", kind())
-            async with self._converting:
-                return await asyncio.to_thread(Parse, data, kind())
+            return await in_thread(Work.CONSOLE, Parse, data, kind(), key=_JSON_TURN)
         except (ParseError, UnicodeDecodeError, RecursionError) as error:
             raise PenstockError(Reason.INVALID_ARGUMENT, f"the request is not valid: {str(error)[:500]}") from error
 
     async def _written(self, response: Message) -> bytes:
         if response.ByteSize() <= AT_ONCE_BYTES:
             return _json(response)
-        async with self._converting:
-            return await asyncio.to_thread(_json, response)
+        return await in_thread(Work.CONSOLE, _json, response, key=_JSON_TURN)
 
 
 def _json(response: Message) -> bytes:

@@ -18,6 +18,7 @@ from penstock.node.guard.quotas.rules import CONSUMED
 from penstock.node.guard.quotas.throttling import PATIENCE_S, pause_of
 from penstock.node.listeners.console.search_results import BatchSearchResult, RecordFilter, page, search
 from penstock.node.process.clock import loop_s
+from penstock.node.process.threads import Work, in_thread
 from penstock.node.requests.locator import PartitionLocator, partition_of_topic
 from penstock.node.requests.offset_lookup import COMMITTED, LeaderOffsetFetcher, OffsetOrError, query_of
 from penstock.node.services.health.problems import partition_problem
@@ -56,10 +57,9 @@ MAX_LIMIT = 500
 class RecordSearch:
     """One call's part of a search through a topic."""
 
-    def __init__(self, reads: ForwardingPartitionReader, decoding: asyncio.Semaphore, topic: TopicInfo) -> None:
+    def __init__(self, reads: ForwardingPartitionReader, topic: TopicInfo) -> None:
         """`decoding` limits how many batches the node may decompress at the same time for all callers."""
         self._reads = reads
-        self._decoding = decoding
         self._topic = topic
         self._found: dict[int, list[pb.ShownRecord]] = {}
         self._left: dict[int, tuple[int, int]] = {}  # by partition, start and end of the offsets still to search
@@ -163,12 +163,11 @@ class RecordSearch:
     async def _search(
         self, partition: int, batches: Sequence[data_pb2.StoredBatch], wanted: RecordFilter
     ) -> BatchSearchResult:
-        async with self._decoding:
-            try:
-                searched = await asyncio.to_thread(search, partition, batches, wanted)
-            except InvalidBatchError as error:
-                text = f"partition {partition} of {self._topic.name!r}, from offset {wanted.start} on: {error}"
-                raise PenstockError(Reason.CORRUPT_BATCH, text) from error
+        try:
+            searched = await in_thread(Work.CONSOLE, search, partition, batches, wanted)
+        except InvalidBatchError as error:
+            text = f"partition {partition} of {self._topic.name!r}, from offset {wanted.start} on: {error}"
+            raise PenstockError(Reason.CORRUPT_BATCH, text) from error
         self._records += searched.records
         self.size += searched.size
         return searched
@@ -189,8 +188,6 @@ QUERIES = 200
 """How many offsets are requested from the leaders at a time."""
 MAX_MEASURED = 2_000
 """The maximum number of partitions in a request that measures several topics."""
-AT_ONCE = 2
-"""How many batches are decompressed concurrently, across all users of this node's console."""
 _OPERATIONS = (
     access.OPERATION_READ,
     access.OPERATION_WRITE,
@@ -220,7 +217,6 @@ class ConsoleService:
 
     def __init__(self, parts: ConsoleDependencies) -> None:
         self._parts = parts
-        self._decoding = asyncio.Semaphore(AT_ONCE)
 
     async def GetConsole(self, request: pb.GetConsoleRequest, context: Context) -> pb.GetConsoleResponse:  # noqa: N802
         """Return the caller's identity, and which node and cluster it has reached."""
@@ -304,7 +300,7 @@ class ConsoleService:
             spans, unread = list(request.spans), list[pb.UnreadPartition]()
         else:
             spans, unread = await self._spans(topic, request)
-        answer = await RecordSearch(self._parts.reads, self._decoding, topic).run(request, spans)
+        answer = await RecordSearch(self._parts.reads, topic).run(request, spans)
         answer.unread.extend(unread)
         await asyncio.sleep(min(PATIENCE_S, meter.charge(CONSUMED, answer.searched_bytes)))
         return answer
@@ -348,7 +344,7 @@ class ConsoleService:
         topic = self._parts.locator.topic_named(request.topic)
         partition_of_topic(topic, request.partition)
         meter = self._meter(context)
-        search = RecordSearch(self._parts.reads, self._decoding, topic)
+        search = RecordSearch(self._parts.reads, topic)
         wanted = RecordFilter(request.offset, request.offset + 1, is_whole=True)
         record = await search.one(request.partition, wanted)
         meter.charge(CONSUMED, search.size)

@@ -42,6 +42,7 @@ from penstock.node.parts.health_port import LIVE, METRICS, READY, page_listener
 from penstock.node.parts.queues import QueueSubsystem
 from penstock.node.parts.transactions import TransactionSubsystem
 from penstock.node.process.clock import loop_s, wall_ms
+from penstock.node.process.threads import Work, in_thread
 from penstock.node.process.usage import StoreUsage
 from penstock.node.services.health.mirror_health import MirrorHealthMonitor
 from penstock.node.services.health.tier_health import TierHealthMonitor
@@ -105,7 +106,7 @@ class PrometheusExporter:
             if loop_s() - self._collected_s >= FRESH_S:
                 await self._take()
             encode, media_type = choose_encoder(page_format)
-            return HttpPage(200, await asyncio.to_thread(encode, _MetricsSnapshot(self._collected)), media_type)
+            return HttpPage(200, await in_thread(Work.METRICS, encode, _MetricsSnapshot(self._collected)), media_type)
 
     async def _take(self) -> None:
         self._pages = {page_format: rendering for page_format, rendering in self._pages.items() if not rendering.done()}
@@ -115,7 +116,9 @@ class PrometheusExporter:
         for source in self._sources:
             await asyncio.sleep(0)  # each takes a while in a large cluster
             self._collected += source()
-        self._collected += await asyncio.to_thread(lambda: list(chain.from_iterable(take() for take in self._slow)))
+        self._collected += await in_thread(
+            Work.METRICS, lambda: list(chain.from_iterable(take() for take in self._slow))
+        )
         self._collected_s = loop_s()
 
     def close(self) -> None:

@@ -1,8 +1,8 @@
-"""Finds the addresses of a host and connects a socket, without the event loop's threads.
+"""Finds the addresses of a host and connects to them.
 
-The loop has few threads, and a lookup cannot be cancelled: a name for which no server answers would hold up the
-connections to all other nodes. So each name has a thread of its own while it is looked up, and concurrent callers share
-its answer.
+A lookup cannot be cancelled, and the event loop has only a few threads for its own: a name for which no server answers
+would hold up the connections to all other nodes. So a node never gives the loop a name. Each name has one thread while
+it is looked up, and concurrent callers share its answer.
 """
 
 import asyncio
@@ -10,12 +10,15 @@ import contextlib
 import errno
 import os
 import socket
-import threading
-from concurrent.futures import Future
-from typing import Any, NamedTuple
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, NamedTuple, TypeVar
 
 from penstock.node.process.clock import wait_with_timeout
+from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.address import Address
+
+Connected = TypeVar("Connected")
 
 
 class ResolvedAddress(NamedTuple):
@@ -25,36 +28,48 @@ class ResolvedAddress(NamedTuple):
     address: Any
 
 
-_lookups: dict[Address, Future[list[ResolvedAddress]]] = {}
+_lookups: dict[tuple[asyncio.AbstractEventLoop, Address], asyncio.Task[list[ResolvedAddress]]] = {}
 """The running lookups: at most one for each node's address."""
 
 
 async def look_up(address: Address) -> list[ResolvedAddress]:
     """Return the resolved addresses of a name, in the system's order. Raises OSError, UnicodeError."""
-    lookup = _lookups.get(address)
+    key = (asyncio.get_running_loop(), address)
+    lookup = _lookups.get(key)
     if lookup is None:
-        lookup = _lookups[address] = Future()
-        lookup.set_running_or_notify_cancel()  # so that a cancelled waiter does not cancel it for the others
-        try:
-            threading.Thread(target=_look_up, args=(address, lookup), name="grpc-lookup", daemon=True).start()
-        except RuntimeError as error:
-            del _lookups[address]
-            raise OSError(str(error)) from error
-    return await asyncio.wrap_future(lookup)
-
-
-def _look_up(address: Address, lookup: Future[list[ResolvedAddress]]) -> None:
+        lookup = _lookups[key] = asyncio.create_task(in_thread(Work.LOOKUP, _look_up, address))
+        lookup.add_done_callback(partial(_forget, key))
+    await asyncio.wait([lookup])
     try:
+        return lookup.result()
+    except RuntimeError as error:  # the system gives the process no further thread
+        raise OSError(str(error)) from error
+
+
+def _forget(key: tuple[asyncio.AbstractEventLoop, Address], lookup: asyncio.Task[list[ResolvedAddress]]) -> None:
+    del _lookups[key]
+    if not lookup.cancelled():
+        lookup.exception()  # asyncio would log an error if all callers have left
+
+
+def _look_up(address: Address) -> list[ResolvedAddress]:
+    address_infos = socket.getaddrinfo(*address, type=socket.SOCK_STREAM)
+    return list(dict.fromkeys(ResolvedAddress(family, sockaddr) for family, _, _, _, sockaddr in address_infos))
+
+
+async def connect_by_name(address: Address, connect_to: Callable[[str, int], Awaitable[Connected]]) -> Connected:
+    """Call a function of the event loop with each IP address of a host, until one connects. Raises OSError.
+
+    The error is ConnectionRefusedError only if all addresses refuse.
+    """
+    errors = []
+    for target in await look_up(address):
+        host, port, *ipv6 = target.address
         try:
-            address_infos = socket.getaddrinfo(*address, type=socket.SOCK_STREAM)
-        finally:
-            del _lookups[address]
-    except (OSError, UnicodeError) as error:
-        lookup.set_exception(error)
-    else:
-        lookup.set_result(
-            list(dict.fromkeys(ResolvedAddress(family, sockaddr) for family, _, _, _, sockaddr in address_infos))
-        )
+            return await connect_to(f"{host}%{ipv6[1]}" if ipv6 and ipv6[1] else host, port)  # with its scope
+        except OSError as error:
+            errors.append(error)
+    raise min(errors, key=lambda error: isinstance(error, ConnectionRefusedError))
 
 
 async def connect(target: ResolvedAddress, timeout_s: float) -> socket.socket:

@@ -8,7 +8,6 @@ only.
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable
-from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 
@@ -16,6 +15,7 @@ from penstock.node.network.http2.connection import Http2Connection
 from penstock.node.network.loop_grpc.headers import CallError, Code
 from penstock.node.network.loop_grpc.messages import PREFIX, PREFIX_BYTES, Inbox, decompress
 from penstock.node.network.loop_grpc.options import GrpcLimits
+from penstock.node.process.threads import Work, in_thread
 
 TURN_BYTES = 256 << 10
 """A task that has read or written this much without waiting yields to the others."""
@@ -23,9 +23,6 @@ MESSAGE_COST_BYTES = TURN_BYTES // 16
 """What each message counts for beyond its size."""
 LOOP_DECOMPRESS_BYTES = 256 << 10
 """Larger messages are decompressed by a thread."""
-
-_decompressor = ThreadPoolExecutor(1, "grpc-decompress")
-"""The executor for those messages. Its thread starts with the first one."""
 
 
 class MessageStream(ABC):
@@ -174,8 +171,7 @@ class MessageStream(ABC):
         if len(message) <= LOOP_DECOMPRESS_BYTES:
             plain = decompress(message, self._encoding, min(max_bytes, LOOP_DECOMPRESS_BYTES))
         if plain is None:
-            loop = asyncio.get_running_loop()
-            plain = await loop.run_in_executor(_decompressor, decompress, message, self._encoding, max_bytes)
+            plain = await in_thread(Work.DECOMPRESS, decompress, message, self._encoding, max_bytes)
         if plain is None:
             raise CallError(
                 Code.RESOURCE_EXHAUSTED, f"Received message larger than max ({max_bytes}) when decompressed"

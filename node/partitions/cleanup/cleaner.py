@@ -10,12 +10,14 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
 from penstock.node.cluster.clock_trust import ClockSkewDetector
 from penstock.node.partitions import Partition
 from penstock.node.partitions.cleanup.policy import RetentionDecision, RetentionPolicy, choose_log_start
+from penstock.node.process.threads import Work, in_thread_for_each
 from penstock.raft.metadata.image import MetadataImage, TopicConfig, TopicInfo
 from penstock.storage import BatchSummary, DamagedBlockError, Log, PartitionKey, StorageError
 
@@ -208,12 +210,13 @@ class RetentionCleaner:
         while self._due:
             portion = list(islice(self._due.values(), min(1 + len(self._due) // LOGS_AT_ONCE, LOGS_AT_ONCE)))
             try:
-                high_watermarks = [due.partition.high_watermark for due in portion]
-                choices = await asyncio.to_thread(list, map(_choose, portion, high_watermarks))
+                reads = {due.partition.key: partial(_choose, due, due.partition.high_watermark) for due in portion}
+                choices = await in_thread_for_each(Work.RETENTION, reads)
             finally:
                 for due in portion:
                     del self._due[due.partition.key]
-            for due, choice in zip(portion, choices, strict=True):
+            for due in portion:
+                choice = choices.get(due.partition.key)
                 if choice is not None and self._still_holds(due.partition.key, due.known.retention):
                     _apply(due, choice, self._scope.move)
 

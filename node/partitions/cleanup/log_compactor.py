@@ -19,8 +19,9 @@ import subprocess
 import sys
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, TypeVar
 
 from penstock.internal.v1 import compaction_pb2 as pb
 from penstock.node.partitions import Partition
@@ -28,6 +29,7 @@ from penstock.node.partitions.awaited_writes import AwaitedWrites
 from penstock.node.partitions.cleanup.cleaner import RetentionClock, retention_of
 from penstock.node.partitions.cleanup.policy import CompactionCandidate, due_logs
 from penstock.node.process.clock import monotonic_ms
+from penstock.node.process.threads import Work, in_thread, in_thread_for_each, wait_for_exit
 from penstock.raft.metadata.image import MetadataImage, TopicConfig
 from penstock.storage import (
     Compact,
@@ -46,6 +48,7 @@ from penstock.storage.compaction import CompactionParameters
 from penstock.storage.compactor import LENGTH
 
 PROCESS_LOG = logging.getLogger("penstock.node.partitions.cleanup.compaction_process")
+Found = TypeVar("Found")
 LOG = logging.getLogger("penstock.node.partitions.cleanup.log_compactor")
 
 MAX_FRAME_BYTES = 1 << 30
@@ -121,7 +124,7 @@ class CompactionProcess:
             process.kill()
             if process.stdin is not None:
                 process.stdin.close()
-            await asyncio.to_thread(process.wait)
+            await wait_for_exit(process)
 
 
 def _request(store_path: Path, log: Log, task: CompactionParameters) -> bytes:
@@ -360,14 +363,14 @@ class LogCompactor:
         last_compaction = self._past.get(partition.key)
         try:
             is_clean = log.state.high_watermark <= max(log.state.cleaned_offset, log.state.first_offset)
-            dirty, oldest_ms = (0, None) if is_clean else await asyncio.to_thread(_look_at, log)
+            dirty, oldest_ms = (0, None) if is_clean else await _read(log, _look_at)
             if last_compaction is None and partition.key not in self._waiting_since:
-                self._waiting_since[partition.key] = await asyncio.to_thread(log.tombstones_since_ms)
+                self._waiting_since[partition.key] = await _read(log, lambda it: it.tombstones_since_ms())
         except DamagedBlockError:  # it is compacted after its repair
             return None
         except DamagedStoreError:
             raise
-        except StorageError:  # the log was dropped meanwhile
+        except StorageError:  # the log was dropped meanwhile, or its reads hang
             return None
         idle_s = None if last_compaction is None else asyncio.get_running_loop().time() - last_compaction.ended_s
         return CompactionCandidate(
@@ -450,7 +453,7 @@ class LogCompactor:
         while True:
             first_offset = log.state.first_offset
             if group[0].start < first_offset:
-                group = await asyncio.to_thread(from_offset, group, first_offset)
+                group = await in_thread(Work.REWRITE, from_offset, group, first_offset)
             try:
                 return not group or await self._write(partition, group)
             except StaleCompactionError:
@@ -493,6 +496,14 @@ def _end_offset(partition: Partition) -> int:
     end = partition.last_stable_offset if partition.is_leader else partition.high_watermark
     limit = partition.compaction.limit(monotonic_ms())
     return end if limit is None else min(end, limit)
+
+
+async def _read(log: Log, read: Callable[[Log], Found]) -> Found:
+    """Read a log in a thread. Raises StorageError, also if the read hangs."""
+    found = await in_thread_for_each(Work.LOG_SIZES, {log.key: partial(read, log)})
+    if not found:
+        raise StorageError(f"reads of partition {log.key} hang")
+    return found[log.key]
 
 
 def _look_at(log: Log) -> tuple[int, int | None]:

@@ -6,7 +6,6 @@ log's *stage* says how far. Batches that could bring a deleted key back are not 
 Rule numbers refer to docs/replication-rules.md.
 """
 
-import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
@@ -18,6 +17,7 @@ from penstock.node.partitions.awaited_writes import AwaitedWrites
 from penstock.node.partitions.repair.gaps import GapFiller, empty_batches
 from penstock.node.partitions.repair.service import RemoteRange, read_remote
 from penstock.node.partitions.repair.sources import EVERYTHING, CompactionStage, Mismatch, RepairedLog
+from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.batch import InvalidBatchError
 from penstock.protocol.connecting import plain_reason
 from penstock.storage import DamagedBlockError, Log, Repair, StorageError
@@ -110,7 +110,9 @@ class RangeCopier:
                     raise
                 lost.append((error.start, error.end))
                 offset = error.end
-        draft.batches = await asyncio.to_thread(filler.fill, draft.batches, damage.start, damage.end)
+        draft.batches = await in_thread(
+            Work.REWRITE, filler.fill, draft.batches, damage.start, damage.end, key=self._log.key
+        )
         await self._write(draft)
         return lost
 
@@ -124,7 +126,7 @@ class RangeCopier:
         return True
 
     async def _draft(self, start: int) -> _Draft:
-        own = await asyncio.to_thread(read_range, self._log, start, start)
+        own = await in_thread(Work.REPAIR, read_range, self._log, start, start, key=self._log.key)
         log = RepairedLog.at(own.state, start)
         if self._taken_over[:2] == (start, own.content[0]):
             log = log._replace(applied_below=max(log.applied_below, self._taken_over[2]))
@@ -145,7 +147,7 @@ class RangeCopier:
         offset = max(self._log.state.first_offset, self._taken_over[0] if self._taken_over[0] <= end else 0)
         draft = await self._draft(offset)
         while offset < end:
-            stop = (await asyncio.to_thread(read_range, self._log, offset, end)).end
+            stop = (await in_thread(Work.REPAIR, read_range, self._log, offset, end, key=self._log.key)).end
             if not stop:
                 raise StorageError(f"offset {offset} is to be repaired first")
             while offset < stop:
@@ -156,7 +158,7 @@ class RangeCopier:
 
     async def _add(self, draft: _Draft, start: int, end: int, nodes: Sequence[int], *, takes_any: bool = False) -> int:
         """Add the next batches from `start` on, this log's own if they are intact. Return where they end."""
-        local_range = await asyncio.to_thread(read_range, self._log, start, end)
+        local_range = await in_thread(Work.REPAIR, read_range, self._log, start, end, key=self._log.key)
         if local_range.batches and (batches := _within(local_range.batches, start, end)):
             stage = CompactionStage(local_range.state.cleaned_offset, local_range.state.tombstones_below)
             return self._take(draft, batches, stage)

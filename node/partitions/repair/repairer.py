@@ -23,6 +23,7 @@ from penstock.node.partitions.repair.copier import NoCopyError, RangeCopier
 from penstock.node.partitions.repair.gaps import GapFiller
 from penstock.node.partitions.replicas import ReplicaLogStore, ReplicaManager
 from penstock.node.process.clock import monotonic_ms, wait_with_timeout
+from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import TRANSACTIONS_TOPIC, MetadataImage
@@ -260,7 +261,7 @@ class Repairer:
                     segment = next(each for each, is_done in damaged.segments.items() if not is_done)
                     damaged.segments[segment] = True
                     with contextlib.suppress(StorageError):
-                        for start, end in await asyncio.to_thread(ranges_in, log, segment):
+                        for start, end in await in_thread(Work.REPAIR, ranges_in, log, segment, key=log.key):
                             damaged.suspect(start, end)
             damaged.progress.set()
             damaged.progress = asyncio.Event()
@@ -282,7 +283,7 @@ class Repairer:
         end = damaged.suspects.pop(start)
         damaged.reading = (start, end)
         try:
-            read_result = await asyncio.to_thread(read_range, log, start, end)
+            read_result = await in_thread(Work.REPAIR, read_range, log, start, end, key=log.key)
             if read_result.batches or (error := read_result.damage) is None:
                 reached = read_result.end or end
                 damaged.forget(start, reached)
@@ -364,7 +365,7 @@ class Repairer:
                 for damage in list(damaged.known):
                     start = damage.start
                     while start < damage.end:
-                        read_result = await asyncio.to_thread(read_range, log, start, damage.end)
+                        read_result = await in_thread(Work.REPAIR, read_range, log, start, damage.end, key=log.key)
                         if read_result.damage is not None:
                             lost += await copier.give_up(read_result.damage, filler, force=force)
                         start = read_result.damage.end if read_result.damage else read_result.end or damage.end

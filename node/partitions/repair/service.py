@@ -1,6 +1,5 @@
 """Both ends of RepairService, by which replicas read ranges of each other's logs. Loop thread only."""
 
-import asyncio
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -12,12 +11,12 @@ from penstock.internal.v1 import repair_pb2_grpc as services
 from penstock.node.partitions.repair.sources import EVERYTHING, CompactionStage
 from penstock.node.partitions.replicas import ReplicaLogStore
 from penstock.node.partitions.replication.wire import batches_of
+from penstock.node.process.threads import Work, in_thread
 from penstock.storage import PartitionKey, StorageError
 from penstock.storage.repair import read_range
 from penstock.storage.segment_files import DENIED
 from penstock.storage.writes import CopiedBatch
 
-READS_AT_ONCE = 2
 _FIELDS = ("base_offset", "last_offset", "leader_epoch", "append_time_ms", "batch", "timestamp_type")
 
 
@@ -27,7 +26,6 @@ class RepairService(services.RepairServiceServicer):
     def __init__(self, store: ReplicaLogStore, compact: Callable[[PartitionKey], None]) -> None:
         self._store = store
         self._compact = compact
-        self._reads = asyncio.Semaphore(READS_AT_ONCE)
 
     async def ReadRange(self, request: pb.ReadRangeRequest, context: Any) -> pb.ReadRangeResponse:  # noqa: N802
         """Return intact batches. They need not be committed: the caller compares their epochs with its own."""
@@ -35,8 +33,7 @@ class RepairService(services.RepairServiceServicer):
         if log is None:
             return pb.ReadRangeResponse(resumes_at=EVERYTHING)
         try:
-            async with self._reads:
-                found = await asyncio.to_thread(read_range, log, start, request.end_offset)
+            found = await in_thread(Work.PEER_REPAIR, read_range, log, start, request.end_offset, key=log.key)
         except StorageError as error:
             await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
         state = found.state

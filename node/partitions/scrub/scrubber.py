@@ -6,16 +6,18 @@ portions, and returns a page token at which the next step continues. Loop thread
 
 import asyncio
 import re
+from collections.abc import Iterator
 from pathlib import Path
 
 from penstock.node.partitions.repair.repairer import Repairer
 from penstock.node.partitions.scrub.findings import LOG, described, load, save
 from penstock.node.process.clock import loop_s, wall_ms
+from penstock.node.process.threads import Work, in_thread, in_thread_for_each
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.view import MetadataCache
 from penstock.storage import DamagedBlockError, PartitionKey, StorageError, Store
-from penstock.storage.check import portions
+from penstock.storage.check import Portion, logs_from, portions
 from penstock.v1.cluster_service_pb2 import CheckStoreResponse, DamagedRange
 
 REST = 14
@@ -70,7 +72,7 @@ class Scrubber:
                     due_s = loop_s() + await self._go_on()
                 if self._findings() != saved or (self._position and loop_s() >= saved_s + SAVE_S):
                     saved, saved_s = self._findings(), loop_s()
-                    await asyncio.to_thread(save, file, self._findings(self._position))
+                    await in_thread(Work.STORE_FILES, save, file, self._findings(self._position))
                 await asyncio.sleep(POLL_S if self._earlier or (self._position and loop_s() >= due_s > 0) else STEP_S)
         finally:
             save(file, self._findings(self._position))
@@ -97,18 +99,28 @@ class Scrubber:
         placed = ((log, image.partition(*log.key)) for log in self._store.logs() if topic_id in {b"", log.key.topic_id})
         logs = [log for log, info in placed if info is not None and node_id in info.replicas]
         response = CheckStoreResponse(size_bytes=sum(log.state.size_bytes for log in logs))
-        portion_reader, response.repaired_before = portions(self._store, logs, position), self.repairer.counts.repaired
-        while not response.next_page_token or loop_s() < until_s:
-            async with self._turn:
-                try:
-                    began_s, portion = loop_s(), await asyncio.to_thread(next, portion_reader, None)
-                except StorageError as error:
-                    raise PenstockError(Reason.NOT_SERVING, f"cannot check the store: {error}") from error
+        response.repaired_before = self.repairer.counts.repaired
+        for log in logs_from(logs, position):
+            portion_reader = portions(self._store, [log], position)
+            while portion := await self._read(log.key, portion_reader):
+                response.next_page_token, response.read_bytes = portion[0], response.read_bytes + portion[1]
+                if loop_s() >= until_s:
+                    return response
+        return await self._end(response, until_s + STEP_S, topic_id)
+
+    async def _read(self, key: PartitionKey, portion_reader: Iterator[Portion]) -> Portion | None:
+        """Read the next portion of a log, if it has one, and rest. Raises NOT_SERVING."""
+        async with self._turn:
+            began_s = loop_s()
+            try:
+                found = await in_thread_for_each(Work.SCRUB, {key: lambda: next(portion_reader, None)})
+            except StorageError as error:
+                raise PenstockError(Reason.NOT_SERVING, f"cannot check the store: {error}") from error
+            if not found:
+                raise PenstockError(Reason.NOT_SERVING, f"cannot check the store: reads of partition {key} hang")
+            if found[key] is not None:
                 await asyncio.sleep(min(STEP_S, self._rest() * (loop_s() - began_s)))
-            if portion is None:
-                return await self._end(response, until_s + STEP_S, topic_id)
-            response.next_page_token, response.read_bytes = portion[0], response.read_bytes + portion[1]
-        return response
+            return found[key]
 
     def _rest(self) -> float:
         if self._store.appended != self._appended[0]:

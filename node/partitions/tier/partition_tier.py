@@ -35,6 +35,7 @@ from penstock.node.partitions.replication.shell import ReplicaShell
 from penstock.node.partitions.requests import PartitionReadRequest
 from penstock.node.partitions.tier.cache import WINDOW, Part, TierCache, Wake
 from penstock.node.process.clock import loop_s, monotonic_ms, wait_with_timeout
+from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.payload import check_payload
 from penstock.protocol.reasons import Reason
@@ -440,7 +441,7 @@ def _indexes_part(path: str, size: int) -> Part[StoredIndexes]:
     """Return a whole catalog or index as a Part: a byte range of an object with its parser, which the cache loads."""
 
     async def parse(data: bytes) -> tuple[StoredIndexes, int]:
-        stored = await asyncio.to_thread(StoredIndexes, path, data)
+        stored = await in_thread(Work.CONVERT, StoredIndexes, path, data)
         return stored, stored.size_bytes
 
     return Part(path, 0, size, parse, is_directory=True)

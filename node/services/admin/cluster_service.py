@@ -31,6 +31,7 @@ from penstock.node.partitions import Partition
 from penstock.node.partitions.scrub.scrubber import Scrubber
 from penstock.node.partitions.sizes import total_bytes
 from penstock.node.process.scheduling import shielded
+from penstock.node.process.threads import Work, in_thread_for_each
 from penstock.node.process.usage import ProcessUsage, StoreUsage
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.rpc.metadata_reader import MetadataReader
@@ -164,11 +165,11 @@ async def list_logs(node_id: int, source: LocalLogLookup, request: pb.ListLogsRe
     }
     page_names, token = page(sorted(logs), request.page_size, request.page_token)
     chosen = [logs[name] for name in page_names]
-    dirty = await asyncio.to_thread(lambda: [_dirty_bytes(log) for log in chosen])
+    dirty = await in_thread_for_each(Work.LOG_SIZES, {log.key: partial(_dirty_bytes, log) for log in chosen})
     infos = [
         _info(log, source.find(log.key), dirty_bytes)
-        for log, dirty_bytes in zip(chosen, dirty, strict=True)
-        if dirty_bytes is not None
+        for log in chosen
+        if (dirty_bytes := dirty.get(log.key, 0)) is not None  # 0 if its reads hang, as for damage
     ]
     return pb.ListLogsResponse(node_id=node_id, logs=infos, next_page_token=token)
 

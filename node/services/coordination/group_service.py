@@ -33,6 +33,7 @@ from penstock.node.guard.access.authorizer import PERMISSIONS, CallerPermissions
 from penstock.node.network.addresses import host_of
 from penstock.node.partitions import Partition, PartitionReadRequest
 from penstock.node.process.clock import loop_s, wall_ms
+from penstock.node.process.threads import Work, in_thread
 from penstock.node.requests.offset_lookup import LeaderOffsetFetcher, query_of
 from penstock.node.requests.validation import check_transactions
 from penstock.node.services.coordination.acl_filter import show_group, show_history, show_offsets
@@ -275,7 +276,9 @@ async def _window(partition: Partition, group_id: str, start: int, end: int) -> 
         batches = await partition.read(PartitionReadRequest(start, READ_BYTES, common_pb2.ISOLATION_READ_UNCOMMITTED))
         if not batches:
             break
-        records += [one for one in await asyncio.to_thread(_of_group, batches, group_id) if start <= one.offset < end]
+        records += [
+            one for one in await in_thread(Work.CONVERT, _of_group, batches, group_id) if start <= one.offset < end
+        ]
         start = batches[-1].last_offset + 1
     return records
 

@@ -3,7 +3,6 @@
 The test commits what was written, sends the fetches of the one follower, and gives the answers of coordinators.
 """
 
-import asyncio
 from collections.abc import Callable
 from itertools import groupby
 from typing import Any, NamedTuple
@@ -82,7 +81,6 @@ class Replica:
         self.clock_ms = 0
         self.tail_budget = TailCacheBudget(1 << 20)
         self.registrar = self
-        self.searches = asyncio.Semaphore(1)
         if image is None:
             self.committer.commit([CreateLog(self.key)])
         if end is not None:

@@ -1,6 +1,5 @@
 """When the cleaner of a node looks into a log, on a real store."""
 
-import asyncio
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -10,6 +9,7 @@ import pytest
 
 from penstock.node.cluster.clock_trust import ClockSkewDetector
 from penstock.node.partitions.cleanup.cleaner import AGAIN_MS, LOOK_MS, RetentionCleaner, RetentionClock
+from penstock.node.process.threads import Work, in_thread_for_each
 from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.storage import CheckpointHighWatermark, MoveStart, Store
 from penstock.storage.layout import BATCH_ROW_BYTES
@@ -235,11 +235,11 @@ async def test_due_logs_are_read_in_portions(store: Store, monkeypatch: pytest.M
     bench, portions = Bench(store, BY_TIME), []
     bench.partitions += [Replica(store, new_log(store, 1, partition)) for partition in range(1, 12)]
 
-    async def in_thread(read: Any, *arguments: Any) -> Any:
-        portions.append(len(choices := read(*arguments)))
-        return choices
+    async def counted(kind: Work, reads: Any) -> Any:
+        portions.append(len(reads))
+        return await in_thread_for_each(kind, reads)
 
-    monkeypatch.setattr(asyncio, "to_thread", in_thread)
+    monkeypatch.setattr("penstock.node.partitions.cleanup.cleaner.in_thread_for_each", counted)
     for replica in bench.partitions:
         replica.grow(committed=2)
     await bench.tick()

@@ -66,8 +66,8 @@ async def test_what_was_recalled_is_not_read_on_the_loop(leader: Leader) -> None
 async def test_rule_14_a_read_that_an_append_has_overtaken_hides_no_duplicate(
     leader: Leader, then: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def overtaken(read: Callable[..., Any], *given: Any, **named: Any) -> Any:
-        found = read(*given, **named)
+    async def overtaken(kind: object, read: Callable[[], Any], key: object) -> Any:
+        found = read()
         if not leader.log:
             for offset in range(1 + 2 * KEPT * (then == "others displace it")):
                 leader.append(offset)
@@ -75,7 +75,7 @@ async def test_rule_14_a_read_that_an_append_has_overtaken_hides_no_duplicate(
                 leader.producers.clear()
         return found
 
-    monkeypatch.setattr(asyncio, "to_thread", overtaken)
+    monkeypatch.setattr("penstock.node.partitions.producer_state.in_thread", overtaken)
     await leader.producers.recall(request(0).header.producer_id)
     assert leader.producers.check(request(0).header) == DuplicateBatch(0, 0)
 

@@ -18,7 +18,7 @@ from tests.simulation.store.memory import MemoryLog
 
 @pytest.fixture
 def replica() -> Replica:
-    """Has one record, and one thread for searches."""
+    """Has one record."""
     replica = Replica()
     replica.send(request())
     replica.replicate()
@@ -40,18 +40,17 @@ def steps(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 async def test_long_searches_take_turns_and_stop_with_their_callers(replica: Replica, steps: list[int]) -> None:
     partition = replica.partition
-    async with replica.searches:
-        long = [asyncio.create_task(partition.find_timestamp(5, None, UNCOMMITTED)) for _ in range(3)]
-        await asyncio.to_thread(int)
-        assert steps == []
+    long = [asyncio.create_task(partition.find_timestamp(5, None, UNCOMMITTED)) for _ in range(3)]
+    await asyncio.sleep(0)
     assert (await partition.find_offset(0, None, UNCOMMITTED)).offset == 0
-    async with replica.searches:
-        before = len(steps)
-        for task in long:
-            task.cancel()
+    assert len(steps) >= 3 * SEARCH_STEPS
+    for task in long:
+        task.cancel()
     await asyncio.wait(long)
+    await partition.find_offset(0, None, UNCOMMITTED)  # its turn comes after the steps that were under way
+    before = len(steps)
     await partition.find_offset(0, None, UNCOMMITTED)
-    assert len(steps) == before >= 3 * SEARCH_STEPS
+    assert len(steps) == before
 
 
 @pytest.mark.usefixtures("steps")

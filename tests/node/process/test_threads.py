@@ -2,11 +2,13 @@
 
 import asyncio
 import gc
+import re
 import subprocess
 import sys
 import threading
 import weakref
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -17,6 +19,24 @@ from tests.simulation.kernel.scheduler import START, Scheduler
 from tests.waiting import until
 
 READ = Work.READ.value
+NODE = Path(threads.__file__).parents[1]
+OTHER_WAYS = {
+    r"to_thread|run_in_executor|PoolExecutor|\bThread\(": [
+        "parts/platform.py",
+        "parts/store_compaction.py",
+        "process/threads.py",
+    ],
+    r"getaddrinfo\(|getnameinfo\(|gethostbyname|getfqdn": ["network/loop_grpc/dialing.py", "network/tls/port.py"],
+    r"open_connection\(|create_connection\((?!.*sock=)": [],
+}
+"""What runs work in a thread or looks up a name, and the files that may use it. Ports open before a node serves."""
+
+
+@pytest.mark.parametrize("pattern", OTHER_WAYS)
+def test_a_node_has_no_other_way_to_a_thread(pattern: str) -> None:
+    """Use `in_thread` or `connect_by_name`: the event loop's own threads are few, shared by all, and have no age."""
+    using = [str(path.relative_to(NODE)) for path in NODE.rglob("*.py") if re.search(pattern, path.read_text())]
+    assert sorted(using) == OTHER_WAYS[pattern]
 
 
 class Disk:

@@ -23,6 +23,7 @@ from penstock.node.coordinators.internal_log.log import (
     load_latest,
 )
 from penstock.node.partitions import AppendRequest, Done, Partition
+from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.batch import NO_PRODUCER, parse
 from penstock.protocol.batch import read as read_records
 from penstock.protocol.errors import PenstockError
@@ -121,7 +122,7 @@ class LeadershipProofWrite:
 
 async def load(partition: Partition, leader_epoch: int) -> CommittedOffsetTable:
     """Read all committed offsets. Raises NOT_LEADER or STALE_LEADER_EPOCH if the leadership ends."""
-    return await asyncio.to_thread(build_table, await load_latest(partition, leader_epoch))
+    return await in_thread(Work.LOAD, build_table, await load_latest(partition, leader_epoch))
 
 
 def build_table(latest: Latest) -> CommittedOffsetTable:

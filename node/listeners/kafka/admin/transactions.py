@@ -13,6 +13,7 @@ from penstock.node.listeners.kafka.messages import describe_producers as wire
 from penstock.node.listeners.kafka.messages import describe_transactions as describing
 from penstock.node.listeners.kafka.messages import list_transactions as listing
 from penstock.node.listeners.kafka.topic_lookup import valid_topic_of
+from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.storage import Log, PartitionKey, StorageError
@@ -191,7 +192,7 @@ async def _producers(log: Log, most: int) -> list[wire.ProducerState]:
         return [_described_producer(each, states[each], starts.get(each, NOTHING)) for each in sorted(states)]
 
     try:
-        return await asyncio.to_thread(read)
+        return await in_thread(Work.PRODUCERS, read, key=log.key)
     except StorageError as error:
         raise PenstockError(Reason.NOT_LEADER, f"the partition cannot be read here: {error}") from error
 

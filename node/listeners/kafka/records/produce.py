@@ -39,6 +39,7 @@ from penstock.node.network.heavy_work import LONG_US
 from penstock.node.partitions import AppendRequest, AppendResult, Partition
 from penstock.node.partitions.batch_formats import takes_kafka_batches
 from penstock.node.process.clock import monotonic_ms, wall_ms
+from penstock.node.process.threads import Work, in_thread
 from penstock.node.requests.validation import (
     RECORDS_IN_LOOP_BYTES,
     UNPACKED_IN_LOOP_BYTES,
@@ -209,7 +210,9 @@ class _DelayedProduce:
         async with self._context.connection.limits.unpacking:
             if self.answer.cancelled() and self._request.acks:
                 raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the client has gone, and will send the batch again")
-            return await asyncio.to_thread(admit_kafka, batch.records, batch.topic, self._now_ms, self._locator.schemas)
+            return await in_thread(
+                Work.VALIDATE, admit_kafka, batch.records, batch.topic, self._now_ms, self._locator.schemas
+            )
 
     async def _append_slowly(self, batch: _ProducedPartitionBatch) -> None:
         self._leading(batch)  # raises before the costly checks if this node does not lead
