@@ -37,6 +37,7 @@ from penstock.node.parts.subsystems import Subsystems
 from penstock.node.parts.transactions import TransactionCalls, TransactionSubsystem
 from penstock.node.process.clock import corrected_by, loop_s, monotonic_ms
 from penstock.node.process.scheduling import PeriodicTaskRunner
+from penstock.node.process.threads import call_later_in_thread
 from penstock.node.services.rpc.server import ListenError
 from penstock.node.settings.config import NodeConfig
 from penstock.raft.metadata.image import MetadataImage
@@ -45,6 +46,8 @@ from penstock.storage import Outcome
 _log = logging.getLogger("penstock.node.broker")
 
 LEAVE_TIMEOUT_S = 1.0
+STOP_LIMIT_S = 120.0
+"""How long a stop may take beyond its configured waits."""
 Made = TypeVar("Made", bound=Subsystem)
 
 
@@ -72,7 +75,7 @@ class Broker:
 
         Return whether the node stopped to compact its store. The caller must do that and run the node again.
         """
-        self._platform.catch_signals(self.stop)
+        self._platform.catch_signals(self._on_signal)
         node = self._node = NodeContext(
             self.config, self._platform, self._fatal, self._stopping.is_set, self._compact_store
         )
@@ -100,6 +103,14 @@ class Broker:
         """Begin the final shutdown."""
         self._to_compact = False
         self._stopping.set()
+
+    def _on_signal(self) -> None:
+        """Stop, and end the process if that takes too long: a stop waits for threads, which may hang on the disk."""
+        limits = self.config.limits
+        seconds = (limits.shutdown_delay_ms + limits.shutdown_grace_ms) / 1000 + STOP_LIMIT_S
+        error = TimeoutError(f"it has not stopped within {seconds:.0f} s; its disk may hang")
+        call_later_in_thread(seconds, partial(self._fatal, error))
+        self.stop()
 
     def _compact_store(self) -> None:
         self._to_compact = True

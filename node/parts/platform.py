@@ -25,6 +25,7 @@ from penstock.node.network.http2.library import MissingLibraryError, load_nghttp
 from penstock.node.partitions.cleanup.log_compactor import CompactionPlanner, CompactionProcess
 from penstock.node.partitions.scrub import findings
 from penstock.node.process.clean_stop import CleanShutdownFile
+from penstock.node.process.threads import Work, in_thread
 from penstock.node.process.usage import open_files
 from penstock.node.schemas.checker import SchemaChecker, SchemaCheckerProcess
 from penstock.node.services.rpc.server import new_server
@@ -85,7 +86,7 @@ class HostPlatform:
 
     async def in_thread(self, work: Callable[[], Result]) -> Result:
         """Do what would block the event loop."""
-        return await asyncio.to_thread(work)
+        return await in_thread(Work.STORE_FILES, work)
 
     # ---- disk
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from penstock.node.cluster.downtime_checks import objections, single_replica_partitions
 from penstock.node.network.tls.credentials import CertificateFileError, ClientListenerTls
 from penstock.node.parts.platform import HostPlatform, store_options
+from penstock.node.process.threads import Work, in_thread
 from penstock.node.settings.config import NodeConfig
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -148,7 +149,7 @@ async def compact_now(config: NodeConfig, platform: HostPlatform, probe_responde
     await probe_responder.open()
     reporting = asyncio.get_running_loop().create_task(_report(config.store_dir / COPY / DATA_FILE))
     try:
-        before, after = await asyncio.to_thread(compact_closed, config)
+        before, after = await in_thread(Work.STORE_FILES, compact_closed, config)
     except (DamagedStoreError, CommitFailedError):
         raise
     except StorageError as error:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
+from penstock.node.process.threads import call_later_in_thread
 from penstock.protocol.printable import without_controls
 
 # ---- repeated warnings
@@ -27,12 +28,6 @@ Later = Callable[[float, Callable[[], None]], None]
 """Calls a function after a delay in seconds."""
 
 
-def _in_a_thread(seconds: float, call: Callable[[], None]) -> None:
-    timer = threading.Timer(seconds, call)
-    timer.daemon = True
-    timer.start()
-
-
 @dataclass(slots=True)
 class _SuppressedWarnings:
     """The warnings of one kind that were counted instead of written."""
@@ -45,7 +40,7 @@ class _SuppressedWarnings:
 class RepeatedWarningFilter(logging.Filter):
     """A handler's filter that folds repeated warnings into one line. Any thread may log."""
 
-    def __init__(self, later: Later = _in_a_thread) -> None:
+    def __init__(self, later: Later = call_later_in_thread) -> None:
         super().__init__()
         self._later = later
         self._lock = threading.Lock()

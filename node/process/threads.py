@@ -151,6 +151,13 @@ async def wait_for_exit(process: "subprocess.Popen[bytes]") -> None:
             await in_thread(Work.CHILD_EXIT, process.wait)
 
 
+def call_later_in_thread(seconds: float, call: Callable[[], None]) -> None:
+    """Make a short call after a time, whatever the event loop does. Any thread may use this."""
+    timer = threading.Timer(seconds, call)
+    timer.daemon = True
+    timer.start()
+
+
 def oldest_disk_work() -> PendingWork | None:
     """Return the oldest work that should be quick and needs only this node's disk, or None if there is none.
 

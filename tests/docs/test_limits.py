@@ -56,7 +56,7 @@ def test_the_page_has_each_watched_count_with_its_limit() -> None:
 
 
 def test_the_page_has_the_counts_that_always_make_room() -> None:
-    table = PAGE.partition("## Counts that always make room")[2]
+    table = PAGE.partition("## Counts that always make room")[2].partition("\n## ")[0]
     connections = ", ".join(str(port.MAX_CONNECTIONS) for port in (registry, console, health_port))
     assert re.findall(r"\| (\d[\d, ]*) \|", table) == [str(GENERATIONS_KEPT), f"{MAX_SESSIONS:,}", connections]
 

@@ -21,11 +21,7 @@ from tests.waiting import until
 READ = Work.READ.value
 NODE = Path(threads.__file__).parents[1]
 OTHER_WAYS = {
-    r"to_thread|run_in_executor|PoolExecutor|\bThread\(": [
-        "parts/platform.py",
-        "parts/store_compaction.py",
-        "process/threads.py",
-    ],
+    r"to_thread|run_in_executor|PoolExecutor|\b(Thread|Timer)\(": ["process/threads.py"],
     r"getaddrinfo\(|getnameinfo\(|gethostbyname|getfqdn": ["network/loop_grpc/dialing.py", "network/tls/port.py"],
     r"open_connection\(|create_connection\((?!.*sock=)": [],
 }
@@ -37,6 +33,13 @@ def test_a_node_has_no_other_way_to_a_thread(pattern: str) -> None:
     """Use `in_thread` or `connect_by_name`: the event loop's own threads are few, shared by all, and have no age."""
     using = [str(path.relative_to(NODE)) for path in NODE.rglob("*.py") if re.search(pattern, path.read_text())]
     assert sorted(using) == OTHER_WAYS[pattern]
+
+
+def test_the_manual_has_the_limits() -> None:
+    manual = (Path(__file__).parents[3] / "docs/operations/limits.md").read_text()
+    for what, at_once, most, per_key, is_quick in (kind.value for kind in Work):
+        rest = rf"{per_key} \| yes" if is_quick else rf"({per_key} )?\|"
+        assert re.search(rf"\| {what} \| {at_once} \| {most} \| {rest} \|\n", manual), what
 
 
 class Disk:
