@@ -402,6 +402,19 @@ def _lasting(name: str, summary: str, workload: WorkloadOptions) -> Scenario:
     return replace(scenario, disk=DiskKind.EXT4, lasting=True, kafka=True)
 
 
+def _slow(name: str, fault: str, what: str) -> Scenario:
+    """Return a scenario with one lasting fault under 100 KB a second to each partition.
+
+    The quiet time is long enough for the controller to forgive a slow leader. Otherwise it would stay away for longer.
+    """
+    senders = Senders(count=1, rate=60.0, sizes=(9_000, 11_000), delivery_timeout_ms=1_000 * PATIENCE_S)
+    workload = WorkloadOptions(topics=(TopicPlan(ORDERS, 6),), senders=(senders,), members=(_STEADY,))
+    profile = Profile({fault: 1.0}, (90.0, 90.0), quiet_s=(420.0, 420.0), warm_up_s=20.0)
+    summary = f"{what} for 90 s under load: clients must go on, and the cluster must come to rest"
+    scenario = Scenario(name, summary, profile, 110.0, workload.only("senders", "members"), limits=GROUP_LIMITS)
+    return replace(scenario, tail_s=125.0, disk=DiskKind.EXT4, lasting=True)
+
+
 def _of_kafka(name: str, clients: str, workload: WorkloadOptions) -> Scenario:
     weights = {fault.name: 1.0 for group in ("process", "link") for fault in registry.GROUPS[group]}
     profile = Profile(weights | {"kill-coordinator": 2.0}, (4.0, 12.0), quiet_s=(8.0, 14.0), warm_up_s=15.0)
@@ -507,6 +520,8 @@ _ALL: tuple[Scenario, ...] = (
         kafka=True,
         lasting=True,
     ),
+    _slow("lasting-loss", "starved-links", "the links of one node carry less than its load"),
+    _slow("lasting-slow-disks", "slow-disks-all", "all disks are slow"),
     _long("processes", "nodes are killed, frozen, restarted", ["process"]),
     _long("links", "links are cut, slow, broken again and again", ["link"]),
     _long("disks", "full disks, failing and slow syncs, damage, loss of power", ["disk"], disk=DiskKind.EXT4),

@@ -122,6 +122,7 @@ class _RaftStatus(NamedTuple):
     may_vote: bool = False
     outdated_voters: frozenset[int] = frozenset()
     at_s: float = 0.0  # the event loop's time at the end of the round
+    patience_s: float = 0.0
 
 
 class RaftNode:
@@ -171,6 +172,11 @@ class RaftNode:
     def stalled_s(self) -> float:
         """The time since the last round ended, and so the age of the status. It grows if the journal's disk hangs."""
         return self._loop.time() - self._status.at_s
+
+    @property
+    def patience_s(self) -> float:
+        """How much longer than usual a command may take, because this node's journal is slow. It is usually 0."""
+        return self._status.patience_s
 
     @property
     def term(self) -> int:
@@ -376,6 +382,7 @@ class RaftNode:
             journal.may_vote,
             machine.outdated_voters,
             self._loop.time(),
+            machine.patience_s,
         )
         answers, self._answers = self._answers, []
         changed = (status.leader, status.term) != (self._status.leader, self._status.term)

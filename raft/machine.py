@@ -79,6 +79,11 @@ REOPEN_S = 0.03
 """How long a leader whose connection has closed gets to reopen it. It is short, since a dead leader never will."""
 TURN_S = 0.03
 """The delay between voters' pre-vote requests after a leader is lost. Simultaneous candidates would split the votes."""
+SLOW_ROUND_SHARE = 0.25
+"""A round is slow if it takes this share of the shortest election timeout, as it does on a slow disk."""
+PATIENCE_ROUNDS, MOST_PATIENCE, PATIENCE_LASTS = 2, 4, 15
+"""After a slow round, a node waits this many such rounds longer for others: an election needs a sync of the candidate,
+and then one of the voter. The other two are its limit and its duration, in units of the longest election timeout."""
 
 
 FOLLOWER = pysyncobj._RAFT_STATE.FOLLOWER  # noqa: SLF001  exported by the library under this name
@@ -284,6 +289,9 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
     _leader_heard_at = NEVER
     _missing: PeerNode | None = None  # the last leader whose connection closed
     _hurries_until = NEVER  # after losing the leader, this node asks for pre-votes often until this time
+    _followed: tuple[PeerNode | None, float] = (None, NEVER)  # the last leader, even if lost, and when it was heard
+    patience_s = 0.0  # how much longer this node waits for others, because its own rounds are slow
+    _patient_until = NEVER
     outdated_voters: frozenset[int] = frozenset()  # voters that last told this leader of an old journal
 
     def __init__(
@@ -365,10 +373,29 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
 
         Exceptions are final.
         """
+        began = clock()
         for event in events:
             self._take(event)
         self._onTick()
         self.__transport.flush(self.__raftLog)
+        self._adapt_patience(began, clock())
+
+    def _adapt_patience(self, began: float, now: float) -> None:
+        """Grant others the time that this node needs itself, so that slow disks under all nodes keep their leader.
+
+        Nodes with fast disks grant nothing, and so replace a leader that alone is slow (rule 117).
+        """
+        low, high = self._settings.election_timeout_s
+        if now - began >= SLOW_ROUND_SHARE * low:
+            self.patience_s = min(PATIENCE_ROUNDS * (now - began), MOST_PATIENCE * high)
+            self._patient_until = now + PATIENCE_LASTS * high
+            if now >= self._hurries_until and not self.__transferInProgress:
+                self._postpone_election(now)
+        elif self.patience_s and now >= self._patient_until:
+            self.patience_s = 0.0
+        else:
+            return
+        self.conf.leaderFallbackTimeout = high + self.patience_s
 
     @property
     def busy(self) -> bool:
@@ -511,7 +538,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
 
     def __generateRaftTimeout(self) -> float:
         """Return a random election timeout. The library would use the process's random numbers."""
-        return self._random.uniform(*self._settings.election_timeout_s)
+        return self._random.uniform(*self._settings.election_timeout_s) + self.patience_s
 
     def _handle_by_library(self, node: PeerNode, message: Message) -> None:
         pysyncobj.SyncObj._SyncObj__onMessageReceived(self, node, message)  # noqa: SLF001  the overridden method
@@ -635,12 +662,14 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
 
     def _on_request_pre_vote(self, node: PeerNode, message: Message) -> None:
         last = self.__raftLog[-1]
+        stands_instead = self._stands_instead(node, message)
         leader_lives = self.__raftState == LEADER or (
             clock() - self._leader_heard_at < self._settings.election_timeout_s[0]
         )
         granted = (
             self._may_vote(message["journal_id"])
             and not leader_lives
+            and not stands_instead
             and message["term"] >= self.__raftCurrentTerm
             and (message["last_log_term"], message["last_log_index"]) >= (last.term, last.index)
         )
@@ -648,6 +677,22 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
             self._pre_votes = frozenset()  # both ask at the same time: one gives way, or they would split the votes
         answer = {"type": "pre_vote_answer", "term": self.__raftCurrentTerm}
         self.__transport.send(node, answer | {"granted": granted, "asked_term": message["term"]})
+
+    def _stands_instead(self, node: PeerNode, message: Message) -> bool:
+        """Ask for pre-votes soon if the leader that was just heard asks for some itself. Return whether to refuse it.
+
+        It has restarted or lost its majority, and may do so again. A machine that dies without closing its connections
+        and is back at once would otherwise win each time, because it alone knows that there is no leader (rule 72).
+        """
+        (followed, heard_at), last = self._followed, self.__raftLog[-1]
+        is_recent = clock() - heard_at < self._settings.election_timeout_s[1] + self._settings.election_timeout_s[0]
+        if node != followed or not is_recent or message["term"] != self.__raftCurrentTerm:
+            return False
+        if self.__raftState != FOLLOWER or self.__raftLeader not in (None, node) or not self._may_stand():
+            return False
+        self._lose_leader()
+        self._hurry()
+        return (last.term, last.index) >= (message["last_log_term"], message["last_log_index"])
 
     def _on_pre_vote_answer(self, node: PeerNode, message: Message) -> None:
         if self._adopt_term(message["term"]) or self.__raftState == LEADER or not self._pre_votes:
@@ -880,6 +925,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
         if not self._adopt_term(term):
             self.__raftState = FOLLOWER
         self._leader_heard_at = clock()
+        self._followed = (node, self._leader_heard_at)
         self._may_campaign = False
         self._pre_votes = frozenset()
         self._hurries_until = NEVER

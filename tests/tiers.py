@@ -145,6 +145,7 @@ LONG = (
     "node/cluster/controller/test_large_clusters.py",
     "node/cluster/test_links.py",
     "node/cluster/test_machines.py",
+    "node/cluster/vitals/test_judgement.py",
     "node/guard/",
     "node/listeners/",
     "node/network/",

@@ -29,6 +29,8 @@ FAIL_SYNCS = (1, 3, FOREVER)
 FAIL_AFTER = 20
 """At most this many syncs succeed before the first one fails."""
 DELAYS_MS = (20, 1000)
+SHARED_DELAY_MS = 1_600
+"""A commit of the Raft journal has two syncs, and so outlasts the default election and session timeouts."""
 
 
 class _Full(ABC):
@@ -201,6 +203,40 @@ class SlowDisk(_Syncs):
         """As _Syncs."""
         disk.delay(params["delay_ms"])
         return f"each sync takes {params['delay_ms']} ms longer"
+
+
+class SlowDisksAll(SlowDisk):
+    """Storage that all nodes share is slow."""
+
+    name = "slow-disks-all"
+    summary = "each sync of every node takes 1.6 s longer"
+
+    def draw(self, rng: random.Random, shape: Shape) -> Params:
+        """As Fault."""
+        return {**super().draw(rng, shape), "delay_ms": SHARED_DELAY_MS}
+
+    async def inject(self, site: Site, params: Params) -> Injected:
+        """As Fault."""
+        disks = {node_id: _faulty_disk(site, node_id) for node_id in await running(site.cluster, site.cluster.node_ids)}
+        before = sum(disk.counts().delayed for disk in disks.values())
+        details = {self.begin(disk, params) for disk in disks.values()}
+        return _SlowSyncs(list(disks.values()), Effect(f"{', '.join(details)} on all nodes", tuple(disks)), before)
+
+
+class _SlowSyncs:
+    """Several slow disks. `before` is how many of their syncs were delayed before this fault."""
+
+    def __init__(self, disks: list[FaultyDisk], effect: Effect, before: int) -> None:
+        self.effect = effect
+        self._disks = disks
+        self._before = before
+
+    async def heal(self) -> Hit:
+        """As Injected."""
+        for disk in self._disks:
+            disk.heal()
+        hits = sum(disk.counts().delayed for disk in self._disks) - self._before
+        return Hit(hits > 0, f"{hits} syncs were delayed")
 
 
 FAULTS: tuple[Fault, ...] = (

@@ -5,9 +5,10 @@ import random
 from typing import ClassVar
 
 from penstock.chaos.faults.base import Fault, Hit, Injected, Params, Shape, Site
-from penstock.chaos.faults.disks import SlowDisk
+from penstock.chaos.faults.disks import SlowDisk, SlowDisksAll
 from penstock.chaos.faults.disturbed import CutFault, Cutting, draw_target, links_of, target
 from penstock.chaos.faults.process import KillNode, PauseNode
+from penstock.chaos.faults.strained import NarrowLink
 from penstock.chaos.faults.targets import draw_order, named
 from penstock.chaos.links import Cut
 from penstock.chaos.toxics import BOTH, Stream
@@ -95,4 +96,15 @@ class HungDisk(SlowDisk):
         return {**super().draw(rng, shape), "delay_ms": 24 * 3_600_000}
 
 
-FAULTS: tuple[Fault, ...] = (CutSomeLinks(), Relapsing(), HungDisk())
+class StarvedLinks(NarrowLink):
+    """The links of one node carry as little as TCP does when packets are lost. Toxiproxy itself can lose none."""
+
+    name = "starved-links"
+    summary = "each connection between one node and the others carries only 30 to 60 KB a second; probes still pass"
+
+    def draw(self, rng: random.Random, shape: Shape) -> Params:
+        """As Fault."""
+        return {**draw_target(rng, shape), "scope": "node", "kb_per_s": rng.randint(30, 60)}
+
+
+FAULTS: tuple[Fault, ...] = (CutSomeLinks(), Relapsing(), HungDisk(), StarvedLinks(), SlowDisksAll())

@@ -22,7 +22,7 @@ class KnownFaults(NamedTuple):
     links: frozenset[frozenset[int]] = frozenset()
     """Pairs of nodes of which one cannot connect to the other."""
     unfit: frozenset[int] = frozenset()
-    """Nodes that report that they cannot work, because of a slow disk or lagging metadata."""
+    """Nodes that report that they cannot work, because their work waits or their metadata lags (rule 117)."""
     damaged: frozenset[tuple[str, str]] = frozenset()  # damaged replicas, as `topic/index` and node id
 
     @classmethod

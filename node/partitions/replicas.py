@@ -157,6 +157,7 @@ class ReplicaManager:
         self.unfit: frozenset[int] = frozenset()
         """The other nodes that cannot do their work, for example with a failing disk (rule 69). It is empty while this
         node is in that state itself. The broker keeps it current."""
+        self.own_wait_ms = 0  # see `LeaderCore.own_wait_ms`; it is kept current with `unfit`
         self.lag_max_ms, self.credit_bytes = options.replica_lag_max_ms, options.replication_credit_bytes
         self.tail_budget = TailCacheBudget(options.tail_cache_bytes)
         self._copy_pace = ReassignmentThrottle(options.copy_bytes_per_second)
@@ -451,7 +452,9 @@ class ReplicaManager:
             self._busy.pop(partition, None)
             if partition.shell.log is None:
                 self.submit(CreateLog(partition.key))
-            partition.shell.tick(now_ms, checkpoint=partition in due_for_checkpoint, unfit=self.unfit)
+            partition.shell.tick(
+                now_ms, checkpoint=partition in due_for_checkpoint, unfit=self.unfit, own_wait_ms=self.own_wait_ms
+            )
             partition.expire(now_ms)
             if partition.is_waiting or not partition.shell.is_quiescent:
                 self._busy[partition] = None  # behind the others

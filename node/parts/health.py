@@ -6,6 +6,7 @@ Rule numbers refer to docs/replication-rules.md.
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from penstock.internal.v1 import conditions_pb2_grpc
+from penstock.node.cluster.vitals.judgement import NodeJudge, OldestWork, Symptoms
 from penstock.node.cluster.vitals.shell import HealthMonitorDependencies, NodeHealthMonitor
 from penstock.node.cluster.vitals.slowness import EventLoopLagDetector
 from penstock.node.partitions.replicas import TICK_MS
@@ -19,6 +20,7 @@ from penstock.node.parts.storage import StorageSubsystem
 from penstock.node.parts.subsystem import CoordinatingSubsystem, ServiceRegistry, Subsystem, Ticks
 from penstock.node.parts.transactions import TransactionSubsystem
 from penstock.node.process.clock import monotonic_ms
+from penstock.node.process.threads import oldest_disk_work
 from penstock.node.process.traffic_history import TrafficHistory
 from penstock.node.process.usage import PortConnectionCounter
 from penstock.node.services.health.cluster_health import (
@@ -57,6 +59,9 @@ class HealthSubsystem(Subsystem):
         self.certificates = [security.files for security in (node.tls, node.peer_tls) if security is not None]
         self._counted = [self._grpc_counts, *(one.counts for one in watched)]
         self._grpc = _grpc_connections(node)
+        self._raft, self._writer = cluster.raft, storage.writer
+        self._loop = EventLoopLagDetector(TICK_MS, node.config.limits.slow_loop_ms)
+        self._judge = NodeJudge(membership.links.table, monotonic_ms())
         self.vitals = self._new_vitals(storage)
         self.group_lags = GroupLagMonitor(
             node_id, lambda: view.image, groups.coordinators, groups.leaders, groups.tier_times
@@ -93,7 +98,7 @@ class HealthSubsystem(Subsystem):
             lambda: [condition for one in self._watched for condition in one.conditions()],
             lambda: [condition for one in self._watched for condition in one.costly_conditions()],
         )
-        return NodeHealthMonitor(dependencies, EventLoopLagDetector(TICK_MS, node.config.limits.slow_loop_ms))
+        return NodeHealthMonitor(dependencies, self._loop)
 
     def _new_progress(self, records: RecordSubsystem) -> ProgressMonitor:
         kinds = [one.coordinators for one in self._watched if isinstance(one, CoordinatingSubsystem)]
@@ -155,15 +160,23 @@ class HealthSubsystem(Subsystem):
             self.report_readiness()
 
     def _watch_links(self, now_ms: int) -> None:
-        """Probe the other nodes, and exchange metadata versions and fitness with them (rules 69, 71)."""
+        """Probe the other nodes, and exchange metadata versions and fitness with them (rules 69, 71, 117)."""
         config, session, links = self._node.config, self._membership.session, self._membership.links
         image, table = self._view.image, links.table
         table.metadata_version = image.version
         session.hear_version(table.confirmed_version())
-        # Why this node cannot do its work (a slow disk, or lagging metadata), or "" if it can.
-        unfit = self.vitals.disk.unfit(table.timeout_ms) or session.lag
-        links.tick((image.nodes or config.voters).keys() - {config.node_id}, unfit, now_ms)
-        self._replicas.unfit = frozenset(() if unfit else table.unfit_suspects())  # an unfit node blames no others
+        session.set_patience(self._raft.patience_s)
+        streams = self._replicas.source.take_loads(now_ms)
+        verdict = self._judge.tick(Symptoms(self._oldest_work(), streams, self._loop.is_slow, session.lag), now_ms)
+        links.tick((image.nodes or config.voters).keys() - {config.node_id}, verdict, now_ms)
+        self._replicas.unfit = frozenset(() if verdict.why else table.unfit_suspects())  # it blames no others then
+        self._replicas.own_wait_ms = self._judge.longest_wait_ms
+
+    def _oldest_work(self) -> OldestWork:
+        """Return the oldest work on this node's disk. The time in a queue does not count, since it grows with load."""
+        oldest = OldestWork(int(1000 * self._writer.slow_commits().waiting_s), "a write to its disk")
+        in_thread = oldest_disk_work()
+        return oldest if in_thread is None else max(oldest, OldestWork(in_thread.running_ms, in_thread.what))
 
 
 def _grpc_connections(node: NodeContext) -> PortConnectionCounter:

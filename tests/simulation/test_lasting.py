@@ -5,13 +5,14 @@ import pytest
 from tests.mutation import caught
 from tests.simulation import lasting
 from tests.simulation.lasting import mutants
-from tests.simulation.lasting.plan import KINDS
+from tests.simulation.lasting.plan import ALL_DISKS_SLOW, KINDS, SHORT_S, LastingFault, Shape
 from tests.simulation.lasting.promql import Scrapes, shipped_alerts
+from tests.simulation.lasting.world import LastingWorld
 
 SEEDS = (8, 11, 700_013)
 """A seed's first fault is KINDS[seed % len(KINDS)]. The high one has racks. HEALING has the other faults."""
-ALIKE = ("69 connections need not last", "69 a disk may hang")
-"""A kept regression has the faults of the first. Other scripts have disks that hang or crawl."""
+ALIKE = ("69 connections need not last", "117 a disk may hang", "117 the follower is always at fault")
+"""A kept regression has the faults of the first. Other scripts have disks that hang or crawl, and lose packets."""
 
 
 @pytest.mark.long
@@ -37,6 +38,48 @@ def test_a_deliberate_bug_is_caught(mutant):
 )
 def test_the_faults_that_show_a_deliberate_bug_are_healed_without_it(mutant):
     assert mutant.failure_of(0) is None
+
+
+TWO_LOSE_PACKETS = tuple(
+    LastingFault("losing", victim, role, way=way, peer=peer)
+    for victim, role in enumerate(("controller", "any"))
+    for way in ("in", "out")
+    for peer in range(4)
+)
+ALL_SLOW = (LastingFault(ALL_DISKS_SLOW, value=0.9),)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("plan", [TWO_LOSE_PACKETS, ALL_SLOW], ids=lambda plan: plan[0].kind)
+def test_five_nodes_go_on_while_work_is_slow(plan):
+    assert mutants.ScriptedWorlds(plan, SHORT_S, nodes=5)(0) is None
+
+
+@pytest.mark.nightly
+def test_a_leader_that_loses_only_its_outgoing_packets_is_tried_again_once():
+    plan = tuple(LastingFault("losing", role="queue", value=0.5, way="out", peer=peer) for peer in (0, 1))
+    assert mutants.ScriptedWorlds(plan, 200.0)(0) is None
+
+
+class KillsUnderSlowDisks(LastingWorld):
+    """The controller is killed while all disks are slow. Healing may take longer than BOUND_S then, but must end."""
+
+    def _let_faults_stay(self):
+        self.lasting.begin()
+        self.truth.calm_since = None
+        self._pass(20.0)
+        victim = self.controller()
+        self.lose(victim, silently=False, restart_s=30.0)
+        self._pass(31.0)
+        self.left = self._wait(self._out_of_sync, 120.0)
+        self.truth.onset = self.scheduler.now
+
+
+@pytest.mark.nightly
+def test_rule_117_a_node_that_is_killed_while_all_disks_are_slow_comes_back():
+    world = KillsUnderSlowDisks(0, ALL_SLOW, Shape(3, 1.0, SHORT_S, stops_a_node=False, awaits_return=False))
+    assert world.run().failure is None
+    assert world.left is None
 
 
 def _scraped():

@@ -73,7 +73,7 @@ class ControllerCore:
             timing.preferred_leader_delay_ms, STALL_SESSIONS * timing.session_timeout_ms
         )
         self.suspects = NO_SUSPECTS
-        """The nodes that should not lead, because of broken network links or a slow disk. The shell updates this."""
+        """The nodes that should not lead, because they have broken links or are unfit. The shell updates this."""
         self.may_follow_outage = True
         """Whether this term may follow an outage of the whole cluster, so that all nodes are just starting."""
         self.skips_producer_ids = image.feature_level > 0

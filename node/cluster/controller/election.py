@@ -8,13 +8,14 @@ The first match in this order leads; within each group, the first in the list of
 4. if the topic allows unclean elections: any live replica that was not just added by a reassignment. It may lack
 acknowledged records.
 
-A "suspect" is a node with broken network links or a slow disk (see `links.table`). In each group, nodes with a full
+A "suspect" is a node that has broken links or is unfit (see `links.table`). In each group, nodes with a full
 store come last, and suspects just before them. If the new leader has room, nodes with a full store are left out of the
 ISR, since they would only block appends.
 
 A live leader is replaced if it cannot lead (rule 70): it is a suspect, or its partition is "stalled", that is, stays
 below the minimum ISR though enough replicas live. Electing an ELR member for a stalled partition is a "rescue".
 A "relapse" is a node's failure soon after it got its leaderships back; each one doubles its wait for the next time.
+A "slow" suspect is one whose work as a leader waits longer than that of others. It may look well once it leads nothing.
 Rule numbers refer to docs/replication-rules.md.
 """
 
@@ -26,6 +27,7 @@ from types import MappingProxyType
 
 from penstock.internal.v1 import controller_pb2 as controller
 from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.node.cluster.links.table import SLOW_WEIGHT, UNFIT_WEIGHT
 from penstock.node.cluster.relapses import Relapses
 from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
 from penstock.raft.metadata.isr import is_full, is_live
@@ -146,8 +148,8 @@ MOST_RESCUE_DOUBLINGS = 6
 MOST_DOUBLINGS = 9
 """The maximum number of doublings of the delay after which a preferred leader leads again."""
 STALL_RELAPSES = 4
-"""A stall that no probe explains counts as this many relapses (failures soon after a node regained leaderships),
-because only another stall can show whether the fault persists."""
+"""Slowness, or a stall that no probe explains, counts as this many relapses (failures soon after a node regained
+leaderships), because only leading again may show whether the fault persists."""
 FORGIVEN_DELAYS = 30
 """A node's relapses are forgotten once it has led for this many such delays."""
 
@@ -178,6 +180,8 @@ class PendingElectionTracker:
             lambda: Relapses(FORGIVEN_DELAYS * preferred_leader_delay_ms)
         )
         """For each node, how often it has failed soon after it got its leaderships back."""
+        self._slow_until: dict[int, int] = {}
+        """The nodes that were slow, and until when they count as no better than another slow one."""
         self._giving_way: set[int] = set()
         """Nodes that should not lead: they are about to stop, or their store is full."""
         self._fit: set[int] = set()
@@ -189,7 +193,7 @@ class PendingElectionTracker:
 
     def update(self, image: MetadataImage, now_ms: int, suspects: Suspects = NO_SUSPECTS) -> None:
         """Use a newer image."""
-        old, self._image = self._image, image
+        old, self._image, suspects = self._image, image, self._with_formerly_slow(suspects, now_ms)
         is_unchanged, self._suspects = image.nodes is old.nodes and suspects == self._suspects, suspects
         changed = set() if is_unchanged else self._follow_nodes(old.nodes, image.nodes, now_ms)
         if image.topics is old.topics and not changed:
@@ -223,6 +227,13 @@ class PendingElectionTracker:
         elections += [self._move(key) for key in moves if key not in rescued]
         return [election for election in elections if election is not None]
 
+    def _with_formerly_slow(self, suspects: Suspects, now_ms: int) -> Suspects:
+        """While a node is slow, add those that were. Else a load that makes any leader slow would go round for ever."""
+        if not any(map(_is_slow, suspects.values())):
+            return suspects
+        former = [node for node, until_ms in self._slow_until.items() if now_ms < until_ms]
+        return {**suspects, **{node: max(suspects.get(node, 0), SLOW_WEIGHT) for node in former}}
+
     def _follow_nodes(self, old: Mapping[int, NodeInfo], nodes: Mapping[int, NodeInfo], now_ms: int) -> set[int]:
         """Return the nodes whose change may matter to elections."""
         old_standings, suspects = self._standings, self._suspects
@@ -239,6 +250,10 @@ class PendingElectionTracker:
         for node in was_fit & nodes.keys():
             if nodes[node].draining:  # a planned stop is no failure
                 self._relapses.pop(node, None)
+                self._slow_until.pop(node, None)
+            elif _is_slow(suspects.get(node, 0)) and now_ms >= self._slow_until.get(node, now_ms):
+                self._relapses[node].on_failed(now_ms, STALL_RELAPSES)
+                self._slow_until[node] = now_ms + self._return_delay_ms(node)
             elif node not in self._fit or nodes[node].node_epoch != old[node].node_epoch:
                 self._relapses[node].on_failed(now_ms)
         return {standing[0] for standing in old_standings ^ self._standings}
@@ -304,8 +319,10 @@ class PendingElectionTracker:
 
     def _move_due_ms(self, key: Key) -> int:
         since_ms, node = self._movable[key]
-        delay_ms = self._preferred_leader_delay_ms << min(self._relapses[node].count, MOST_DOUBLINGS)
-        return since_ms if self._gives_way(key) else since_ms + delay_ms
+        return since_ms if self._gives_way(key) else since_ms + self._return_delay_ms(node)
+
+    def _return_delay_ms(self, node: int) -> int:
+        return self._preferred_leader_delay_ms << min(self._relapses[node].count, MOST_DOUBLINGS)
 
     def _rescue_due_ms(self, key: Key) -> int:
         since_ms, _, node = self._stalled[key]
@@ -339,6 +356,10 @@ class PendingElectionTracker:
             self._rescues[key] = self._rescues.get(key, 0) + 1
             self._relapses[info.leader].on_failed(now_ms, STALL_RELAPSES)
         return election(key[0], info, LeaderChoice(leader, (leader,)), self._image.nodes)
+
+
+def _is_slow(weight: int) -> bool:
+    return SLOW_WEIGHT <= weight < UNFIT_WEIGHT
 
 
 def election(topic_id: bytes, info: PartitionInfo, choice: LeaderChoice, nodes: Mapping[int, NodeInfo]) -> pb.Election:

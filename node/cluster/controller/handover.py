@@ -1,6 +1,6 @@
 """Passes the suspect nodes to the controller's core, and makes a suspect controller hand over its role (rule 70).
 
-A "suspect" is a node with broken network links or a slow disk (see `links.table`). A controller with broken links would
+A "suspect" is a node that has broken links or is unfit (see `links.table`). A controller with broken links would
 fence healthy nodes, so it transfers the Raft leadership to a better voter.
 Rule numbers refer to docs/replication-rules.md.
 """
@@ -42,7 +42,7 @@ async def follow_links(
         now_ms = clock()
         suspects = links.suspects(now_ms)
         if suspects.keys() != {node for node, weight in core.suspects.items() if weight}:
-            _log.info("nodes that should not lead, for broken links or disks: %s", sorted(suspects) or "none")
+            _log.info("nodes that should not lead, for broken links or work that waits: %s", sorted(suspects) or "none")
         if (doubted := links.doubted(now_ms)) != core.suspects:
             core.suspects = doubted
             wake.set()

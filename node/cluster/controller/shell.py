@@ -188,6 +188,11 @@ class ControllerRaftClient(RaftMembershipClient, Protocol):
         ...
 
     @property
+    def patience_s(self) -> float:
+        """How much longer than usual a command may take, because this node's journal is slow."""
+        ...
+
+    @property
     def term(self) -> int:
         """The current term."""
         ...
@@ -412,7 +417,7 @@ class Controller:
     async def _take_over(self, term: ControllerTerm) -> None:
         while True:
             try:
-                await self.raft.barrier(COMMAND_TIMEOUT_S)
+                await self.raft.barrier(COMMAND_TIMEOUT_S + self.raft.patience_s)
             except (SubmitRefused, OutcomeUnknown) as error:
                 _log.info("becoming the controller in term %d is delayed: %s", term.number, error)
                 await asyncio.sleep(TICK_S)
@@ -522,7 +527,8 @@ class Controller:
         del timeout_s
         core, image = self.active_core(), self.view.image
         answer = core.on_heartbeat(image, request, self.clock())
-        if len(self.raft.voters) > 1 and 1000 * self.raft.stalled_s > self.limits.session_timeout_ms:
+        stalled_ms = 1000 * (self.raft.stalled_s - self.raft.patience_s)
+        if len(self.raft.voters) > 1 and stalled_ms > self.limits.session_timeout_ms:
             raise PenstockError(Reason.NO_CONTROLLER, "consensus stands still on this node")
         if request.draining or core.has_store_changes(image):
             self.wake()

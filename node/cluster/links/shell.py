@@ -16,7 +16,7 @@ import grpc
 
 from penstock.internal.v1 import links_pb2 as pb
 from penstock.internal.v1 import links_pb2_grpc as services
-from penstock.node.cluster.links.table import LinkTable
+from penstock.node.cluster.links.table import LinkTable, Verdict
 from penstock.node.process.clock import monotonic_ms, wait_with_timeout
 from penstock.protocol.connecting import plain_reason
 
@@ -41,9 +41,9 @@ class LinkProber(services.LinkServiceServicer):
         self._held: dict[int, tuple[grpc.aio.Channel, int]] = {}
         """The channel of an earlier probe of each peer, and since when it is held."""
 
-    def tick(self, peers: Collection[int], unfit: str, now_ms: int) -> None:
+    def tick(self, peers: Collection[int], verdict: Verdict, now_ms: int) -> None:
         """Probe these nodes from now on, and no others. See `LinkTable.tick`."""
-        self.table.tick(peers, unfit, now_ms)
+        self.table.tick(peers, verdict, now_ms)
         for peer in [peer for peer in self._watched if peer not in peers]:
             self._watched.pop(peer)[0].cancel()
         for peer in sorted(peer for peer in peers if peer not in self._watched):

@@ -1,6 +1,7 @@
 """Tracks broken network links between nodes, and derives the "suspects": nodes that should not lead (rule 69).
 
-A node is also a suspect if it is "unfit": it reports a slow disk or lagging metadata. `shell` sends the probes.
+A node is also a suspect if it is "unfit": it reports that its work waits (see `vitals.judgement`), or that its metadata
+lags. `shell` sends the probes.
 
 Each probe and each answer carries its sender's report. So one working direction is enough to know what a peer has
 found, and a node that nobody can call learns that it is at fault. Where both directions are dead, a third node passes
@@ -21,8 +22,12 @@ from penstock.internal.v1 import links_pb2 as pb
 
 LINK_WEIGHT = 840
 """The weight of a broken link. It is divisible by every number of links up to 8."""
+SLOW_FOLLOWER_WEIGHT = 1_000_000
+"""The weight of a node that is unfit because leaders wait for it: more than all links of a node can weigh."""
+SLOW_WEIGHT = 10_000_000
+"""The weight of a node that is unfit because its own work, or what it sends as a leader, waits longer than others'."""
 UNFIT_WEIGHT = 1_000_000_000
-"""The weight of an unfit node: more than all links of a node can weigh."""
+"""The weight of a node that is unfit because its work hangs or its metadata lags."""
 WHY_CHARACTERS = 300
 LASTING_TIMEOUTS = 3
 """A connection counts as lasting once it has been open for this many session timeouts."""
@@ -39,12 +44,24 @@ class BrokenLink(NamedTuple):
     age_ms: int
 
 
+class Verdict(NamedTuple):
+    """A node's judgement of itself."""
+
+    why: str
+    """Why it cannot do its work, or an empty string if it can."""
+    weight: int = UNFIT_WEIGHT
+
+
+FIT = Verdict("", 0)
+
+
 class UnfitNode(NamedTuple):
     """A node that reports that it cannot do its work."""
 
     node_id: int
     why: str
     age_ms: int
+    weight: int
 
 
 class _Span(NamedTuple):
@@ -66,9 +83,11 @@ class LinkTable:
         self.timeout_ms = session_timeout_ms
         """The timeout of a probe. A link is broken when its probes have failed for this long."""
         self.metadata_version = 0  # the version that this node has applied, for its report
+        self.work = pb.WorkReport()  # how long this node's work waits, for its report
         self._peers: frozenset[int] = frozenset()
         self._running = _Span(now_ms, now_ms)
-        self._unfit: _Span | None = None
+        self._verdict = FIT
+        self._unfit_ms = now_ms  # since when this node has been unfit, if it is
         self._failing: dict[int, _Span] = {}  # by peer: the time in which all probes have failed
         self._breaks: dict[int, int] = {}
         """For each peer, the number of consecutive connections that did not last."""
@@ -90,15 +109,15 @@ class LinkTable:
 
     # ---- events
 
-    def tick(self, peers: Collection[int], unfit: str, now_ms: int) -> None:
-        """Update the suspects. `peers` are the other nodes. `unfit` says why this node cannot work, or is empty."""
+    def tick(self, peers: Collection[int], verdict: Verdict, now_ms: int) -> None:
+        """Update the suspects. `peers` are the other nodes. `verdict` says whether this node can work."""
         if self._peers != peers:
             self._peers = frozenset(peers)
             self._failing = {node: span for node, span in self._failing.items() if node in peers}
             self._breaks = {node: count for node, count in self._breaks.items() if node in peers}
             self._reports = {node: report for node, report in self._reports.items() if node in peers}
         self._running = self._own(now_ms)
-        self._unfit = _Span(self._unfit.first_ms if self._unfit else now_ms, now_ms, unfit) if unfit else None
+        self._verdict, self._unfit_ms = verdict, self._unfit_ms if self._verdict.why else now_ms
         previous = self._suspects
         self._suspects = {
             node: (weight, previous[node][1] if node in previous else now_ms)
@@ -154,6 +173,30 @@ class LinkTable:
         """Return the nodes that any node has heard from recently, fenced or not. Older versions are never included."""
         return self._fresh(now_ms).keys()
 
+    def running_since_ms(self, now_ms: int) -> int:
+        """Return since when this node has run without a pause."""
+        return self._own(now_ms).first_ms
+
+    def reached(self, now_ms: int) -> dict[int, int]:
+        """Return the peers that were heard within a round and have no broken link with this node.
+
+        Each has the time since which it has run without a pause.
+        """
+        cut_off = {node for link in self._broken(now_ms) if self.node_id in link[:2] for node in link[:2]}
+        return {
+            node: made_ms - report.running_ms
+            for node, (made_ms, report) in self._reports.items()
+            if now_ms - made_ms <= self._round_ms and node not in cut_off
+        }
+
+    def work_reports(self, now_ms: int) -> dict[int, pb.WorkReport]:
+        """Return how long the work of each running node waits. Older versions do not say, and are left out."""
+        return {self.node_id: self.work} | {
+            node: report.work
+            for node, (made_ms, report) in self._reports.items()
+            if now_ms - made_ms <= 2 * self._round_ms and report.HasField("work")
+        }
+
     def failures(self, now_ms: int) -> dict[int, dict[int, str]]:
         """Return for each running node the peers whose last probe has failed, and why."""
         fresh = self._fresh(now_ms)
@@ -166,8 +209,13 @@ class LinkTable:
     def unfit(self, now_ms: int) -> list[UnfitNode]:
         """Return the nodes that cannot do their work."""
         return [
-            UnfitNode(report.node_id, report.unfit, now_ms - made_ms + report.unfit_ms)
-            for made_ms, report in self._fresh(now_ms).values()
+            UnfitNode(
+                node,
+                report.unfit,
+                now_ms - made_ms + report.unfit_ms,
+                report.unfit_weight or UNFIT_WEIGHT,
+            )
+            for node, (made_ms, report) in self._fresh(now_ms).items()
             if report.unfit
         ]
 
@@ -182,12 +230,12 @@ class LinkTable:
         return {
             node: weight
             for node, (weight, since_ms) in self._suspects.items()
-            if weight >= UNFIT_WEIGHT or now_ms - since_ms >= self._round_ms
+            if weight >= SLOW_FOLLOWER_WEIGHT or now_ms - since_ms >= self._round_ms
         }
 
     def unfit_suspects(self) -> list[int]:
         """Return the nodes that could not do their work at the last tick."""
-        return [node for node, (weight, _) in self._suspects.items() if weight >= UNFIT_WEIGHT]
+        return [node for node, (weight, _) in self._suspects.items() if weight >= SLOW_FOLLOWER_WEIGHT]
 
     def doubted(self, now_ms: int) -> dict[int, int]:
         """Return the suspects, plus the nodes that are about to become suspects, with weight 0."""
@@ -207,10 +255,14 @@ class LinkTable:
 
     def _report(self, now_ms: int) -> pb.LinkReport:
         report = pb.LinkReport(
-            node_id=self.node_id, running_ms=now_ms - self._own(now_ms).first_ms, metadata_version=self.metadata_version
+            node_id=self.node_id,
+            running_ms=now_ms - self._own(now_ms).first_ms,
+            metadata_version=self.metadata_version,
+            work=self.work,
         )
-        if self._unfit is not None:
-            report.unfit, report.unfit_ms = self._unfit.why, now_ms - self._unfit.first_ms
+        if self._verdict.why:
+            report.unfit, report.unfit_weight = self._verdict
+            report.unfit_ms = now_ms - self._unfit_ms
         for node, span in self._failing.items():
             report.failing.add(
                 node_id=node, why=span.why, first_ms=now_ms - span.first_ms, last_ms=now_ms - span.last_ms
@@ -252,6 +304,6 @@ class LinkTable:
                 if now_ms - made_ms <= self._round_ms <= report.running_ms
             )
             weights.subtract(dict.fromkeys(weights, min(steady_weights, default=max(weights.values()))))
-        if self._unfit is not None or any(report.unfit for _, report in self._reports.values()):
-            weights.update({node.node_id: UNFIT_WEIGHT for node in self.unfit(now_ms)})
+        if self._verdict.why or any(report.unfit for _, report in self._reports.values()):
+            weights = +weights + Counter({node.node_id: node.weight for node in self.unfit(now_ms)})
         return +weights  # the unary plus drops weights of zero or less

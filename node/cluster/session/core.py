@@ -100,6 +100,8 @@ class BrokerLifecycleCore:
         self._version = 0  # the metadata version that this node has applied
         self._awaited: tuple[int, int] | None = None
         """A version of the metadata that others have applied and this node has not, and when it heard of that."""
+        self.patience_ms = 0
+        """How much longer a change of the metadata may take, because this node's journal is slow (rule 117)."""
         self._relapses = Relapses(FORGIVEN_SESSIONS * session_timeout_ms)
         self._resume_ms = 0
         """When this node may register again after it was fenced."""
@@ -122,6 +124,11 @@ class BrokerLifecycleCore:
         interval_ms = self._heartbeat_interval_ms
         return max(2 * interval_ms, self._session_timeout_ms - 3 * interval_ms)
 
+    @property
+    def change_timeout_ms(self) -> int:
+        """How long a change of the metadata may take, such as this node's registration."""
+        return self._session_timeout_ms + self.patience_ms
+
     def is_serving(self, now_ms: int) -> bool:
         """Return whether this node may lead, follow and answer (rule 26)."""
         return self._may_serve() and self._is_heard(now_ms) and (self._awaited is None or not self.lag(now_ms))
@@ -132,7 +139,7 @@ class BrokerLifecycleCore:
 
     def lag(self, now_ms: int) -> str:
         """Describe how this node's metadata lags behind, or return an empty string."""
-        if self._awaited is None or now_ms - self._awaited[1] < self._session_timeout_ms:
+        if self._awaited is None or now_ms - self._awaited[1] < self.change_timeout_ms:
             return ""
         return f"its metadata stays at version {self._version}, while others have {self._awaited[0]} or more"
 
@@ -154,7 +161,9 @@ class BrokerLifecycleCore:
         if not self.is_waiting and not self.left and not self._is_held(now_ms):
             times.append(max(self._due_ms or 0, self._resume_ms))
         if self._heard_ms is not None and self.is_serving(now_ms):
-            since_ms = self._heard_ms if self._awaited is None else min(self._heard_ms, self._awaited[1])
+            since_ms = (
+                self._heard_ms if self._awaited is None else min(self._heard_ms, self._awaited[1] + self.patience_ms)
+            )
             times.append(since_ms + self._session_timeout_ms)
         return min(times, default=None)
 

@@ -195,6 +195,10 @@ class BrokerLifecycleManager:
         """Note that other nodes have applied this version of the metadata, to detect that this one lags."""
         self._core.on_version(version, self._clock())
 
+    def set_patience(self, patience_s: float) -> None:
+        """Allow changes of the metadata this much more time. See `RaftNode.patience_s`."""
+        self._core.patience_ms = int(1000 * patience_s)
+
     async def start(self) -> None:
         """Begin to register."""
         self._unsubscribe = self._view.subscribe(self._on_view)
@@ -293,7 +297,7 @@ class BrokerLifecycleManager:
             registration=registration, previous_node_epoch=previous_node_epoch, wall_time_ms=self.wall_clock()
         )
         sent_ms, image = self._clock(), self._view.image
-        response = await self._controller.register(request, self._limits.session_timeout_ms / 1000)
+        response = await self._controller.register(request, self._core.change_timeout_ms / 1000)
         if response.HasField("present_node_epoch"):
             self._core.on_overtaken(response.present_node_epoch, self._clock())
             return

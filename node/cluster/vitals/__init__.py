@@ -1,1 +1,1 @@
-"""What only a node itself can know of its health: a slow disk, overload, its clock, certificates, files, limits."""
+"""What only a node itself can know of its health: how its work waits, its clock, certificates, files, limits."""

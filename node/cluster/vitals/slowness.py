@@ -1,7 +1,7 @@
 """Notices that a node's event loop or its disk has been slow for a while. Pure cores.
 
 A single stall does not count. Each condition ends at a lower threshold than it begins at (hysteresis), so it does not
-flap while the measurements are near the limit. Rule numbers refer to docs/replication-rules.md.
+flap while the measurements are near the limit. These are warnings; `judgement` decides who gives way.
 """
 
 from collections import deque
@@ -16,13 +16,6 @@ DISK_WINDOW_MS = 30_000
 """The time window over which the disk is judged."""
 DISK_SHARE = 0.1
 """The disk is slow if slow commits have taken this share of the window."""
-STEADY_COMMITS, STEADY_S = 3, 9.0
-"""The disk is persistently slow if at least this many slow commits have taken this long in total."""
-HUNG_SESSIONS = 2
-"""A node gives up its leaderships when one write to its disk has lasted for this many session timeouts."""
-CRAWLING_SESSIONS, CRAWLING_S = 0.5, 1.5
-"""A node also gives up its leaderships if its disk is persistently slow, and commits take longer than both
-CRAWLING_SESSIONS session timeouts and CRAWLING_S seconds."""
 RELIEF = 3
 """A condition ends when its measurement falls to a third of the threshold that starts it."""
 STALL_MS = 1_000
@@ -111,19 +104,6 @@ class SlowDiskDetector:
             seen.popleft()
         slow_s = totals.total_s + totals.waiting_s - seen[0][1].total_s - sum(ms for _, ms in frozen) / 1000
         self.is_slow = 1000 * slow_s * (RELIEF if self.is_slow else 1) >= DISK_SHARE * DISK_WINDOW_MS
-
-    def unfit(self, session_timeout_ms: int) -> str:
-        """Say why the node should not lead with this disk, or return an empty string (rule 69)."""
-        if not self._seen:
-            return ""
-        first, last, session_s = self._seen[0][1], self._seen[-1][1], session_timeout_ms / 1000
-        if last.waiting_s >= HUNG_SESSIONS * session_s:
-            return f"its disk has not finished a write for {last.waiting_s:.0f} s"
-        count, total_s = last.commits - first.commits, last.total_s - first.total_s
-        total_s -= sum(ms for _, ms in self._frozen) / 1000
-        if count < STEADY_COMMITS or total_s < max(STEADY_S, count * max(CRAWLING_S, CRAWLING_SESSIONS * session_s)):
-            return ""
-        return f"its disk takes {total_s / count:.1f} s for a write"
 
     def text(self) -> str:
         """Describe how slow the disk is."""

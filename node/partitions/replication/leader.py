@@ -45,6 +45,8 @@ from penstock.node.partitions.replication.events import (
 from penstock.protocol.tuples import new
 
 NO_SESSION = ReplicaSessionKey(-1, -1, -1)
+FOLLOWER_COMMITS = 3
+"""A follower may lag for this many of the leader's own slow commits: the one under way, the next one, and a margin."""
 FORGIVEN_LAGS = 10
 """A follower's relapses are forgotten once it has been in sync for this many times `lag_max_ms`."""
 LONGEST_TRIAL_LAGS = 8
@@ -230,6 +232,8 @@ class LeaderCore:
         """Members that lost their store or must be copied anew. They leave the ISR without entering the ELR."""
         self.unfit: frozenset[int] = frozenset()
         """Other nodes that report that they cannot work. They are in the ISR only while it needs them (rule 72)."""
+        self.own_wait_ms = 0
+        """How long this node's own work has waited of late. Followers that are just as slow stay in sync (rule 29)."""
         self._change = _PendingIsrChange()
         self._progress: dict[int, FollowerProgress] = {}
         self._meet_replicas(now_ms)
@@ -326,6 +330,11 @@ class LeaderCore:
         if progress is None or progress.session != session or not progress.aligned:
             return None
         return progress.next_offset
+
+    def is_in_flight(self, follower: int, session: ReplicaSessionKey, end_offset: int) -> bool:
+        """Whether records up to this offset were sent in a session that lasts, and are not acknowledged yet."""
+        next_offset = self.next_push(follower, session)
+        return next_offset is not None and self._progress[follower].acked < end_offset <= next_offset
 
     def report(self, follower: int, session: ReplicaSessionKey) -> tuple[int, int, int, int, int] | None:
         """Return a follower's progress message: slot, high watermark, log start, `passed_offset`, announced start.
@@ -655,12 +664,12 @@ class LeaderCore:
         if self.resigned:
             return [ResignLeadership(self.leader_epoch)]
         end = self._log.epochs.log_end_offset
-        lagging = set()
+        lagging, lag_max_ms = set(), max(self._lag_max_ms, FOLLOWER_COMMITS * self.own_wait_ms)
         for node, progress in self._progress.items():
-            if progress.lags(now_ms, end, self._lag_max_ms) and node in self._view.isr:
+            if progress.lags(now_ms, end, lag_max_ms) and node in self._view.isr:
                 lagging.add(node)
             if progress.is_on_trial:
-                progress.judge(now_ms, self._lag_max_ms)
+                progress.judge(now_ms, lag_max_ms)
         if self.unfit and len(self._view.isr - lagging - self.unfit) >= self._view.min_insync_replicas:
             lagging |= self.unfit & self._view.isr
         if not lagging and self._is_complete():

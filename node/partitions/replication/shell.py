@@ -419,16 +419,18 @@ class ReplicaShell:
         """The metadata changed, and it includes this node's registration."""
         self.run(lambda core: core.on_view(view, node_epoch, self._dependencies.now_ms()))
 
-    def tick(self, now_ms: int, *, checkpoint: bool = True, unfit: frozenset[int] = frozenset()) -> None:
+    def tick(
+        self, now_ms: int, *, checkpoint: bool = True, unfit: frozenset[int] = frozenset(), own_wait_ms: int = 0
+    ) -> None:
         """Called every few hundred ms. With `checkpoint`, write the high watermark if it has moved.
 
-        `unfit` has the other nodes that report that they cannot work: see `LeaderCore.unfit`.
+        `unfit` and `own_wait_ms` are for the fields of `LeaderCore` with these names.
         """
         core = self.core
         if core is None or (self.is_quiescent and not (checkpoint and core.has_checkpoint)):
             return
         if core.leader is not None:
-            core.leader.unfit = unfit
+            core.leader.unfit, core.leader.own_wait_ms = unfit, own_wait_ms
         try:
             if not self.failed and (outputs := core.tick(now_ms, checkpoint=checkpoint)):
                 self.perform(outputs)

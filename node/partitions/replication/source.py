@@ -18,6 +18,7 @@ from typing import Any, Protocol
 import grpc
 
 from penstock.internal.v1 import replication_pb2 as pb
+from penstock.node.cluster.vitals.judgement import StreamLoad
 from penstock.node.partitions.replication.events import (
     FollowerPosition,
     InvariantViolationError,
@@ -198,6 +199,10 @@ class ReplicationServerDependencies(Protocol):
     node_id: int
     cluster_id: str
 
+    def now_ms(self) -> int:
+        """Return the monotonic time."""
+        ...
+
     def replica(self, key: PartitionKey) -> ReplicaShell | None:
         """Return the replica of a partition."""
         ...
@@ -312,6 +317,9 @@ class FollowerStream:
         self._reads: dict[asyncio.Task[None], None] = {}
         self._seeding: LogStartStateSender | None = None
         """The sender of seeds, which exists once the hello has arrived."""
+        self._timed: tuple[FollowerSession, int, int] | None = None
+        """The batch whose acknowledgement is being timed, one at a time as in TCP: its slot, its end, when it left."""
+        self._delivered_bytes = 0  # the credit that has come back since the last call of `take_load`
 
     # ---- lifecycle
 
@@ -373,8 +381,20 @@ class FollowerStream:
         self.outbox.welcome.cluster_id = self._dependencies.cluster_id
         self.outbox.welcome.node_id = self._dependencies.node_id
         self._take(fields, full_message)
+        self._delivered_bytes = 0  # the first credit is the window
         self.changed.set()
         return True
+
+    def take_load(self, now_ms: int) -> StreamLoad:
+        """Return how long sent records have waited for the follower, and what it has processed since the last call."""
+        delivered_bytes, self._delivered_bytes = self._delivered_bytes, 0
+        if self._timed is not None:
+            slot, end_offset, sent_ms = self._timed
+            leader = slot.core.leader if slot.session.slot in self._slots else None
+            if leader is not None and leader.is_in_flight(self.node_id, slot.session, end_offset):
+                return StreamLoad(now_ms - sent_ms, delivered_bytes)
+            self._timed = None
+        return StreamLoad(0, delivered_bytes)
 
     @property
     def outbox(self) -> pb.ReplicateResponse:
@@ -405,6 +425,7 @@ class FollowerStream:
         if request.hot_credit_bytes or request.cold_credit_bytes:
             self._credit[False] += request.hot_credit_bytes
             self._credit[True] += request.cold_credit_bytes
+            self._delivered_bytes += request.hot_credit_bytes + request.cold_credit_bytes
             self.wake()
 
     def _count(self, fetches: list[tuple[int, FollowerPosition]]) -> None:
@@ -500,6 +521,8 @@ class FollowerStream:
                 appends.append((session.slot, cold, batches))
                 start = batches[-1].last_offset + 1
                 leader.on_pushed(follower, session, start)
+                if self._timed is None:
+                    self._timed = (slot, start, self._dependencies.now_ms())
             if start < log_end and not slot.reading:
                 (served if batches else waiting)[slot] = None
         # Slots that got nothing go first, or one with much to send would take all credit for ever.
@@ -612,6 +635,10 @@ class ReplicationServer:
         """Whether no newer stream of this follower is known (rule 11)."""
         known = self._streams.get(stream.node_id)
         return known is None or known.order < stream.order
+
+    def take_loads(self, now_ms: int) -> dict[int, StreamLoad]:
+        """Return the load of the stream to each follower. It is called at each tick (rule 117)."""
+        return {follower: stream.take_load(now_ms) for follower, stream in self._streams.items()}
 
     def handler(self) -> grpc.GenericRpcHandler:
         """Return the service for the peer listener. Its responses are already bytes."""

@@ -13,7 +13,7 @@ from penstock.v1.cluster_service_pb2 import HealthProblem
 
 def link_problems(table: LinkTable, image: MetadataImage, now_ms: int) -> Iterator[HealthProblem]:
     """Yield a problem for each unfit node and each broken link. A link's problem names the end with more of them."""
-    for node_id, why, age_ms in table.unfit(now_ms):
+    for node_id, why, age_ms, _ in table.unfit(now_ms):
         text = f"broker {node_id} cannot work: {why}"
         yield HealthProblem(reason="BROKER_UNFIT", message=text, metadata={"node_id": str(node_id)}, age_ms=age_ms)
     links = table.broken(now_ms)

@@ -72,7 +72,8 @@ ADVICE: Mapping[str, Advice] = {
     ),
     "BROKER_UNFIT": Advice(
         "its leaderships move to other nodes; one more failure may stop writes",
-        f"mend its broken links first, if any. Else see its log and that of its machine; if it stays so, {_RESTART}",
+        "mend its broken links first, if any. If records take long, look for lost packets between the nodes that are "
+        f"named. Else see its log and that of its machine; if it stays so, {_RESTART}",
     ),
     "BROKER_NOT_SERVING": Advice(
         "it refuses them, and they go on at other nodes",

@@ -16,7 +16,7 @@ class FakeConsensus:
 
     cluster_id = CLUSTER
     cluster_uuid = ""
-    stalled_s = 0.0
+    stalled_s = patience_s = 0.0
 
     def __init__(self, view: MetadataCache) -> None:
         self.on_leadership: list[Callable[[int | None, int], None]] = []

@@ -6,7 +6,7 @@ import pytest
 
 from penstock.internal.v1.links_pb2_grpc import add_LinkServiceServicer_to_server
 from penstock.node.cluster.links.shell import LinkProber
-from penstock.node.cluster.links.table import LinkTable
+from penstock.node.cluster.links.table import FIT, LinkTable
 from penstock.node.cluster.peers import CHANNEL_OPTIONS
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.services.rpc.server import SERVER_OPTIONS
@@ -45,7 +45,7 @@ class Nodes:
         server.add_insecure_port("0.0.0.0:9093")
         await server.start()
         while True:
-            prober.tick(() if is_older else {1, 2, 3} - {node}, "", monotonic_ms())
+            prober.tick(() if is_older else {1, 2, 3} - {node}, FIT, monotonic_ms())
             await asyncio.sleep(STEP_S)
 
     def reset(self, connections=None):

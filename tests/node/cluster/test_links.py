@@ -5,7 +5,7 @@ from itertools import combinations, permutations
 
 import pytest
 
-from penstock.node.cluster.links.table import UNFIT_WEIGHT, LinkTable
+from penstock.node.cluster.links.table import UNFIT_WEIGHT, LinkTable, Verdict
 
 SESSION_MS, TICK_MS = 3_000, 200
 
@@ -26,11 +26,14 @@ class Nodes:
             self.now_ms += TICK_MS
             for node, table in self.tables.items():
                 if node not in self.stopped:
-                    table.tick(self.tables.keys() - {node}, self.unfit.get(node, ""), self.now_ms)
+                    table.tick(self.tables.keys() - {node}, self.judge(node), self.now_ms)
             for pair, due_ms in self._due.items():
                 if due_ms <= self.now_ms and pair[0] not in self.stopped:
                     self._probe(*pair)
             yield
+
+    def judge(self, node):
+        return Verdict(self.unfit.get(node, ""))
 
     def run(self, seconds):
         """Return all that any node has suspected meanwhile."""

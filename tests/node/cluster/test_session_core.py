@@ -242,6 +242,17 @@ def test_rule_71_a_node_whose_metadata_stays_behind_lets_its_session_end() -> No
     assert core.tick(4 * SESSION_MS) == [SendBrokerHeartbeat(7, draining=False)]
 
 
+def test_rule_117_metadata_may_stay_behind_for_longer_on_a_slow_journal() -> None:
+    core, due_ms = registered(), 100 + 3 * SESSION_MS
+    core.patience_ms = 2 * SESSION_MS
+    core.on_version(8, 100)
+    for now_ms in range(100, 4 * SESSION_MS, 100):
+        if core.tick(now_ms):
+            core.on_heartbeat(now_ms, 0, known=True)
+        assert core.is_serving(now_ms) == (now_ms < due_ms)
+        assert now_ms >= due_ms or now_ms < (core.next_wake_ms(now_ms) or 0) <= due_ms
+
+
 def test_rule_72_a_node_that_is_fenced_again_and_again_stays_away_ever_longer_unless_it_is_needed() -> None:
     core, now_ms, pauses = registered(), 0, []
     for node_epoch, well_ms in enumerate((0, 0, 0, 0, 0, 0, 0, 10 * SESSION_MS), 7):

@@ -11,8 +11,10 @@ import dataclasses
 import random
 from collections.abc import Callable, Sequence
 from typing import Any, cast
+from unittest import mock
 
 import grpc
+import pysyncobj.syncobj as library
 
 from penstock.raft.cluster import RaftConfig, RaftNode, ReplicatedStateMachine
 from penstock.raft.errors import OutdatedJournalError
@@ -211,9 +213,13 @@ class SimRaft(RaftNode):
         """Where the real transport dials from."""
         self.may_be_outdated = False
         """Its journal is a copy."""
+        self.commit_s: Callable[[], float] = float
+        """How long a commit of the journal takes now."""
         self._hangs = False
+        """The consensus thread is in a commit, for a while or for ever."""
         self._network = network
         self._open_journal = open_journal
+        self._commit_ended = asyncio.Event()
         self._round_due = False
         self._deadline: asyncio.TimerHandle | None = None
 
@@ -246,7 +252,7 @@ class SimRaft(RaftNode):
         self._running = False
         self._servicer.transport = None
         if self._hangs:
-            await self._loop.create_future()  # it waits for the thread
+            await self._commit_ended.wait()  # it waits for the thread
         self._abandon_waiting("this node is stopping")
         if isinstance(self._transport, RaftTransport):
             self._inbox.room.set()
@@ -288,6 +294,8 @@ class SimRaft(RaftNode):
             self._fail(error, started)
             return
         self.after_round(self)
+        if self._hangs:
+            return
         if self.raft.busy or self._events:
             self._due()
             return
@@ -295,8 +303,41 @@ class SimRaft(RaftNode):
 
     def _turn(self, machine: RaftMachine, journal: RaftJournal) -> None:
         events = [self._events.popleft() for _ in range(len(self._events))]
-        machine.round(events)
+        if not self.commit_s():
+            machine.round(events)
+        elif took_s := self._slow_round(machine, journal, events):
+            self._hangs = True
+            self._loop.call_later(took_s, self._end_slow_round)
+            return
         self._publish(machine, journal)
+
+    def _slow_round(self, machine: RaftMachine, journal: RaftJournal, events: list[Event]) -> float:
+        """Run a round in which each commit moves the clock ahead, and delays the messages after it. Return its time."""
+        began_s, took_s, sync, post = self._network.now, 0.0, journal.sync, self._transport.post
+
+        def clock() -> float:
+            return began_s + took_s
+
+        def slow_sync() -> None:
+            nonlocal took_s
+            took_s += self.commit_s() * journal.dirty
+            sync()
+
+        with (
+            mock.patch.object(library, "monotonicTime", clock),
+            mock.patch.object(journal, "sync", slow_sync),
+            mock.patch.object(self._transport, "post", lambda batch: self._loop.call_later(took_s, post, batch)),
+        ):
+            machine.round(events)
+        return took_s
+
+    def _end_slow_round(self) -> None:
+        self._hangs = False
+        if self._running:
+            self._publish(self.raft, self.journal)
+            self._due()
+        else:
+            self._commit_ended.set()
 
     def _set_deadline(self) -> None:
         if self._deadline is not None:

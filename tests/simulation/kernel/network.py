@@ -4,7 +4,9 @@ A link is open, or cut: then what is sent waits, and goes on with TCP's first re
 A cut may also reset the connections over it. Connections are ordered in themselves and in no order among each other.
 A host whose process ended answers with a reset. A host without power does not answer, nor does an address that it left.
 A firewall stops what one host sends over the connections that it opens to another. A link may also lose half of its
-packets, or all large ones: a connection then stalls at the first that is lost, until a retransmission passes.
+packets, or all large ones: a connection then stalls at the first that is lost, until a retransmission passes. Or
+it loses a smaller share: then each lost packet costs its connection a retransmission timeout, which limits the
+throughput. At 12 % that is 44 KB a second, a little less than the formula of Padhye and others gives for TCP Reno.
 
 As in Linux, a side gives up only when what it sent is not acknowledged for its `user_timeout_s`. One that sends
 nothing waits for ever.
@@ -13,6 +15,7 @@ nothing waits for ever.
 import random
 from collections.abc import Callable
 from dataclasses import dataclass
+from math import inf
 from typing import Any
 
 from tests.simulation.kernel.scheduler import Scheduler
@@ -169,6 +172,8 @@ class Network:
         """By (who opens the connection, to whom)."""
         self.lossy: set[tuple[str, str]] = set()
         """(from, to) that lose half of the packets."""
+        self.losses: dict[tuple[str, str], float] = {}
+        """The share of the packets that a way loses. Large frames pass packet by packet."""
         self.narrow: set[tuple[str, str]] = set()
         """(from, to) that lose every packet above SEGMENT_BYTES."""
         self.dark: set[str] = set()
@@ -319,10 +324,27 @@ class Network:
 
     def _travel(self, end: End, number: int, frame: Any, *, may_be_lost: bool) -> None:
         arrival = self._scheduler.now + self.latency(end.host, end.peer.host)
-        arrival = max(arrival, end.arrival + 1e-6)
+        is_queued, arrival = end.arrival > arrival, max(arrival, end.arrival + 1e-6)
+        if self.losses and arrival < inf and (share := self.losses.get((end.host, end.peer.host))):
+            arrival = self._after_losses(end, _size(frame), share, arrival, is_queued=is_queued)
         end.arrival = arrival
         is_at_risk = may_be_lost and (self.lossy or self.narrow)
+        if arrival == inf:  # the connection times out first
+            return
         self._scheduler.at(arrival, self._arrive_or_not if is_at_risk else self._arrive, end, number, frame)
+
+    def _after_losses(self, end: End, size: int, share: float, time: float, *, is_queued: bool) -> float:
+        """Draw when the last packet of a frame passes, if the first could at `time`. Queued frames share packets."""
+        draw = self._rng.random
+        for _ in range(int(size / SEGMENT_BYTES + (draw() if is_queued else 1))):
+            stall_s = 0.0
+            while draw() < share and stall_s < end.user_timeout_s:
+                stall_s += min(stall_s + FIRST_RTO_S, MAX_RTO_S)
+            if stall_s >= end.user_timeout_s:
+                self._scheduler.at(time + end.user_timeout_s, end.connection.ended, end, "connection timed out")
+                return inf
+            time += stall_s
+        return time
 
     def _arrive_or_not(self, end: End, number: int, frame: Any) -> None:
         if self._passing(end, [(number, frame)]):
@@ -373,7 +395,8 @@ class Network:
         if self._is_cut(peer):  # the reset is lost, and a retransmission brings another
             self._miss_acknowledgement(end)
             return
-        arrival = max(peer.arrival + 1e-6, self._scheduler.now + self.latency(peer.host, end.host))
+        last = 0.0 if peer.arrival == inf else peer.arrival
+        arrival = max(last + 1e-6, self._scheduler.now + self.latency(peer.host, end.host))
         self._scheduler.at(arrival, end.connection.ended, end, "connection reset")
 
     def _stand(self, end: End, dial: Dial) -> None:
@@ -406,7 +429,8 @@ class Network:
             self._scheduler.after(self.latency(end.peer.host, end.host), end.connection.ended, end, "connection reset")
 
     def _draws_loss(self, way: tuple[str, str]) -> bool:
-        return way in self.lossy and self._rng.random() < 0.5
+        share = 0.5 if way in self.lossy else self.losses.get(way)
+        return share is not None and self._rng.random() < share
 
     def _passing(self, end: End, frames: list[tuple[int, Any]]) -> int:
         """Draw how many of these frames pass before the first is lost. Small ones share a packet."""
@@ -497,7 +521,7 @@ class Network:
 
     def heal_all(self) -> None:
         """Open every link."""
-        for faults in (self.cuts, self.firewalls, self.lossy, self.narrow, self.delays):
+        for faults in (self.cuts, self.firewalls, self.lossy, self.losses, self.narrow, self.delays):
             faults.clear()
 
 

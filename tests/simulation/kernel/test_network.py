@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from tests.simulation.kernel.network import SEGMENT_BYTES, TCP_GIVES_UP_S, End, Firewall, Network, Weather
+from tests.simulation.kernel.network import FIRST_RTO_S, SEGMENT_BYTES, TCP_GIVES_UP_S, End, Firewall, Network, Weather
 from tests.simulation.kernel.scheduler import Scheduler
 
 
@@ -221,6 +221,22 @@ def test_a_stalled_connection_ends_after_its_user_timeout() -> None:
     pair.ends["a"].send(bytes(SEGMENT_BYTES + 1))
     pair.pass_time(6.0)
     assert pair.closed["a"] == ["connection timed out"]
+
+
+@pytest.mark.parametrize("frame_bytes", [500, 50_000])
+def test_lost_packets_cost_at_least_the_throughput_that_they_cost_tcp(frame_bytes: int) -> None:
+    pair, share, seconds = Pair(1), 0.12, 60.0
+    pair.stand()
+    pair.network.weather = Weather()
+    pair.network.losses["a", "b"] = share
+    frames = [bytes([number % 256]) * frame_bytes for number in range(5_000_000 // frame_bytes)]
+    for frame in frames:
+        pair.ends["a"].send(frame)
+    pair.pass_time(seconds)
+    timeouts_s = FIRST_RTO_S * 3 * (3 * share / 8) ** 0.5 * share * (1 + 32 * share**2)  # for each packet, by Padhye
+    assert 0.5 < len(pair.heard["b"]) * frame_bytes / (seconds * SEGMENT_BYTES / timeouts_s) < 1.0
+    pair.pass_time(600.0)
+    assert pair.heard["b"] == frames
 
 
 @pytest.mark.parametrize("seed", range(5))

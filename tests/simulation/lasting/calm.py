@@ -11,6 +11,7 @@ FEW = {"L2-leaders": 6, "L2-controllers": 3, "L2-isr": 12, "L2-log": 60}
 """In a window at most: of a partition, of the cluster, of a partition, and of a node."""
 RARE = {"L2-leaders": 2, "L2-controllers": 1, "L2-isr": 8, "L2-log": 30}
 """More than these must be fewer than in the window before."""
+MOVES = ("L2-leaders", "L2-controllers")
 LINES_PER_START = 20
 """Each node may log so many more for each start of any node."""
 
@@ -54,6 +55,11 @@ class Calm(logging.Handler):
                 # A node that a partition needs for its minimum is let in whenever it works.
                 if set(info.isr) != set(before.isr) and self._world.truth.is_covered(info.replicas):
                     self._note("L2-isr", f"{topic.name}-{info.partition}", str(sorted(info.isr)))
+
+    def judge_all_slow(self, onset):
+        """Where no node is better off than another, nothing may have moved."""
+        if moves := [event for event in self._events if event[0] >= onset and event[1] in MOVES]:
+            self._world.demands.breach("L2-all-slow", f"{len(moves)} changes, the first {moves[0]}")
 
     def judge(self, onset):
         """Judge each window up to now. The last one may be shorter."""

@@ -78,6 +78,11 @@ class SteadyClient(ClientProcess):
             return True
         return False
 
+    @property
+    def call_s(self):
+        """A write may wait for an earlier one, and each for two commits. If all disks are slow, no node is faster."""
+        return CALL_S + 4 * min(machine.slow_commit_s for machine in self.world.nodes.values())
+
     def value(self):
         self._count += 1
         return b"%s-%d" % (self.name.encode(), self._count)
@@ -169,7 +174,7 @@ class Publisher(SteadyClient):
         request = producer_service_pb2.PublishRequest(topic=topic, partition=partition)
         request.records.add(key=key, value=append.values[0])
         try:
-            response = await answer_of(stub.Publish(request, timeout=CALL_S))
+            response = await answer_of(stub.Publish(request, timeout=self.call_s))
         except ProtocolError as error:
             append.outcome = Outcome.UNKNOWN if error.outcome is Effect.UNKNOWN else Outcome.FAILED
             append.error = str(error)
@@ -199,13 +204,13 @@ class Worker(SteadyClient):
     async def _work_off(self, stub):
         pb = queue_service_pb2
         take = pb.TakeRequest(queue=QUEUE, topics=[JOBS], max_jobs=100, wait={"seconds": 3}, lease={"seconds": 10})
-        jobs = (await answer_of(stub.Take(take, timeout=CALL_S))).jobs
+        jobs = (await answer_of(stub.Take(take, timeout=self.call_s))).jobs
         if again := self._settled.intersection(job.value for job in jobs):
             self.world.fail(Violation(f"DoneIsDone: the jobs {sorted(again)} were done, and are given out again"))
         if not jobs:
             return
         done = [pb.Settlement(receipt=job.receipt, action=pb.SETTLEMENT_ACTION_DONE) for job in jobs]
-        answer = await answer_of(stub.Settle(pb.SettleRequest(queue=QUEUE, settlements=done), timeout=CALL_S))
+        answer = await answer_of(stub.Settle(pb.SettleRequest(queue=QUEUE, settlements=done), timeout=self.call_s))
         for job, result in zip(jobs, answer.results, strict=True):
             if result == pb.SETTLEMENT_RESULT_OK:
                 self._settled.add(job.value)

@@ -18,6 +18,7 @@ UNMET = "unmet: "
 DEMANDS = {
     "L1-write": "the Python client writes to each partition that has enough replicas in the core",
     "L1-publish": "so does Publish, at each node of the core",
+    "L1-pace": "and the cluster keeps up with a steady load",
     "L1-group": "a group reads and commits these partitions",
     "L1-read": "a consumer gets the records that are on the disks, whatever a tier's location does",
     "L1-queue": "a worker takes and settles jobs",
@@ -26,6 +27,7 @@ DEMANDS = {
     "L1-answer": "no append waits in a node that serves nobody",
     "L2-leaders": "few leaders are elected, and ever fewer",
     "L2-controllers": "so are controllers",
+    "L2-all-slow": "and none of either because all disks have become slow",
     "L2-isr": "in-sync replicas change rarely, and ever more rarely",
     "L2-log": "each node logs few lines, and ever fewer",
     "L3-in-sync": "when the fault is lifted, all replicas get in sync",

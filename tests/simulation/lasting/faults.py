@@ -3,12 +3,14 @@
     firewall_drops, firewall_refuses   a rule against the connections that one node opens to another; with _new, it
                                        spares those that are established
     packets_dropped, half_lost         one direction of a link loses all packets, or half of them
+    losing                             one direction loses 12 to 30 % of its packets, under a steady load
     small_only                         one direction loses the packets above 1,400 bytes
     delayed, flapping, resets          one direction takes up to 4 s, is dead part of the time, or is reset repeatedly
     mixed_links                        several of these
     frozen, crash_loop                 the process stands still most of the time, or dies every few seconds
     store_hangs, journal_hangs         the commits of the store, or of the Raft journal, never return; disks_hang: both
     slow_store, disk_full              each commit of the store takes 0.5 to 20 s; appends are refused
+    all_disks_slow                     each sync of every node takes up to 1.6 s, so no node is outside the core
     wrong_clock, wrong_address         the clock is off by up to a day; the node advertises another one's peer address
     old_copy, twin_empty, twin_copy    the node runs on a snapshot of its disks; a second process has its id
 
@@ -20,7 +22,7 @@ from functools import partial
 from penstock.raft.metadata.image import OFFSETS_TOPIC, QUEUES_TOPIC, TRANSACTIONS_TOPIC
 from tests.simulation.kernel.network import Firewall
 from tests.simulation.lasting.clients import ORDERS
-from tests.simulation.lasting.plan import COPIES, EVERY_LINK_KIND
+from tests.simulation.lasting.plan import ALL_DISKS_SLOW, COPIES, EVERY_LINK_KIND
 
 COORDINATED = {"group": OFFSETS_TOPIC, "queue": QUEUES_TOPIC, "transactions": TRANSACTIONS_TOPIC}
 FIREWALLS = {
@@ -33,8 +35,9 @@ FREEZES_S = ((0.9, 0.1), (2.5, 0.3), (5.0, 0.5), (12.0, 2.0), (20.0, 5.0), (2.0,
 """How long a node stands still, and how long it then runs. The last one never runs."""
 LIVES_S = ((0.5, 1.0), (3.0, 0.1), (3.0, 2.0), (6.0, 1.0), (12.0, 0.1), (12.0, 4.0))
 """How long a node runs, and how long it is then down."""
-REBOOT_S = 2.0
-"""Only a machine dies without a word, and none is back sooner."""
+LOSSES = (0.12, 0.15, 0.2, 0.3)
+SYNCS_S = (0.8, 1.6)
+"""A commit of the store has one sync, and one of the journal has two."""
 DELAYS_S = (0.1, 0.3, 0.6, 1.0, 2.0, 4.0)
 FLAPS_S = ((1.0, 1.0), (2.5, 2.5), (5.0, 1.0), (4.0, 6.0), (8.0, 3.0), (10.0, 20.0))
 """How long a link is dead, and how long it then works."""
@@ -71,11 +74,18 @@ class LastingFaults:
     def need_sync(self):
         return any(fault.kind in COPIES for fault in self._faults)
 
+    @property
+    def need_load(self):
+        return any(fault.kind == "losing" for fault in self._faults)
+
     def take_snapshots(self):
         self._snapshots = {node_id: machine.snapshot() for node_id, machine in self._world.nodes.items()}
 
     def begin(self):
         self.are_on = True
+        if self._faults and self._faults[0].kind == ALL_DISKS_SLOW:
+            self._slow_all_disks(self._faults[0].value)
+            return
         for fault in self._faults:
             if fault.victim not in self.victims:
                 self.victims[fault.victim] = self._victim(fault)
@@ -134,6 +144,10 @@ class LastingFaults:
         delay_s = self._world.network.delays[way] = _chosen(DELAYS_S, value)
         return f"by {delay_s} s"
 
+    def _losing(self, way, value):
+        share = self._world.network.losses[way] = _chosen(LOSSES, value)
+        return f"{share:.0%}"
+
     def _flapping(self, way, value):
         network, (dead_s, works_s) = self._world.network, _chosen(FLAPS_S, value)
 
@@ -179,11 +193,9 @@ class LastingFaults:
 
     def _crash_loop(self, machine, value):
         world, (up_s, down_s) = self._world, _chosen(LIVES_S, value)
-        is_silent = 1000 * value % 1 < 0.3
-        down_s = max(down_s, REBOOT_S) if is_silent else down_s
 
         def die():
-            world.lose(machine, silently=is_silent, restart_s=down_s)
+            world.lose(machine, silently=1000 * value % 1 < 0.3, restart_s=down_s)
             self._later(down_s + up_s, die)
 
         die()
@@ -221,6 +233,25 @@ class LastingFaults:
         machine.slow_commit_s = _chosen(COMMITS_S, value)
         self._lifts.append(partial(setattr, machine, "slow_commit_s", 0.0))
         return f"{machine.slow_commit_s} s a commit"
+
+    def _slow_all_disks(self, value):
+        """The controller has work meanwhile, since only that makes it write its journal."""
+        world, sync_s = self._world, _chosen(SYNCS_S, value)
+
+        def set_all(seconds):
+            for machine in world.nodes.values():
+                machine.slow_commit_s, machine.journal_commit_s = seconds, 2 * seconds
+
+        def alter(hours):
+            world.workload.admin.alter(ORDERS, {"retention_ms": hours * 360_000_000})
+            self._later(15.0, alter, hours + 1)
+
+        set_all(sync_s)
+        self._lifts.append(partial(set_all, 0.0))
+        self._later(100 * value % 10, alter, 1)
+        self.told = [f"{ALL_DISKS_SLOW} {sync_s} s a sync"]
+        world.trace("lasting", self.told)
+        world.checks.count(f"lasting: {ALL_DISKS_SLOW}")
 
     def _journal_hangs(self, machine, value):
         """A disk is found to hang at its next write, and an idle cluster has none for its journal."""

@@ -46,6 +46,7 @@ class LastingPlatform(SimPlatform):
     def consensus(self, config, machine):
         raft = super().consensus(config, machine)
         raft.settings["heartbeat_s"] = config.heartbeat_s
+        raft.commit_s = lambda: self._machine.journal_commit_s
         raft.host = self._machine.host
         raft.may_be_outdated = self._machine.may_be_refused
         return raft
@@ -83,7 +84,7 @@ class LastingMachine(Machine):
         self.clock_skew = world.time.skew_s[self.host] = -self.clock_offset
         self.journal_disk = HangingJournalDisk(node_id, world.unique(), founding=founding)
         self.pages = None
-        self.slow_commit_s = 0.0
+        self.slow_commit_s = self.journal_commit_s = 0.0
         self.advertises = None
         """A peer address that is not its own."""
         self.may_be_refused = False

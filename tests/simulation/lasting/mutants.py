@@ -5,13 +5,15 @@ from dataclasses import dataclass
 from penstock.node.cluster.controller import election, handover
 from penstock.node.cluster.controller.core import ControllerCore
 from penstock.node.cluster.links import shell as links
-from penstock.node.cluster.links.table import LinkTable
+from penstock.node.cluster.links.table import FIT, LinkTable
 from penstock.node.cluster.session.core import BrokerLifecycleCore
-from penstock.node.cluster.vitals import slowness
+from penstock.node.cluster.vitals import judgement
 from penstock.node.partitions.replicas import ReplicaManager
 from penstock.node.partitions.replication.leader import FollowerProgress
+from penstock.node.partitions.replication.source import ReplicationServer
 from penstock.node.services.admin import cluster_service
 from penstock.node.services.health.cluster_health import ClusterHealthReporter
+from penstock.raft import machine
 from penstock.raft.transport import RaftTransport
 from penstock.v1 import cluster_service_pb2 as pb
 from tests.mutation import Mutant, Patch
@@ -27,13 +29,14 @@ ANY_DEMAND = "any demand"
 
 @dataclass(frozen=True)
 class ScriptedWorlds:
-    """Worlds in which three nodes get these faults and no others."""
+    """Worlds in which the nodes get these faults and no others."""
 
     plan: tuple[LastingFault, ...]
     watch_s: float
+    nodes: int = 3
 
     def __call__(self, seed: int) -> str | None:
-        shape = Shape(nodes=3, gap_s=12.0, watch_s=self.watch_s, stops_a_node=False, awaits_return=False)
+        shape = Shape(nodes=self.nodes, gap_s=12.0, watch_s=self.watch_s, stops_a_node=False, awaits_return=False)
         return LastingWorld(seed, self.plan, shape).run().failure
 
 
@@ -76,6 +79,10 @@ def _into(kind, role, peers=(0, 1)):
 
 _better_leader = election.better_leader
 _ALL_DISKS_HANG = (LastingFault("disks_hang", role="group"),)
+_ALL_DISKS_SLOW = (LastingFault("all_disks_slow", value=0.9),)
+_LOSSY_LEADER = tuple(
+    LastingFault("losing", role="queue", way=way, peer=peer) for way in ("in", "out") for peer in (0, 1)
+)
 
 HEALING = [
     _scripted(
@@ -121,18 +128,46 @@ HEALING = [
         (LinkTable, "on_held", lambda *_, is_open: is_open),
     ),
     _scripted(
-        "69 a disk may hang",
+        "117 a disk may hang",
         "L1",
         "what a node says of itself does not count",
         (LastingFault("store_hangs", role="group"),),
         (LinkTable, "unfit", lambda *_: []),
     ),
     _scripted(
-        "69 a disk may crawl",
+        "117 a disk may crawl",
         "L1",
         "a leader stays whose every commit takes 5 s",
         (LastingFault("slow_store", role="queue", value=0.6),),
-        (slowness, "STEADY_COMMITS", 1_000),
+        (judgement, "slowness", lambda *_: FIT),
+    ),
+    _scripted(
+        "117 records may crawl",
+        "L1-pace",
+        "a leader stays that loses 12 % of its packets, since most probes pass",
+        _LOSSY_LEADER,
+        (ReplicationServer, "take_loads", lambda *_: {}),
+    ),
+    _scripted(
+        "117 the follower is always at fault",
+        "L1-pace",
+        "a leader whose records wait on all its streams takes that for its followers' fault",
+        tuple(fault for fault in _LOSSY_LEADER if fault.way == "out"),
+        (judgement, "_worse_end", lambda _, follower, __: follower),
+    ),
+    _scripted(
+        "117 no comparison",
+        "L2-all-slow",
+        "each node takes itself for the slow one when all are slow",
+        _ALL_DISKS_SLOW,
+        (judgement, "median_low", lambda _: 0),
+    ),
+    _scripted(
+        "117 consensus is impatient",
+        "",
+        "the controller's timeouts ignore that all journals are slow",
+        _ALL_DISKS_SLOW,
+        (machine, "PATIENCE_ROUNDS", 0),
     ),
     _scripted(
         "70 the controller stays",
@@ -176,6 +211,13 @@ HEALING = [
         (LastingFault("crash_loop", value=0.4005),),
         (FollowerProgress, "begin_trial", lambda _: None),
         watch_s=75.0,
+    ),
+    _scripted(
+        "72 a restarted controller is elected again",
+        "L2-controllers",
+        "a controller that dies without a word and is back at once wins each election",
+        (LastingFault("crash_loop", role="controller", value=0.2001),),
+        (machine.RaftMachine, "_stands_instead", lambda *_: False),
     ),
 ]
 

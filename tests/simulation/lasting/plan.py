@@ -39,13 +39,14 @@ NODE_KINDS = (
     "wrong_address",
 )
 UNSTEADY_LINK_KINDS = ("delayed", "flapping", "resets")
-EVERY_LINK_KIND = (*LINK_KINDS, *UNSTEADY_LINK_KINDS)
+MIXABLE_KINDS = (*LINK_KINDS, *UNSTEADY_LINK_KINDS)
+EVERY_LINK_KIND = (*MIXABLE_KINDS, "losing")
 UNSTEADY_NODE_KINDS = ("slow_store", "journal_hangs")
 """These leave a node working in part, or part of the time."""
 COPIES = ("old_copy", "twin_copy")
 """These forget votes and records. The guarantee covers that only while all other nodes are sound and in sync."""
-MIXED, NONE = "mixed_links", "none"
-KINDS = (NONE, *LINK_KINDS, *NODE_KINDS, MIXED, "firewall_drops", "packets_dropped")
+MIXED, NONE, ALL_DISKS_SLOW = "mixed_links", "none", "all_disks_slow"
+KINDS = (NONE, *LINK_KINDS, *NODE_KINDS, MIXED, "losing", ALL_DISKS_SLOW)
 KINDS += (*UNSTEADY_LINK_KINDS, *UNSTEADY_NODE_KINDS)
 """They take turns, by the seed."""
 ROLES = ("controller", "controller", "group", "queue", "transactions", "any", "any")
@@ -136,7 +137,7 @@ def plan_of(seed):
     lasting = _draw(rng, shape.nodes, LastingFault(first, 0, role or rng.choice(ROLES), way=ways))
     if shape.nodes == 5 and lasting and rng.random() < 0.8:
         second = _draw(rng, shape.nodes, LastingFault(kind or rng.choice(KINDS), 1, rng.choice(ROLES), way=ways))
-        lasting += [] if any(fault.kind in COPIES for fault in (*lasting, *second)) else second
+        lasting += [] if any(fault.kind in (*COPIES, ALL_DISKS_SLOW) for fault in (*lasting, *second)) else second
     return (*(action for action in usual if action.kind in USUAL), *lasting)
 
 
@@ -145,7 +146,7 @@ def _draw(rng, nodes, fault):
     fault = replace(fault, value=round(rng.random(), 4))
     if fault.kind == NONE:
         return []
-    if fault.kind in (*NODE_KINDS, *UNSTEADY_NODE_KINDS):
+    if fault.kind in (*NODE_KINDS, *UNSTEADY_NODE_KINDS, ALL_DISKS_SLOW):
         return [replace(fault, way="")]
     every = [(way, peer) for way in ("in", "out") for peer in range(nodes - 1)]
     ways = fault.way or rng.choice(("in", "out", "both", "some", "some"))
@@ -154,7 +155,7 @@ def _draw(rng, nodes, fault):
     else:
         links = [link for link in every if ways in (link[0], "both")]
     return [
-        replace(fault, kind=rng.choice(EVERY_LINK_KIND) if fault.kind == MIXED else fault.kind, way=way, peer=peer)
+        replace(fault, kind=rng.choice(MIXABLE_KINDS) if fault.kind == MIXED else fault.kind, way=way, peer=peer)
         for way, peer in links
     ]
 

@@ -12,9 +12,10 @@ from tests.simulation.lasting.calm import Calm
 from tests.simulation.lasting.clients import ORDERS, SteadyWorkload
 from tests.simulation.lasting.demands import BOUND_S, HEALTHY_AFTER_S, RETURN_S, Demands
 from tests.simulation.lasting.faults import LastingFaults
+from tests.simulation.lasting.load import LoadWriter
 from tests.simulation.lasting.machines import LastingMachine, PageListener
 from tests.simulation.lasting.oracle import LOOK_S, Oracle
-from tests.simulation.lasting.plan import LastingFault, options_of
+from tests.simulation.lasting.plan import ALL_DISKS_SLOW, LastingFault, options_of
 from tests.simulation.lasting.truth import Truth
 from tests.violation import Violation
 
@@ -135,10 +136,15 @@ class LastingWorld(World):
         self.lasting.begin()
         self.core = [machine for machine in self.core if machine not in self.lasting.victims.values()]
         self.truth.onset = self.scheduler.now
-        if self.lasting.victims:
+        if self.lasting.told:
             self.truth.calm_since = None
+        if self.lasting.need_load:
+            self.workload.clients.append(LoadWriter(self.workload._site("load"), self))
+            self.workload.clients[-1].start()
         self._pass(self.shape.watch_s)
         self.calm.judge(self.truth.onset)
+        if [action.kind for action in self.plan] == [ALL_DISKS_SLOW]:  # after usual faults, leaderships still return
+            self.calm.judge_all_slow(self.truth.onset)
         ended = self.scheduler.now  # a client that waits now is watched until it can be judged, and health with it
         self._wait(lambda: self.truth.waits_since(ended - 2.0), BOUND_S + LOOK_S)
 

@@ -81,6 +81,8 @@ class LinkReport(_message.Message):
     UNFIT_MS_FIELD_NUMBER: _builtins.int
     FAILING_FIELD_NUMBER: _builtins.int
     AGE_MS_FIELD_NUMBER: _builtins.int
+    WORK_FIELD_NUMBER: _builtins.int
+    UNFIT_WEIGHT_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     running_ms: _builtins.int
     """since the process began, or was last frozen"""
@@ -91,8 +93,14 @@ class LinkReport(_message.Message):
     """for how long it has said so"""
     age_ms: _builtins.int
     """the age of a relayed report; other ages count from its creation"""
+    unfit_weight: _builtins.int
+    """how bad `unfit` is. 0, as from older versions: the worst"""
     @_builtins.property
     def failing(self) -> _containers.RepeatedCompositeFieldContainer[Global___FailingLink]: ...
+    @_builtins.property
+    def work(self) -> Global___WorkReport:
+        """absent before version 0.19"""
+
     def __init__(
         self,
         *,
@@ -103,14 +111,82 @@ class LinkReport(_message.Message):
         unfit_ms: _builtins.int = ...,
         failing: _abc.Iterable[Global___FailingLink] | None = ...,
         age_ms: _builtins.int = ...,
+        work: Global___WorkReport | None = ...,
+        unfit_weight: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["work", b"work"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "failing", b"failing", "metadata_version", b"metadata_version", "node_id", b"node_id", "running_ms", b"running_ms", "unfit", b"unfit", "unfit_ms", b"unfit_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "failing", b"failing", "metadata_version", b"metadata_version", "node_id", b"node_id", "running_ms", b"running_ms", "unfit", b"unfit", "unfit_ms", b"unfit_ms", "unfit_weight", b"unfit_weight", "work", b"work"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___LinkReport: _TypeAlias = LinkReport  # noqa: Y015
+
+@_typing.final
+class WorkReport(_message.Message):
+    """How long a node's own work, such as commits and reads, has waited in the last ten session
+    timeouts. The percentiles are weighted by time. Short waits count as 0.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    P70_MS_FIELD_NUMBER: _builtins.int
+    P90_MS_FIELD_NUMBER: _builtins.int
+    STREAMS_FIELD_NUMBER: _builtins.int
+    IS_OVERLOADED_FIELD_NUMBER: _builtins.int
+    p70_ms: _builtins.int
+    p90_ms: _builtins.int
+    is_overloaded: _builtins.bool
+    """its event loop runs late"""
+    @_builtins.property
+    def streams(self) -> _containers.RepeatedCompositeFieldContainer[Global___StreamReport]:
+        """only those with waits or with much traffic"""
+
+    def __init__(
+        self,
+        *,
+        p70_ms: _builtins.int = ...,
+        p90_ms: _builtins.int = ...,
+        streams: _abc.Iterable[Global___StreamReport] | None = ...,
+        is_overloaded: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_overloaded", b"is_overloaded", "p70_ms", b"p70_ms", "p90_ms", b"p90_ms", "streams", b"streams"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WorkReport: _TypeAlias = WorkReport  # noqa: Y015
+
+@_typing.final
+class StreamReport(_message.Message):
+    """How long the records that a leader has sent to one follower have waited for their acknowledgement."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FOLLOWER_FIELD_NUMBER: _builtins.int
+    P70_MS_FIELD_NUMBER: _builtins.int
+    P90_MS_FIELD_NUMBER: _builtins.int
+    BYTES_PER_SECOND_FIELD_NUMBER: _builtins.int
+    follower: _builtins.int
+    p70_ms: _builtins.int
+    p90_ms: _builtins.int
+    bytes_per_second: _builtins.int
+    def __init__(
+        self,
+        *,
+        follower: _builtins.int = ...,
+        p70_ms: _builtins.int = ...,
+        p90_ms: _builtins.int = ...,
+        bytes_per_second: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_per_second", b"bytes_per_second", "follower", b"follower", "p70_ms", b"p70_ms", "p90_ms", b"p90_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StreamReport: _TypeAlias = StreamReport  # noqa: Y015
 
 @_typing.final
 class FailingLink(_message.Message):

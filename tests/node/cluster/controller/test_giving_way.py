@@ -5,6 +5,7 @@ import pytest
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.controller.election import FORGIVEN_DELAYS, NO_SUSPECTS, PendingElectionTracker, successions
 from penstock.node.cluster.controller.handover import successors
+from penstock.node.cluster.links.table import SLOW_FOLLOWER_WEIGHT, SLOW_WEIGHT, UNFIT_WEIGHT
 from penstock.raft.metadata.isr import is_needed
 from tests.raft.metadata.metadata_world import World
 
@@ -124,6 +125,27 @@ def test_rule_72_a_leader_that_stalls_for_no_known_reason_stays_away_much_longer
         cluster.world.alter_isr([1, 2, 3])
         waits.append(cluster.wait()[0] // DELAY_MS)
     assert waits == [8, 128, 512]
+
+
+def test_rule_72_a_slow_leader_that_looks_well_without_partitions_stays_away_much_longer():
+    cluster, waits = Cluster(), []
+    for _ in range(3):
+        assert cluster.wait({1: SLOW_WEIGHT}) == (0, 2)
+        waits.append(cluster.wait()[0] // DELAY_MS)
+    assert waits == [8, 128, 512]
+
+
+def test_rule_72_a_load_that_makes_each_leader_slow_goes_round_only_once():
+    cluster = Cluster()
+    assert [cluster.wait({node: SLOW_WEIGHT}) for node in (1, 2, 3)] == [(0, 2), (0, 3), None]
+    assert cluster.wait({3: UNFIT_WEIGHT}) == (0, 1)
+
+
+def test_rule_72_a_follower_that_was_blamed_for_its_leader_can_replace_it():
+    cluster = Cluster()
+    cluster.world.alter_isr([1, 2])
+    assert cluster.wait({2: SLOW_FOLLOWER_WEIGHT}) is None
+    assert cluster.wait({1: SLOW_WEIGHT}) == (0, 2)
 
 
 def test_rule_70_a_controller_hands_over_only_to_a_voter_that_is_better_off():

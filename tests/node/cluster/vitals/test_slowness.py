@@ -90,22 +90,6 @@ def test_a_disk_that_hangs_is_slow_before_the_commit_ends() -> None:
     assert disk.text() == "a commit has taken 101.0 s"
 
 
-@pytest.mark.parametrize(
-    ("commit_s", "session_ms", "unfit_after_s"),
-    [(1.0, 3_000, None), (1.0, 500, None), (1.5, 3_000, 9.0), (5.0, 3_000, 15.0), (4.0, 10_000, None)],
-)
-def test_rule_69_a_disk_that_is_very_slow_most_of_the_time_is_unfit(commit_s, session_ms, unfit_after_s) -> None:
-    disk, unfit = SlowDiskDetector(), []
-    for count in range(20):
-        disk.observe(int(count * commit_s * 1_000), SlowCommitStats(count, count * commit_s))
-        if disk.unfit(session_ms):
-            assert disk.unfit(session_ms) == f"its disk takes {commit_s} s for a write"
-            unfit.append(count * commit_s)
-    assert min(unfit, default=None) == unfit_after_s
-    disk.observe(int(19 * commit_s * 1_000) + DISK_WINDOW_MS, SlowCommitStats(19, 19 * commit_s))
-    assert not disk.unfit(session_ms)
-
-
 def test_a_commit_in_which_the_process_was_frozen_is_no_slow_disk() -> None:
     disk, loop = SlowDiskDetector(), Loop()
     loop.tick(1)

@@ -820,6 +820,14 @@ def test_rule_72_a_follower_that_is_near_the_limit_stays_on_trial(lag_ms: int, j
     assert progress.is_on_trial != joins
 
 
+def test_rule_29_a_follower_may_be_as_slow_as_its_leader() -> None:
+    leader = leader_of(bounds())
+    join(leader, B, 0)
+    leader.own_wait_ms = LAG_MS
+    assert proposals(leader.tick(3 * LAG_MS - 1)) == []
+    assert proposals(leader.tick(3 * LAG_MS)) == [(A, B)]
+
+
 def test_rule_72_an_unfit_follower_is_in_sync_only_while_it_is_needed() -> None:
     leader = leader_of(bounds())
     join(leader, B, 0)

@@ -11,7 +11,7 @@ from penstock.node.partitions.replication import source
 from penstock.node.partitions.replication.events import ReplicaSessionKey
 from penstock.node.partitions.replication.source import FollowerSession, FollowerStream
 from penstock.node.partitions.replication.tail import LogTailCache, TailCacheBudget
-from penstock.node.partitions.replication.wire import REQUESTS, SLOTS_PER_STREAM
+from penstock.node.partitions.replication.wire import REQUESTS, SLOTS_PER_STREAM, ReplicateRequestFields
 from penstock.protocol.batch import NewRecord, build, header_of
 from penstock.storage import LogBatch, PartitionKey, StorageError
 
@@ -27,6 +27,9 @@ class FakeDependencies:
 
     def __init__(self) -> None:
         self.reads = 0
+
+    def now_ms(self) -> int:
+        return 1_000
 
     def replica(self, key: PartitionKey) -> None:
         return None
@@ -49,7 +52,10 @@ class FakeLeader:
     """Ten batches; how far each follower was sent."""
 
     def __init__(self, next_offset: int) -> None:
-        self.next_offset = next_offset
+        self.next_offset = self.acked = next_offset
+
+    def is_in_flight(self, follower: int, session: ReplicaSessionKey, end_offset: int) -> bool:
+        return self.acked < end_offset
 
     def next_push(self, follower: int, session: ReplicaSessionKey) -> int:
         return self.next_offset
@@ -114,6 +120,19 @@ async def test_rule_29_without_hot_credit_the_partition_behind_goes_on_until_it_
     stream._credit[False] = 1
     await settle(stream)
     assert cold.next_offset + hot.next_offset == 11  # the last batch may overdraw
+
+
+async def test_a_stream_says_how_long_sent_records_have_waited_and_what_it_has_delivered() -> None:
+    stream = FollowerStream(FakeDependencies(), None)
+    slot, leader = slot_of(stream, 1, cold=False)
+    slot.wake()
+    await settle(stream)
+    assert stream.take_load(1_000) == (0, 0)  # without credit, nothing was sent
+    stream._take(ReplicateRequestFields(0, [], 1_000_000, 500), None)
+    await settle(stream)
+    assert [stream.take_load(now_ms) for now_ms in (1_200, 4_000)] == [(200, 1_000_500), (3_000, 0)]
+    leader.acked = 10
+    assert stream.take_load(4_200) == (0, 0)
 
 
 async def test_a_partition_with_little_to_send_does_not_wait_for_one_that_has_used_up_the_credit() -> None:

@@ -4,7 +4,7 @@ import pytest
 
 from penstock.internal.v1 import links_pb2
 from penstock.node.cluster.downtime_checks import KnownFaults
-from penstock.node.cluster.links.table import LinkTable
+from penstock.node.cluster.links.table import FIT, LinkTable
 from penstock.node.services.health import links
 from penstock.node.services.health.problems import problems
 from penstock.protocol.health_lines import health_lines
@@ -17,7 +17,7 @@ NOW_MS = 20_000
 def table(*broken, unfit=()):
     """Return the table of node 4, to which nodes 1 to 3 have reported these links."""
     made = LinkTable(4, 3_000, NOW_MS)
-    made.tick({1, 2, 3}, "", NOW_MS)
+    made.tick({1, 2, 3}, FIT, NOW_MS)
     for node_id in (1, 2, 3):
         report = links_pb2.LinkReport(node_id=node_id, running_ms=NOW_MS, unfit="it hangs" * (node_id in unfit))
         for callee in (callee for caller, callee in broken if caller == node_id):
