@@ -4,7 +4,7 @@ A service may prune the backup meanwhile if the restore cannot write a hold. Log
 the same records are then read from the latest backup (rule 116 in docs/replication-rules/tiers.md).
 """
 
-from collections.abc import AsyncGenerator, Collection, Iterable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import aclosing, suppress
 
 from penstock.client.backup.backup_format import (
@@ -35,7 +35,7 @@ from penstock.client.backup.metadata_plan import MetadataEntries
 from penstock.client.backup.queue_plan import state_at_start
 from penstock.client.backup.repository import BackupRepository, incomplete
 from penstock.client.backup.restore_plan import PartitionToRestore, TopicToRestore, logs_of
-from penstock.client.backup.schema_ids import SchemaIdFinder
+from penstock.client.backup.schema_ids import MAX_LATER_IDS, SchemaIdFinder
 from penstock.client.backup.stored_segments import SavedLogs, StoredSegment
 from penstock.client.backup.tier_catalog import IndexRow
 from penstock.client.backup.tier_format import SHARED
@@ -58,8 +58,9 @@ class BackupReader:
     def __init__(self, place: BackupRepository, manifest: BackupManifest, *, skips_damaged: bool) -> None:
         self.lost: list[LostOffsets] = []
         """The offsets that were left out so far."""
-        self.skipped_intact = ""
-        """An object that was left out although it may be intact, if there is one."""
+        self._skipped_intact = ""
+        """The first object that was left out although it may be intact."""
+        self._on_skipped: Callable[[str], Awaitable[None]] | None = None
         self.lacks_metadata = False
         self.lost_queues: dict[str, None] = {}
         self.deleted: dict[tuple[str, int], int] = {}
@@ -104,7 +105,7 @@ class BackupReader:
                 # The refusal names only the first ones.
                 if error and (self._skips_damaged or len(damaged) <= NAMED) and not await self._is_pruned():
                     damaged.append(error)
-                    self._note_skipped(error)
+                    await self._note_skipped(error)
                     self._note(await self._lost(log, segment))
 
         await for_each(logs, check, PARTITIONS_AT_ONCE)
@@ -138,27 +139,31 @@ class BackupReader:
         except DamagedObjectError as error:
             if not self._skips_damaged:
                 raise await self._refusal(error, ["users, ACLs, limits and schemas"]) from error
-            self._note_skipped(error)
+            await self._note_skipped(error)
             self.lacks_metadata = True
             return ()
         return RestoreMetadataRequest.FromString(content).entries
 
-    async def metadata_if_whole(self) -> Sequence[bytes] | None:
-        """Return the same, or None if it is damaged. A restore without metadata does not depend on it."""
+    async def metadata_if_whole(self, topics: Sequence[TopicToRestore] = ()) -> Sequence[bytes] | None:
+        """Return the same, or None if it is damaged. A restore without metadata does not depend on it.
+
+        If it may be intact, it is awaited for `topics` whose records name schemas: others would get their ids.
+        """
         try:
             content = await self._repository.read(METADATA + self._manifest.metadata)
         except DamagedObjectError as error:
-            if may_be_intact(error) and not self._skips_damaged:  # other schemas would get the ids in the records
-                raise await self._refusal(error, ["schemas"]) from error
-            self._note_skipped(error)
+            if may_be_intact(error) and (used := await self.schema_ids(topics, MetadataEntries(), (), MAX_LATER_IDS)):
+                if not self._skips_damaged:
+                    raise await self._refusal(error, [f"the schemas of topic {min(used.values())}"]) from error
+                await self._note_skipped(error)
             return None
         return RestoreMetadataRequest.FromString(content).entries
 
     async def schema_ids(
-        self, topics: Sequence[TopicToRestore], saved: MetadataEntries, wanted: Collection[int]
+        self, topics: Sequence[TopicToRestore], saved: MetadataEntries, wanted: Collection[int], later_ids: int = 0
     ) -> dict[int, str]:
         """Read all records of the topics. Return the ids that SchemaIdFinder finds, each with a topic that has it."""
-        finders = {name: SchemaIdFinder(topic.name, saved, wanted) for topic, name in topics}
+        finders = {name: SchemaIdFinder(topic.name, saved, wanted, later_ids) for topic, name in topics}
 
         async def search(log: PartitionToRestore) -> None:
             async with aclosing(self.log_batches(log, self.first_offset(log), 0)) as segments:
@@ -175,7 +180,7 @@ class BackupReader:
         except DamagedObjectError as error:
             if not self._skips_damaged:
                 raise self._damaged(error, [f"which jobs of queue {queue.name!r} are done"]) from error
-            self._note_skipped(error)
+            await self._note_skipped(error)
             self.lost_queues[queue.name] = None
             return state_at_start(queue, self._manifest)
 
@@ -227,7 +232,7 @@ class BackupReader:
                 lost = await self._lost(log, stored)
                 if not self._skips_damaged:
                     raise self._damaged(error, lost) from error
-                self._note_skipped(error)
+                await self._note_skipped(error)
                 self._note(lost)
                 batches = without_gaps(stored.listed, await stored.whole_batches(self._repository), log_end)
                 return batches if stored is segment else _up_to(batches, log.saved.stable.end)
@@ -291,9 +296,17 @@ class BackupReader:
     def _note(self, lost: Iterable[LostOffsets]) -> None:
         self.lost = merged([*self.lost, *lost])
 
-    def _note_skipped(self, error: DamagedObjectError) -> None:
-        if may_be_intact(error):
-            self.skipped_intact = error.name
+    async def before_skipping_intact(self, keep: Callable[[str], Awaitable[None]]) -> None:
+        """Have `keep` called with the first object that is left out although it may be intact, if there is one."""
+        self._on_skipped = keep
+        if self._skipped_intact:
+            await keep(self._skipped_intact)
+
+    async def _note_skipped(self, error: DamagedObjectError) -> None:
+        if may_be_intact(error) and not self._skipped_intact:
+            self._skipped_intact = error.name
+            if self._on_skipped is not None:
+                await self._on_skipped(error.name)
 
     async def _refusal(self, error: DamagedObjectError, lost: Sequence[object]) -> BackupError:
         """Return the error for damage that was found before anything was changed."""
@@ -305,7 +318,8 @@ class BackupReader:
         missing = "; ".join(map(str, lost[:NAMED])) + ("; and more" if len(lost) > NAMED else "")
         text = f"backup {self._manifest.name} is damaged: {error}. Missing: {missing or 'no record'}"
         if may_be_intact(error):
-            return BackupError(f"{text}. The object may be intact, so run this again once the store returns it")
+            text += ". The object may be intact, so run this again once the store returns it"
+            return BackupError(f"{text}. Only if it never will, --skip-damaged restores the rest")
         return BackupError(f"{text}. `penstock backup verify` lists all damage, --skip-damaged restores the rest")
 
 

@@ -25,8 +25,10 @@ async def carried(location: TierLocation, log: LogId, former: PartitionBackup) -
         with suppress_lost():
             row = (await location.indexes.read(pointer.index)).row(log)
     log_start = max(former.log_start, row.log_start, 0 if pointer is None else pointer.start_offset)
-    if listed_end > row.end:
-        return former
+    if listed_end > max(row.end, log_start):
+        return replace(
+            former, log_start=log_start, segments=tuple(one for one in former.segments if one.end > log_start)
+        )
     if row.end <= log_start:  # the former manifest lists all that is left
         is_listed = (
             bool(former.segments) and former.segments[0].start <= log_start < former.end == former.segments[-1].end

@@ -11,7 +11,7 @@ cluster then reads them from the backup's location. Rules are numbered as in doc
 import asyncio
 import contextlib
 import copy
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
@@ -32,7 +32,8 @@ from penstock.client.backup.backup_reader import BackupReader as BackupReader
 from penstock.client.backup.cluster import BackupAdmin, RestoreLogWriter
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import NAMED as NAMED
-from penstock.client.backup.errors import BackupError, ObjectError, some
+from penstock.client.backup.errors import BackupError, ObjectError, may_be_intact, some
+from penstock.client.backup.metadata_plan import MetadataEntries
 from penstock.client.backup.metadata_restore import MetadataRestore
 from penstock.client.backup.object_store import DryRunStore, is_same_location
 from penstock.client.backup.queue_restore import QueueRestore, queue_names
@@ -165,26 +166,21 @@ class RestoreJob:
         for kind, step in reversed(steps):  # what a kind needs is known before the kinds that it refers to are planned
             self.result.added = {kind.key: await step.plan(), **self.result.added}
         if not validate_only:
+            await reader.before_skipping_intact(partial(self._hold_skipped, manifest.name))
             for _, step in steps:
                 await step.write()
-            await self._hold_skipped(restore)
             for target in to_restore:
                 await self._open(target, restore)
             if restore.holder and manifest.name not in (await self._begun()).values():
                 await self._repository.release(manifest.name, restore.holder)
         self.result.lost, self.result.lost_queues = reader.lost, list(reader.lost_queues)
 
-    async def _hold_skipped(self, restore: _Restore) -> None:
-        """Keep the backup from being pruned if it may have the only copy of something that was left out."""
-        name, skipped = restore.manifest.name, restore.reader.skipped_intact
-        begun = [restore.present[one.name] for one in restore.topics if one.name in restore.present]
-        if not skipped and not any(SKIPPING in one.config.restoring for one in begun):
-            return
-        why = f"a restore has skipped {skipped}" if skipped else "an interrupted restore may have skipped a part of it"
+    async def _hold_skipped(self, name: str, skipped: str) -> None:
+        """Keep a backup from being pruned, since it may have the only copy of an object that is left out."""
         try:
-            self.result.notes.append(await self._repository.hold(name, why, "skipped"))
+            self.say(await self._repository.hold(name, f"a restore has skipped {skipped}", "skipped"))
         except BackupError as error:
-            self.result.notes.append(f"{why}, which may be intact, and may be pruned with backup {name}: {error}")
+            self.say(f"{skipped} may be intact, and may be pruned with backup {name}: {error}")
 
     async def _open(self, target: TopicToRestore, restore: _Restore) -> None:
         """Open a complete topic to producers, with its final lineage."""
@@ -207,11 +203,12 @@ class RestoreJob:
 
     async def _load_metadata(self, restore: _Restore) -> MetadataRestore:
         reader, options = restore.reader, restore.options
-        entries = await (reader.metadata() if options.with_metadata else reader.metadata_if_whole())
+        checked = () if options.ignores_schema_ids else restore.topics
+        entries = await (reader.metadata() if options.with_metadata else reader.metadata_if_whole(checked))
         self.result.lacks_metadata = reader.lacks_metadata
         if entries is None or reader.lacks_metadata:
             self.result.notes.append("the backup has lost its schemas, so schema ids in the records are not checked")
-        metadata = MetadataRestore(self._cluster, options, self.result, partial(reader.schema_ids, restore.topics))
+        metadata = MetadataRestore(self._cluster, options, self.result, partial(_schema_ids, restore))
         await metadata.load(entries or (), restore.manifest.topics, restore.topics, restore.present.values())
         return metadata
 
@@ -245,22 +242,14 @@ class RestoreJob:
     def _record_step(self, restore: _Restore) -> _Step:
         options, cluster_uuid = restore.options, ""
 
-        async def check_index(log: PartitionToRestore) -> None:
-            if log.saved.index:
-                skips = _missing_end(log, restore.reader) > 0
-                try:
-                    await row_of_format_1(self._repository, log.partition, log.saved.stable, skips=skips)
-                except ObjectError as error:
-                    text = f"the tier of topic {log.topic} lacks its index, and {error}"
-                    raise BackupError(f"{text}. Nothing was changed. Choose the other topics with --topics") from error
-
         async def plan() -> list[str]:
             nonlocal cluster_uuid
             counts = {name: sum(one.end - one.log_start for one in topic.partitions) for topic, name in restore.topics}
             self.result.total_records = sum(counts.values())
             await restore.reader.check(logs_of(restore.topics))
             cluster_uuid = await self._check_location(options) if options.attaches else ""
-            await for_each(logs_of(restore.topics) if options.attaches else (), check_index, PARTITIONS_AT_ONCE)
+            older = [log for log in logs_of(restore.topics) if log.saved.index and options.attaches]
+            await for_each(older, partial(self._check_index, restore), PARTITIONS_AT_ONCE)
             for topic, name in restore.topics:
                 if options.attaches and restore.is_tiered(topic) and not has_tier(topic):
                     self.say(f"topic {name} is copied: this location has a second copy of it, not its tier")
@@ -274,6 +263,24 @@ class RestoreJob:
             await self._fill(restore)
 
         return _Step(plan, write)
+
+    async def _check_index(self, restore: _Restore, log: PartitionToRestore) -> None:
+        """Raise BackupError if a tier of format 1 cannot be attached."""
+        saved, skips = log.saved.stable, False
+        while True:
+            try:
+                await row_of_format_1(self._repository, log.partition, saved, skips=skips)
+            except ObjectError as error:
+                if skips or may_be_intact(error) or not restore.options.skips_damaged:
+                    text = f"the tier of topic {log.topic} lacks its index, and {error}. Nothing was changed"
+                    advice = "" if may_be_intact(error) else "--skip-damaged restores the rest. "
+                    others = "To restore other topics first, give --topics and --metadata, which keeps its schemas"
+                    raise BackupError(f"{text}. {advice}{others}") from error
+            else:
+                return
+            for segment in saved.segments:  # this notes what is lost
+                await restore.reader.batches(log, segment, segment.start)
+            skips = True
 
     def _group_step(self, restore: _Restore) -> _Step:
         groups: dict[str, list[GroupOffsetBackup]] = {}
@@ -378,7 +385,8 @@ class RestoreJob:
         partition, saved = TopicPartition(log.topic, log.partition), log.saved.stable
         for filler in empty_batches(OffsetGap(log_end := await writer.write([]), saved.end)):
             await writer.write([filler])
-        missing_end = _missing_end(log, reader)
+        lost = [one for one in reader.lost if one[:2] == partition and one.first_offset < saved.end]
+        missing_end = max((min(one.last_offset + 1, saved.end) for one in lost), default=0)
         if log_end <= saved.end:  # a longer log has its tier from an interrupted restore
             row = None if saved.index else reader.row(log)
             await attach_restored(self._cluster, self._repository, (partition, topic_id), saved, missing_end, row)
@@ -476,11 +484,12 @@ _LARGER_THAN_DISKS = (
 _WAYS_OUT = "Stop the consumers and run this again, or leave groups out with --skip-groups"
 
 
-def _missing_end(log: PartitionToRestore, reader: BackupReader) -> int:
-    """Return the offset after the last one that a log's tier has lost, or 0."""
-    end = log.saved.stable.end
-    lost = [one for one in reader.lost if one[:2] == (log.topic, log.partition) and one.first_offset < end]
-    return max((min(one.last_offset + 1, end) for one in lost), default=0)
+async def _schema_ids(restore: _Restore, saved: MetadataEntries, wanted: Collection[int]) -> dict[int, str]:
+    """Return the ids that the records name. A segment that an attached tier lacks may come back, with any of them."""
+    used = await restore.reader.schema_ids(restore.topics, saved, wanted)
+    lacking = {one.topic for one in restore.reader.lost}
+    attached = [topic.name for topic, name in restore.topics if name in lacking and has_tier(topic)]
+    return dict.fromkeys(wanted, attached[0]) | used if attached and restore.options.attaches else used
 
 
 def _targets(

@@ -30,7 +30,7 @@ from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import DamagedObjectError, ObjectError, may_be_intact, some, suppress_lost
 from penstock.client.backup.metadata_plan import MetadataEntries
 from penstock.client.backup.repository import OBJECTS_AT_ONCE, BackupRepository
-from penstock.client.backup.schema_ids import SchemaIdFinder
+from penstock.client.backup.schema_ids import MAX_LATER_IDS, SchemaIdFinder
 from penstock.client.backup.schema_plan import later_schemas, reservation
 from penstock.client.backup.tier_format import SPARE, parse_name, sequence_of, spare_of
 from penstock.client.backup.tier_job import read_index
@@ -39,8 +39,6 @@ from penstock.v1.backup_service_pb2 import RestoreMetadataRequest
 _EMPTY = PartitionBackup(0, 0, ())
 _UNKNOWN_CONFIG = {"cleanup_policy": "delete", "min_insync_replicas": 2, "remote_storage": True}
 """The settings of a topic that no manifest has. Its name is lost too."""
-MAX_LATER_IDS = 2**21
-"""A record that names an id further above the last known one is binary data. A promotion skips a million ids."""
 
 
 async def save_later_records(
@@ -121,7 +119,8 @@ async def _save_later_schemas(
         await repository.store.write(METADATA + name_of(content), content)
     lost = [f"id {one} of topic {used[one]}" for one in sorted(used.keys() - saved.schemas.keys())]
     text = f"no backup has the schemas that later records seem to name: {some(lost)}. No other schema gets these ids"
-    return name_of(content), [text] if lost else []
+    unread = f"some later records could not be read, so their schemas may be lost. New ids begin above {last_id:,}"
+    return name_of(content), [text] * bool(lost) + [unread] * (not is_all_read)
 
 
 async def _later_registries(

@@ -13,7 +13,7 @@ from penstock.client.backup.backup_format import (
     name_of,
     path_of,
 )
-from penstock.client.backup.errors import BackupError
+from penstock.client.backup.errors import ArchivedObjectError, BackupError, DiskReadError
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.restore_job import RestoreJob, RestoreOptions
 from penstock.client.backup.tier_recovery import save_later_records
@@ -106,7 +106,7 @@ async def test_an_id_in_a_segment_that_the_store_fails_to_return_is_not_given_ou
     await lost.tier.save_in_format_1(with_manifest=False)
     await lost.repository.claim(lost.world.image.cluster_uuid)
     end = refuse(lost.repository, (await lost.tier.segments())[0].path(0).__eq__, refusal)
-    await save_later_records(lost.repository, "new", 2000)
+    assert "could not be read" in (await save_later_records(lost.repository, "new", 2000))[-1]
     end()
     new, _ = await lost.take_over(1)
     assert register(new, "fees", "fee").schema_id > 5
@@ -122,6 +122,50 @@ async def test_a_tier_that_cannot_be_attached_is_refused_before_anything_changes
     job = RestoreJob(target, lost.repository, ByteRateLimiter(None), float)
     with pytest.raises(BackupError, match="Nothing was changed"):
         await job.run(await lost.repository.find(None), replace(options, skips_damaged=True), validate_only=True)
+
+
+async def with_a_schema(folder):
+    """Return a cluster whose last backup has a record with the schema id 1, and the path of its segment."""
+    lost = LostCluster(folder, "a")
+    await lost.back_up()
+    await lost.take_over(1)
+    return lost, (await lost.tier.segments())[0].path(0)
+
+
+async def planned(lost, options):
+    target = NewCluster()
+    target.location = lost.repository.address
+    job = RestoreJob(target, lost.repository, ByteRateLimiter(None), float)
+    await job.run(await lost.repository.find(None), options, validate_only=True)
+    return job.result
+
+
+@pytest.mark.parametrize("refusal", [ArchivedObjectError, DiskReadError])
+async def test_a_restore_of_some_topics_awaits_their_schemas(tmp_path, refusal):
+    lost, _ = await with_a_schema(tmp_path)
+    refuse(lost.repository, lambda name: name.startswith(METADATA), refusal)
+    with pytest.raises(BackupError, match=r"schemas of topic orders.*may be intact"):
+        await planned(lost, SOME)
+    for way_out in ("skips_damaged", "ignores_schema_ids"):
+        assert (await planned(lost, replace(SOME, **{way_out: True}))).topics == ["orders"]
+
+
+async def test_a_tier_that_is_attached_without_a_segment_gets_the_schemas_that_this_may_name(tmp_path):
+    lost, path = await with_a_schema(tmp_path)
+    options = replace(SOME, attaches=True, takes_over=True, skips_damaged=True)
+    whole = (await planned(lost, options)).added["schemas"]
+    (tmp_path / path).unlink()
+    assert (await planned(lost, options)).added["schemas"] == whole != []
+
+
+async def test_a_tier_without_its_index_is_attached_past_a_damaged_segment(tmp_path):
+    lost, path = await with_a_schema(tmp_path)
+    (tmp_path / lost.tier.partition.tier.pointer.index).unlink()
+    (tmp_path / path).write_bytes((tmp_path / path).read_bytes().replace(b"\x01x", b"\x01y"))
+    options = RestoreOptions(attaches=True, takes_over=True)
+    with pytest.raises(BackupError, match=r"Nothing was changed\. --skip-damaged"):
+        await planned(lost, options)
+    assert [one[2:] for one in (await planned(lost, replace(options, skips_damaged=True))).lost] == [(0, 0)]
 
 
 async def test_schemas_that_were_deleted_between_two_failed_backups_stay_readable(tmp_path):

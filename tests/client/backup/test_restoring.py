@@ -261,32 +261,26 @@ MAY_BE_INTACT = pytest.mark.parametrize("refusal", [ArchivedObjectError, DiskRea
 @MAY_BE_INTACT
 async def test_a_backup_is_held_if_a_restore_skips_a_segment_that_may_be_intact(place, refusal):
     refuse(place, (SEGMENTS + SECOND.segment.name).__eq__, refusal)
-    with pytest.raises(BackupError, match="may be intact") as error:
+    with pytest.raises(BackupError, match="may be intact"):
         await restored(MemoryCluster(), place)
     await restored(MemoryCluster(), place, DAMAGED, validate_only=True)
-    assert ("--skip-damaged" in str(error.value), await place.held()) == (False, {})
+    assert not await place.held()
     result = await restored(MemoryCluster(), place, DAMAGED)
     assert (result.lost, [*await place.held()]) == ([LostOffsets("orders", 0, 6, 9)], [NEW])
     assert any(f"backup {NEW} is never pruned" in note for note in result.notes)
 
 
 @MAY_BE_INTACT
-async def test_a_restore_of_some_topics_awaits_schemas_that_may_be_intact(place, refusal):
+async def test_records_without_schemas_do_not_wait_for_them(place, refusal):
     refuse(place, lambda name: name.startswith(METADATA), refusal)
-    cluster, options = MemoryCluster(), RestoreOptions(topics=["orders"], with_metadata=False)
-    with pytest.raises(BackupError, match="may be intact"):
-        await restored(cluster, place, options)
-    assert cluster.restoring == {}
-    await restored(cluster, place, replace(options, skips_damaged=True))
-    assert [*await place.held()] == [NEW]
+    await restored(cluster := MemoryCluster(), place, RestoreOptions(topics=["orders"], with_metadata=False))
+    assert (cluster.offsets("orders"), await place.held()) == ([*range(15)], {})
 
 
-async def test_a_backup_is_held_if_an_interrupted_restore_has_skipped_what_is_back(place):
-    end, cluster = refuse(place, (SEGMENTS + FIRST.segment.name).__eq__, DiskReadError), MemoryCluster()
-    cluster.room = 2
+async def test_a_backup_is_held_before_a_restore_writes_past_what_it_skips(place):
+    refuse(place, (SEGMENTS + FIRST.segment.name).__eq__, DiskReadError)
+    cluster = MemoryCluster()
+    cluster.room = 0
     with pytest.raises(ConnectionError):
-        await restored(cluster, place, DAMAGED)
-    end()
-    cluster.room = 1000
-    await restored(cluster, place, DAMAGED)
-    assert (0 in cluster.offsets("orders"), [*await place.held()]) == (False, [NEW])
+        await restored(cluster, place, replace(DAMAGED, topics=["orders"]))
+    assert [*await place.held()] == [NEW]

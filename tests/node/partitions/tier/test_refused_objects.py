@@ -175,9 +175,10 @@ async def test_what_is_denied_is_named_and_never_deleted(tmp_path, kind):
 @each_refusal
 async def test_a_partition_that_the_last_manifest_has_whole_needs_no_index_to_be_kept(tmp_path, refusal):
     world = await of_format_1(tmp_path)
+    await world.trim(1)
     former, run = (await world.repository.find(None)).topics[0].partitions[0], await world.begin()
     refuse(world.repository, former.index.__eq__, refusal)
-    assert await carried(run.job.location, LOG, former) == former
+    assert await carried(run.job.location, LOG, former) == replace(former, log_start=1, segments=former.segments[1:])
 
 
 @pytest.mark.parametrize("refusal", [*REFUSALS.values(), partial(DamagedObjectError, problem="it is missing")])
