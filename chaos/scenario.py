@@ -415,6 +415,17 @@ def _slow(name: str, fault: str, what: str) -> Scenario:
     return replace(scenario, tail_s=125.0, disk=DiskKind.EXT4, lasting=True)
 
 
+def _of_wrong_clocks(name: str, nodes: int) -> Scenario:
+    """The topic takes only timestamps near its leader's time, so a leader that uses a wrong clock stops its writers."""
+    near = {"timestamp_before_max_ms": 900_000, "timestamp_after_max_ms": 900_000}
+    workload = WorkloadOptions(
+        topics=(TopicPlan(ORDERS, 2 * nodes, config=near),), senders=(Senders(count=1, rate=50.0),), members=(_STEADY,)
+    ).only("senders", "members")
+    profile = Profile({"wrong-clocks": 1.0}, (45.0, 45.0), quiet_s=(10.0, 10.0), warm_up_s=10.0)
+    summary = f"a minority of {nodes} clocks stays wrong for 45 s: clients must go on, health must name the nodes"
+    return Scenario(name, summary, profile, 340.0, workload, nodes=nodes, limits=GROUP_LIMITS, lasting=True)
+
+
 def _of_kafka(name: str, clients: str, workload: WorkloadOptions) -> Scenario:
     weights = {fault.name: 1.0 for group in ("process", "link") for fault in registry.GROUPS[group]}
     profile = Profile(weights | {"kill-coordinator": 2.0}, (4.0, 12.0), quiet_s=(8.0, 14.0), warm_up_s=15.0)
@@ -512,7 +523,7 @@ _ALL: tuple[Scenario, ...] = (
     Scenario(
         "two-of-five",
         "two of five voters stay down for 50 s: groups, queues and transactions must go on",
-        Profile({"kill-minority": 1.0}, (50.0, 50.0), quiet_s=(25.0, 25.0), warm_up_s=20.0),
+        Profile({"lose-minority": 1.0}, (50.0, 50.0), quiet_s=(25.0, 25.0), warm_up_s=20.0),
         380.0,
         _ON_FIVE,
         nodes=5,
@@ -544,6 +555,8 @@ _ALL: tuple[Scenario, ...] = (
         limits=DROPPING_LIMITS | SMALL_JOURNAL,
     ),
     _long("clocks", "clocks jump", ["clock"]),
+    _of_wrong_clocks("wrong-clocks", 3),
+    _of_wrong_clocks("wrong-clocks-of-five", 5),
     _long("membership", "nodes are added, drained, removed; leaderships move", ["membership"], spare=1),
     _long("addresses", "nodes come back at other addresses, one or all", ["address"], direct=True),
     _long("silence", "machines lose power or are replaced, and come back", ["machine"], direct=True, machines=True),

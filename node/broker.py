@@ -81,7 +81,7 @@ class Broker:
         )
         self._platform.choose_grpc(self.config.grpc_library)
         async with contextlib.AsyncExitStack() as stack:
-            stack.enter_context(corrected_by(node.clock_trust.corrected))
+            stack.enter_context(corrected_by(node.clock_trust.corrected, node.clock_trust.agreed))
             storage = await self._open_store(stack)
             self._compose(stack, storage, await self._start_raft(stack, storage))
             await self._start_listeners(stack)

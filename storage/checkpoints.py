@@ -35,8 +35,10 @@ import lmdb
 
 from penstock.storage import layout
 from penstock.storage.block_index import (
+    AT_LATEST_MS,
     NEVER,
     SEGMENT_FROM_BYTES,
+    SOON_MS,
     SegmentTable,
     blocks_in,
 )
@@ -546,8 +548,11 @@ class Checkpointer:
         """Return the segments to rewrite. The last one has the least to copy, and so needs the least room."""
         table, is_full = self._store.segments, self._store.room.state is DiskSpaceState.FULL
         until_ms = NEVER if self.rewrites_all else now_ms
+        latest_ms = now_ms + AT_LATEST_MS + SOON_MS  # a later time is from a clock that was ahead
         due = [
-            key for key, due_ms in table.due.items() if due_ms <= until_ms or (is_full and table.rows[key].is_sparse)
+            key
+            for key, due_ms in table.due.items()
+            if not until_ms < due_ms <= latest_ms or (is_full and table.rows[key].is_sparse)
         ]
         return sorted(due, key=lambda key: -table.rows[key].live)
 

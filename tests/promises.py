@@ -40,7 +40,7 @@ PROMISES = {
     "a disk is full": (ROWS, "cluster/storage/test_full_disks.py"),
     "a disk is lost": (ROWS, LOST_AND_PAUSED),
     "blocks or whole segments": ("simulation/test_damage.py", "cluster/storage/test_damage.py"),
-    "the wall clock jumps": (ROWS, "cluster/replication/test_clock_behind.py"),
+    "the wall clock jumps": (ROWS, "cluster/replication/test_clock_behind.py", "simulation/test_wrong_clocks.py"),
     "nodes are stopped cleanly": (ROWS, "cluster/replication/test_rolling_restart.py"),
     "a machine goes silent": ("simulation/test_silence.py::test_a_world_ends_well",),
     "nodes come back at": (ROWS, "simulation/test_frail_and_addresses.py::test_a_world_ends_well"),

@@ -353,6 +353,7 @@ COMPUTING = (
     "simulation/test_transactions.py",
     "simulation/test_two_of_five.py",
     "simulation/test_voters.py",
+    "simulation/test_wrong_clocks.py",
     "storage/test_model.py",
 )
 """Long tests that only compute, and share no expensive fixture: they get the time that the others leave."""

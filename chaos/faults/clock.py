@@ -8,12 +8,14 @@ import asyncio
 import contextlib
 import random
 from abc import ABC, abstractmethod
+from collections.abc import Sequence
 from typing import ClassVar
 
 from penstock.chaos.disks import DiskError
+from penstock.chaos.faults import choosing
 from penstock.chaos.faults.base import Effect, Fault, FaultError, Hit, Injected, Params, Shape, Site
 from penstock.chaos.faults.repair import choose_one, disks_of, draw_one, missing_here
-from penstock.chaos.faults.targets import named, running_in_order
+from penstock.chaos.faults.targets import draw_order, named, running_in_order
 from penstock.chaos.shims.clock import FakeClock
 
 BEHIND_MAX_S = 3_000.0
@@ -22,6 +24,7 @@ LEAST_S = 1.0
 STROBE_S = 0.2
 """Time between two jumps."""
 STROBE_MAX_S = 600.0
+LASTING_SKEWS_S = (7_200.0, -2_400.0)
 
 
 class _ClockFault(ABC):
@@ -74,13 +77,37 @@ class ClockJump(_ClockFault):
     async def inject(self, site: Site, params: Params) -> Injected:
         """As Fault."""
         nodes = await running_in_order(site, params) if params["all"] else (await choose_one(site, params))[0]
-        clocks = [_clock(site, node_id) for node_id in nodes]
-        skews = [float(params["skews_s"][str(node_id)]) for node_id in nodes]
-        reads_before = [clock.asked() for clock in clocks]
-        for clock, skew in zip(clocks, skews, strict=True):
-            clock.skew(skew)
-        jumps = ", ".join(f"node {node_id} by {skew:+g} s" for node_id, skew in zip(nodes, skews, strict=True))
-        return _Jumped(clocks, reads_before, Effect(f"clocks jumped: {jumps}", tuple(nodes)))
+        return _jump(site, nodes, params)
+
+
+class WrongClocks(_ClockFault):
+    """So few clocks are wrong that their nodes can know it."""
+
+    name = "wrong-clocks"
+    summary = "the wall clocks of the largest minority of voters are each two hours ahead or 40 minutes behind"
+
+    def draw(self, rng: random.Random, shape: Shape) -> Params:
+        """As Fault."""
+        skews = {str(node_id): rng.choice(LASTING_SKEWS_S) for node_id in shape.nodes}
+        return {**draw_order(rng, shape), "skews_s": skews}
+
+    def missing(self, site: Site) -> str | None:
+        """As Fault."""
+        return super().missing(site) or choosing.few_voters(site)
+
+    async def inject(self, site: Site, params: Params) -> Injected:
+        """As Fault."""
+        return _jump(site, (await choosing.minority(site, params))[0], params)
+
+
+def _jump(site: Site, nodes: Sequence[int], params: Params) -> Injected:
+    clocks = [_clock(site, node_id) for node_id in nodes]
+    skews = [float(params["skews_s"][str(node_id)]) for node_id in nodes]
+    reads_before = [clock.asked() for clock in clocks]
+    for clock, skew in zip(clocks, skews, strict=True):
+        clock.skew(skew)
+    jumps = ", ".join(f"node {node_id} by {skew:+g} s" for node_id, skew in zip(nodes, skews, strict=True))
+    return _Jumped(clocks, reads_before, Effect(f"clocks jumped: {jumps}", tuple(nodes)))
 
 
 class _Jumped:

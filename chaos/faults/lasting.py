@@ -2,14 +2,15 @@
 
 import asyncio
 import random
+from dataclasses import replace
 from typing import ClassVar
 
-from penstock.chaos.faults.base import Fault, Hit, Injected, Params, Shape, Site
+from penstock.chaos.faults.base import Effect, Fault, Hit, Injected, Params, Shape, Site
 from penstock.chaos.faults.disks import SlowDisk, SlowDisksAll
 from penstock.chaos.faults.disturbed import CutFault, Cutting, draw_target, links_of, target
-from penstock.chaos.faults.process import KillNode, PauseNode
+from penstock.chaos.faults.process import KillMinority, KillNode, PauseNode
 from penstock.chaos.faults.strained import NarrowLink
-from penstock.chaos.faults.targets import draw_order, named
+from penstock.chaos.faults.targets import draw_order, named, running
 from penstock.chaos.links import Cut
 from penstock.chaos.toxics import BOTH, Stream
 
@@ -107,4 +108,17 @@ class StarvedLinks(NarrowLink):
         return {**draw_target(rng, shape), "scope": "node", "kb_per_s": rng.randint(30, 60)}
 
 
-FAULTS: tuple[Fault, ...] = (CutSomeLinks(), Relapsing(), HungDisk(), StarvedLinks(), SlowDisksAll())
+class LoseMinority(KillMinority):
+    """Kills the largest minority of voters, for scenarios whose topics are on all voters. Clients must then go on."""
+
+    name = "lose-minority"
+    summary = "kill -9 the largest minority of voters, which topics with a replica on each voter must survive"
+
+    async def effect(self, site: Site, params: Params) -> Effect:
+        """As ProcessFault."""
+        effect, voters = await super().effect(site, params), site.cluster.voters
+        left = set(await running(site.cluster, voters)).difference(effect.nodes)
+        return replace(effect, majority=2 * len(left) > len(voters))
+
+
+FAULTS: tuple[Fault, ...] = (CutSomeLinks(), Relapsing(), HungDisk(), StarvedLinks(), SlowDisksAll(), LoseMinority())

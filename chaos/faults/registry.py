@@ -32,7 +32,7 @@ GROUPS: Mapping[str, tuple[Fault, ...]] = {
     "group": groups.FAULTS,
     "queue": queues.FAULTS,
     "change": changes.FAULTS,
-    "lasting": lasting.FAULTS,
+    "lasting": (*lasting.FAULTS, clock.WrongClocks()),
     "tier": tier.FAULTS,
     "mirror": mirror.OF_PROCESS,
     "mirror-link": mirror.OF_LINKS,

@@ -17,7 +17,7 @@ from penstock.node.listeners.console.sessions import LoginSessions
 from penstock.node.listeners.grpc_servers import GrpcServers
 from penstock.node.parts.context import NodeContext
 from penstock.node.parts.subsystems import Subsystems
-from penstock.node.process.clock import machine_ms
+from penstock.node.process.clock import agreed_ms
 from penstock.node.services.admin.schema_service import SchemaService
 from penstock.node.services.admin.topic_service import TopicService
 from penstock.node.services.rpc.metadata_reader import MetadataReader
@@ -30,7 +30,7 @@ def console_listener(node: NodeContext, parts: Subsystems, servers: GrpcServers,
     """Return the console's port, which is not open yet."""
     config, guard = node.config, parts.access.guard
     sessions = LoginSessions(parts.access.authorizer.is_revoked)
-    authenticator = ConsoleAuthenticator(guard, sessions, f"penstock-{config.node_id}-{address.port}", machine_ms)
+    authenticator = ConsoleAuthenticator(guard, sessions, f"penstock-{config.node_id}-{address.port}", agreed_ms)
     gateway = JsonGrpcGateway(
         _methods(node, parts, servers), guard, lambda: parts.cluster.view.image, parts.records.quotas
     )

@@ -27,7 +27,7 @@ from penstock.node.parts.subsystem import (
     ServiceRegistry,
     Subsystem,
 )
-from penstock.node.process.clock import machine_ms
+from penstock.node.process.clock import agreed_ms
 from penstock.node.services.admin.access_service import AccessService
 from penstock.node.services.admin.quota_service import QuotaService
 from penstock.node.services.rpc.metadata_reader import MetadataReader
@@ -53,8 +53,8 @@ class AccessControlSubsystem(Subsystem):
         config, settings, view = node.config, node.config.access, cluster.view
         self.is_on = settings.mode != "off"
         self._node, self._view = node, view
-        # Tokens expire by this machine's own clock, so that another node's wrong clock cannot expire them.
-        self._wall = node.wall._replace(now_ms=machine_ms)
+        # Only a majority overrules this machine's clock here, so that another node's wrong clock expires no token.
+        self._wall = node.wall._replace(now_ms=agreed_ms)
         wall_ms = self._wall.now_ms
         self._data_dir = config.data_dir
         has_audit_log = self.is_on or bool(settings.audit_log)

@@ -9,7 +9,7 @@ from penstock.node.network.tls.credentials import CertificateFileError, ClientLi
 from penstock.node.partitions.cleanup.cleaner import RetentionClock
 from penstock.node.parts.platform import HostPlatform
 from penstock.node.parts.subsystem import BrokerStartError
-from penstock.node.process.clock import machine_ms, monotonic_ms
+from penstock.node.process.clock import asleep_ms, machine_ms, monotonic_ms
 from penstock.node.settings.config import NodeConfig
 
 
@@ -34,7 +34,7 @@ class NodeContext:
         self.commit = platform.commit()
         """The Git commit of this build."""
         self.tls, self.peer_tls = read_certificates(config)
-        self.clock_trust = ClockSkewDetector()
+        self.clock_trust = ClockSkewDetector(asleep_ms=asleep_ms)
         self.wall = RetentionClock.judged_by(self.clock_trust, machine_ms, monotonic_ms)
         """The wall clock, and whether it is trusted to decide what has expired."""
         self.budget = NodeBudget()

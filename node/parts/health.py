@@ -167,7 +167,8 @@ class HealthSubsystem(Subsystem):
         session.hear_version(table.confirmed_version())
         session.set_patience(self._raft.patience_s)
         streams = self._replicas.source.take_loads(now_ms)
-        verdict = self._judge.tick(Symptoms(self._oldest_work(), streams, self._loop.is_slow, session.lag), now_ms)
+        hindrance = session.lag or _unusable_clock(self._node)
+        verdict = self._judge.tick(Symptoms(self._oldest_work(), streams, self._loop.is_slow, hindrance), now_ms)
         links.tick((image.nodes or config.voters).keys() - {config.node_id}, verdict, now_ms)
         self._replicas.unfit = frozenset(() if verdict.why else table.unfit_suspects())  # it blames no others then
         self._replicas.own_wait_ms = self._judge.longest_wait_ms
@@ -177,6 +178,16 @@ class HealthSubsystem(Subsystem):
         oldest = OldestWork(int(1000 * self._writer.slow_commits().waiting_s), "a write to its disk")
         in_thread = oldest_disk_work()
         return oldest if in_thread is None else max(oldest, OldestWork(in_thread.running_ms, in_thread.what))
+
+
+def _unusable_clock(node: NodeContext) -> str:
+    """Say why the node must give way for its clock, or return "". Libraries cannot be told another time (rule 30)."""
+    config = node.config
+    if not node.clock_trust.is_far_off:
+        return ""
+    if config.tls is not None and config.tls.client_ca is not None:
+        return "its clock is wrong, and the certificates of clients are checked by it"
+    return "its clock is wrong, and requests to the tier are signed by it" * config.tier_location.startswith("s3://")
 
 
 def _grpc_connections(node: NodeContext) -> PortConnectionCounter:

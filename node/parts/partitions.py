@@ -27,7 +27,7 @@ from penstock.node.parts.context import NodeContext
 from penstock.node.parts.membership import MembershipSubsystem
 from penstock.node.parts.storage import StorageSubsystem
 from penstock.node.parts.subsystem import BrokerStartError, ServiceRegistry, Subsystem, Ticks, close_all
-from penstock.node.process.clock import monotonic_ms, wall_ms
+from penstock.node.process.clock import monotonic_ms
 from penstock.node.process.usage import STORE_STATES, StoreUsage
 from penstock.node.requests.copy_room import CopyRoomGuard
 from penstock.node.services.health.tier_health import TierHealthMonitor, TierHealthSources
@@ -190,8 +190,7 @@ class PartitionSubsystem(Subsystem):
         node_id, scrubber = self._node.config.node_id, self.scrubber
         yield from of_damage(node_id, scrubber.damages(), scrubber.under_way())
         damage_ages_ms = [monotonic_ms() - at_ms for at_ms in self.repairer.counts.found_ms]
-        since_last_check_ms = wall_ms() - (scrubber.checked_ms or scrubber.started_ms)
-        yield from of_wear(node_id, damage_ages_ms, since_last_check_ms, scrubber.every_ms)
+        yield from of_wear(node_id, damage_ages_ms, scrubber.unchecked_ms(), scrubber.every_ms)
 
     def counts(self) -> Iterator[Count]:
         """See Subsystem."""

@@ -7,8 +7,10 @@ from collections.abc import Callable, Iterator
 
 Correction = Callable[[int, int], int]
 """Returns the wall time from the machine's wall time and the monotonic time."""
-_corrections: dict[asyncio.AbstractEventLoop | None, Correction] = {}
-"""The correction for each node's loop. A simulation has many nodes in one process."""
+_corrections: dict[asyncio.AbstractEventLoop | None, tuple[Correction, Correction]] = {}
+"""The corrections of `wall_ms` and of `agreed_ms` for each node's loop. A simulation has many nodes in one process."""
+_COUNTS_SLEEP: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
+"""The id of a clock that runs while the machine sleeps."""
 
 
 def monotonic_ms() -> int:
@@ -16,26 +18,37 @@ def monotonic_ms() -> int:
     return time.monotonic_ns() // 1_000_000
 
 
+def asleep_ms() -> int:
+    """Return a count that grows by the time for which the machine sleeps, while `monotonic_ms` stands still."""
+    return 0 if _COUNTS_SLEEP is None else (time.clock_gettime_ns(_COUNTS_SLEEP) - time.monotonic_ns()) // 1_000_000
+
+
 def machine_ms() -> int:
-    """Return milliseconds since the Unix epoch, by this machine's clock. For comparing that clock with others."""
+    """Return milliseconds since the Unix epoch, by this machine's clock. Only for comparing that clock with others."""
     return time.time_ns() // 1_000_000
 
 
 def wall_ms() -> int:
     """Return milliseconds since the Unix epoch, for times that are stored or shown.
 
-    On a node's loop this is the cluster's time while the machine's clock is behind it (rule 30 of
-    docs/replication-rules.md).
+    On a node's loop this is the cluster's time while the machine's clock is known to be wrong (rule 30 of
+    docs/replication-rules.md). Where no majority of clocks has agreed, it errs to the later side.
     """
-    correction = _corrections.get(asyncio._get_running_loop())  # noqa: SLF001  public, and None in other threads
-    return machine_ms() if correction is None else correction(machine_ms(), monotonic_ms())
+    corrections = _corrections.get(asyncio._get_running_loop())  # noqa: SLF001  public, and None in other threads
+    return machine_ms() if corrections is None else corrections[0](machine_ms(), monotonic_ms())
+
+
+def agreed_ms() -> int:
+    """Return the time as `wall_ms` does, but only a majority of clocks overrules the machine's. For credentials."""
+    corrections = _corrections.get(asyncio._get_running_loop())  # noqa: SLF001  as above
+    return machine_ms() if corrections is None else corrections[1](machine_ms(), monotonic_ms())
 
 
 @contextlib.contextmanager
-def corrected_by(correction: Correction) -> Iterator[None]:
-    """Correct `wall_ms` on the running loop."""
+def corrected_by(for_wall: Correction, for_agreed: Correction) -> Iterator[None]:
+    """Correct `wall_ms` and `agreed_ms` on the running loop."""
     loop = asyncio.get_running_loop()
-    _corrections[loop] = correction
+    _corrections[loop] = (for_wall, for_agreed)
     try:
         yield
     finally:

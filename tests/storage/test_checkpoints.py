@@ -191,3 +191,16 @@ def test_rewriting_a_segment_walks_the_index_once(store: Store, monkeypatch: pyt
     assert mixed not in store.segments.files()
     assert 300 < unpack.call_count < 400
     assert len(log.read(0, 330, 2**30)) == 330
+
+
+@pytest.mark.parametrize(("ahead_ms", "is_rewritten"), [(0, False), (365 * block_index.AT_LATEST_MS, True)])
+def test_a_clock_that_was_ahead_keeps_no_deleted_records(store: Store, ahead_ms: int, is_rewritten: bool) -> None:
+    log = new_log(store)
+    append(store, log, *(batch(each, value=bytes(2_000)) for each in range(100)))
+    settle(store)
+    (segment,) = store.segments.files()
+    with StateStoreTransaction(store) as state:
+        state.blocks.note_deleted(store.rows()[log.local].data, segment, state.now_ms + ahead_ms, None)
+        state.commit()
+    settle(store)
+    assert (segment not in store.segments.files()) is is_rewritten

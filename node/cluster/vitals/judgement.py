@@ -57,8 +57,8 @@ class Symptoms(NamedTuple):
     streams: Mapping[int, StreamLoad]
     is_overloaded: bool = False
     """Its event loop runs late. Then all its work waits, and another node with the same load would do no better."""
-    lag: str = ""
-    """How its metadata stays behind, if it does (rule 71)."""
+    hindrance: str = ""
+    """What else keeps it from its work: metadata that stays behind (rule 71), or a wrong clock (rule 30)."""
 
 
 @dataclass(slots=True)
@@ -100,8 +100,8 @@ class NodeJudge:
         table.work = self._report(symptoms.is_overloaded, now_ms)
         if age_ms >= HUNG_SESSIONS * self._session_ms:
             return Verdict(f"{symptoms.oldest.what} has not ended for {age_ms / 1000:.0f} s")
-        if symptoms.lag:
-            return Verdict(symptoms.lag)
+        if symptoms.hindrance:
+            return Verdict(symptoms.hindrance)
         long_ms = max(LONG_MS, int(LONG_SESSIONS * self._session_ms))
         return slowness(table.node_id, table.work_reports(now_ms), long_ms, self._what)
 

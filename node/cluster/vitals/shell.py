@@ -14,7 +14,7 @@ from penstock.node.cluster.vitals import conditions
 from penstock.node.cluster.vitals.conditions import HealthCondition
 from penstock.node.cluster.vitals.slowness import EventLoopLagDetector, SlowDiskDetector
 from penstock.node.network.tls.credentials import CertificateFiles
-from penstock.node.process.clock import busy_ms, machine_ms
+from penstock.node.process.clock import agreed_ms, busy_ms
 from penstock.protocol.count_limits import Count
 from penstock.protocol.health_advice import ADVICE
 from penstock.storage.durations import SlowCommitStats
@@ -80,7 +80,7 @@ class NodeHealthMonitor:
         return list(self._lasting.values())
 
     def _run_costly_checks(self, now_ms: int) -> None:
-        sources, now = self._dependencies, dt.datetime.fromtimestamp(machine_ms() / 1000, dt.UTC)
+        sources, now = self._dependencies, dt.datetime.fromtimestamp(agreed_ms() / 1000, dt.UTC)
         self._due_ms = now_ms + FILES_INTERVAL_MS
         self._costly_conditions = [
             *conditions.of_certificates(sources.node_id, [files.in_use() for files in sources.certificates], now),

@@ -16,6 +16,7 @@ import grpc
 from penstock import _system
 from penstock.node.network.tls.checks import end_of, loses_its_issuer, needed_of, roots_of, shake_hands
 from penstock.node.network.tls.names import is_valid_for
+from penstock.node.process.clock import agreed_ms
 from penstock.node.settings.tls import ClientTlsSettings, PeerTlsSettings
 from penstock.protocol.certificate import (
     Certificate,
@@ -303,7 +304,7 @@ def _contexts_ignoring_time(
 
 def _problem_of_time(certificates: LoadedCertificates, path: Path) -> str | None:
     validity = certificates.validities.get(path)
-    return problem_of_time(*validity, dt.datetime.now(dt.UTC)) if validity else None
+    return problem_of_time(*validity, dt.datetime.fromtimestamp(agreed_ms() / 1000, dt.UTC)) if validity else None
 
 
 def _words(error: ssl.SSLError) -> str:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from penstock.node.partitions.repair.repairer import Repairer
 from penstock.node.partitions.scrub.findings import LOG, described, load, save
-from penstock.node.process.clock import loop_s, wall_ms
+from penstock.node.process.clock import loop_s, monotonic_ms, wall_ms
 from penstock.node.process.threads import Work, in_thread, in_thread_for_each
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -40,11 +40,17 @@ class Scrubber:
         self._appended = (-1, 0.0)
         """The store's count of appended bytes when it was last read, and the time when it last changed."""
         saved = load(file) if file else CheckStoreResponse()
-        self.checked_ms, self.started_ms, self._position = saved.checked_ms, wall_ms(), saved.next_page_token
+        self.checked_ms, self._position = saved.checked_ms, saved.next_page_token
+        self._started_ms = monotonic_ms()  # the wall clock has not been compared with the others yet
         self._earlier = [(PartitionKey(damage.topic_id, damage.partition), damage) for damage in saved.damaged]
         """The damaged ranges that were saved before the restart, each with its partition, until they are retried."""
         for key, damage in self._earlier:
             repairer.on_damage(DamagedBlockError(key, damage.start_offset, damage.end_offset, 0, "as before the start"))
+
+    def unchecked_ms(self) -> int:
+        """Return the time since the last full pass, or since the start if there was none or its date is to come."""
+        since_ms = wall_ms() - self.checked_ms
+        return since_ms if self.checked_ms and since_ms >= 0 else monotonic_ms() - self._started_ms
 
     def damages(self) -> list[DamagedRange]:
         """Return the ranges that this node cannot read. Those found before a restart count until they are retried."""

@@ -296,7 +296,8 @@ ADVICE: Mapping[str, Advice] = {
     ),
     "STORE_UNCHECKED": Advice("nothing changes; damage may go unnoticed", "`penstock broker check-store {node_id}`"),
     "CLOCK_OFF": Advice(
-        "the node deletes nothing by age and compacts nothing. It may refuse records as too old, and tokens as expired",
+        "the node deletes nothing by age and compacts nothing. It uses the time of most nodes; if they do not agree, "
+        "it may refuse records as too old, and tokens as expired",
         "set the clock of node {node_id} right, and check its time synchronization. The node need not start again. "
         "If its clock is right, start the other nodes, or set their clocks",
     ),

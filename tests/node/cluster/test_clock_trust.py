@@ -2,9 +2,10 @@
 
 import pytest
 
-from penstock.node.cluster.clock_trust import SETTLE_MS, TOLERANCE_MS, ClockSkewDetector
+from penstock.node.cluster.clock_trust import DOUBT_MS, SETTLE_MS, TOLERANCE_MS, ClockSkewDetector
 from penstock.node.cluster.vitals.conditions import of_clock
 
+DAY_MS = 86_400_000
 WALL = 1_700_000_000_000
 STEP_MS = 200
 
@@ -13,7 +14,8 @@ class Clocks:
     """A node's two clocks and what the controller says of the others', in virtual time."""
 
     def __init__(self, *, told: bool = True) -> None:
-        self.trust = ClockSkewDetector()
+        self.asleep_ms = 0
+        self.trust = ClockSkewDetector(asleep_ms=lambda: self.asleep_ms)
         self.now_ms = 5_000
         self.ahead_ms = 0
         """Of this node's wall clock."""
@@ -29,6 +31,11 @@ class Clocks:
                 self.trust.on_cluster_time(WALL + self.now_ms + self.cluster_ahead_ms, self.now_ms)
             if self.trust.observe(WALL + self.now_ms + self.ahead_ms, self.now_ms):
                 self.changes.append(self.trust.trusted)
+
+    def used(self) -> tuple[int, int]:
+        """Return how far the times for tokens and for timestamps are ahead."""
+        start_ms, both = WALL + self.now_ms, (WALL + self.now_ms + self.ahead_ms, self.now_ms)
+        return self.trust.agreed(*both) - start_ms, self.trust.corrected(*both) - start_ms
 
 
 def test_rule_30_clocks_that_agree_are_trusted_once_the_others_were_heard() -> None:
@@ -128,9 +135,9 @@ def test_of_two_clocks_that_differ_none_is_trusted_and_only_one_that_is_known_to
 
 @pytest.mark.parametrize(
     ("ahead_ms", "stamped_ms"),
-    [(-TOLERANCE_MS - 1, 0), (-TOLERANCE_MS, -TOLERANCE_MS), (0, 0), (86_400_000, 86_400_000)],
+    [(-TOLERANCE_MS - 1, 0), (-TOLERANCE_MS, -TOLERANCE_MS), (0, 0), (TOLERANCE_MS + 1, 0)],
 )
-def test_only_a_clock_that_is_behind_the_last_agreed_time_is_corrected(ahead_ms, stamped_ms):
+def test_a_clock_that_is_off_the_last_agreed_time_is_corrected(ahead_ms, stamped_ms):
     trust = ClockSkewDetector()
     assert trust.corrected(WALL + ahead_ms, 0) == WALL + ahead_ms
     trust.on_cluster_time(WALL, 0)
@@ -190,3 +197,62 @@ def test_rule_52_no_time_is_known_without_a_majority_or_after_all_clocks_have_ju
     assert clocks.trust.majority_ms(clocks.now_ms) is None
     clocks.run(3_000)
     assert clocks.trust.majority_ms(clocks.now_ms) == WALL + clocks.now_ms + 86_400_000
+
+
+@pytest.mark.parametrize("ahead_ms", [DAY_MS, -DAY_MS])
+def test_rule_30_a_wrong_clock_is_not_used_from_its_jump_on_also_when_the_others_fall_silent(ahead_ms):
+    clocks = Clocks()
+    clocks.ahead_ms = ahead_ms
+    assert clocks.used() == (0, 0)
+    clocks.run(1_000)
+    clocks.told = False
+    clocks.run(SETTLE_MS, 1_000)
+    assert (clocks.used(), clocks.trust.is_far_off) == ((0, 0), True)
+    clocks.ahead_ms = 0
+    clocks.run(DOUBT_MS)
+    assert (clocks.used(), clocks.trust.is_far_off) == ((0, 0), False)
+
+
+def test_rule_30_a_machine_that_slept_keeps_its_time_although_the_controller_tells_the_old_one():
+    clocks = Clocks()
+    clocks.ahead_ms = clocks.asleep_ms = DAY_MS
+    for clocks.cluster_ahead_ms in (0, DAY_MS):
+        for _ in range(DOUBT_MS // STEP_MS - 1):
+            assert (clocks.used(), clocks.trust.is_far_off) == ((DAY_MS, DAY_MS), False)
+            clocks.run(STEP_MS)
+
+
+def test_rule_30_a_jump_ahead_that_no_other_clock_contradicts_is_believed():
+    """A virtual machine was paused, and its clock was then set right."""
+    clocks = Clocks()
+    clocks.told, clocks.ahead_ms = False, DAY_MS
+    clocks.run(DOUBT_MS)
+    assert clocks.used() == (DAY_MS, DAY_MS)
+
+
+@pytest.mark.parametrize("ahead_ms", [DAY_MS, -DAY_MS])
+def test_rule_30_a_majority_that_jumps_is_followed_after_a_while_and_at_once_by_a_clock_of_it(ahead_ms):
+    clocks, jumping = Clocks(), Clocks()
+    clocks.cluster_ahead_ms = jumping.cluster_ahead_ms = jumping.ahead_ms = ahead_ms
+    jumping.run(STEP_MS)
+    assert jumping.used() == (ahead_ms, ahead_ms)
+    clocks.run(DOUBT_MS)
+    assert clocks.used() == (0, max(0, ahead_ms))
+    clocks.run(STEP_MS)
+    assert clocks.used() == (ahead_ms, ahead_ms)
+
+
+@pytest.mark.parametrize("ahead_ms", [DAY_MS, -DAY_MS])
+@pytest.mark.parametrize("word", [{"is_alone": True}, {"is_disputed": True}])
+def test_rule_30_without_a_majority_tokens_expire_by_the_own_clock(word, ahead_ms):
+    trust = ClockSkewDetector()
+    trust.on_cluster_time(WALL, 0, **word)
+    trust.observe(WALL + ahead_ms, 0)
+    assert (trust.agreed(WALL + ahead_ms, 0), trust.is_far_off) == (WALL + ahead_ms, False)
+
+
+def test_a_clock_that_has_drifted_a_little_is_corrected_but_no_reason_to_give_way():
+    clocks = Clocks()
+    clocks.ahead_ms = 2 * TOLERANCE_MS
+    clocks.run(1_000)
+    assert (clocks.used(), clocks.trust.is_far_off) == ((0, 0), False)

@@ -22,6 +22,8 @@ class ProcessTime:
     def __init__(self) -> None:
         self.skew_s: dict[str, float] = {}
         """By how much a host's wall clock is wrong; a jump changes it."""
+        self.asleep_s = 0.0
+        """For how long all machines have slept. Meanwhile the world's time and the monotonic clocks stood still."""
         self.jumps: list[tuple[str, float]] = []
         """Each host whose clock has jumped so far, and by how much it was then ahead of the true time."""
 
@@ -49,13 +51,17 @@ class ProcessTime:
     def monotonic_ns(self) -> int:
         return int(asyncio.get_running_loop().time() * 1e9)
 
+    def clock_gettime_ns(self, _: int) -> int:
+        """The clock that runs while a machine sleeps."""
+        return self.monotonic_ns() + int(self.asleep_s * 1e9)
+
     def thread_time_ns(self) -> int:
         return 0
 
     def time_ns(self) -> int:
         loop = asyncio.get_running_loop()
         name: str = getattr(loop, "name", "")
-        return int((EPOCH_S + loop.time() + self.skew_s.get(name, 0.0)) * 1e9)
+        return int((EPOCH_S + loop.time() + self.asleep_s + self.skew_s.get(name, 0.0)) * 1e9)
 
 
 @contextlib.contextmanager

@@ -36,7 +36,7 @@ from penstock.node.listeners.kafka.messages.sasl_handshake import (
 from penstock.node.listeners.kafka.server import frames
 from penstock.node.listeners.kafka.wire import Buffer, KafkaDecodeError
 from penstock.node.parts.access import AccessControlSubsystem
-from penstock.node.process.clock import machine_ms
+from penstock.node.process.clock import agreed_ms
 from penstock.node.settings.config import Endpoint
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -229,7 +229,7 @@ async def authenticate(request: SaslAuthenticateRequest, context: RequestContext
         return await _failed(error, context)
     connection.state.pop(_LOGIN)
     connection.identity, connection.sends_bare_tokens = identity, False
-    left_ms = max(1, identity.expires_ms - machine_ms()) if identity.expires_ms else 0
+    left_ms = max(1, identity.expires_ms - agreed_ms()) if identity.expires_ms else 0
     return SaslAuthenticateResponse(ErrorCode.NONE, None, answer, left_ms)
 
 

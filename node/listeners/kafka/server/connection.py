@@ -59,7 +59,7 @@ from penstock.node.listeners.kafka.shared_limits import (
 from penstock.node.listeners.kafka.wire import Buffer, KafkaDecodeError, TooManyItemsError
 from penstock.node.network.budget import REQUEST_US, ConnectionAccount, NodeBudget
 from penstock.node.network.tls.subject import subject_of_connection
-from penstock.node.process.clock import machine_ms
+from penstock.node.process.clock import agreed_ms
 from penstock.node.process.log_output import RateLimitedLogger
 from penstock.protocol.address import unmapped
 from penstock.protocol.tuples import new
@@ -132,7 +132,7 @@ class KafkaListenerState:
     ) -> None:
         self.services = services
         self.budget = budget or NodeBudget()
-        self.authenticator = ConnectionAuthenticator(services.access, machine_ms)
+        self.authenticator = ConnectionAuthenticator(services.access, agreed_ms)
         self.counts = KafkaRequestCounter(services.locator.counters)
         self.pass_on = pass_on
         """Takes over a gRPC connection, with the bytes that were already read from it."""

@@ -14,7 +14,7 @@ from penstock.node.cluster.vitals.conditions import HOUR_MS, of_damage, of_wear
 from penstock.node.partitions.repair.repairer import Damage, RepairCounts
 from penstock.node.partitions.scrub import findings, scrubber
 from penstock.node.partitions.scrub.scrubber import Scrubber
-from penstock.node.process.clock import wall_ms
+from penstock.node.process.clock import corrected_by, wall_ms
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.health_advice import advice_for
 from penstock.storage import MoveStart, check
@@ -118,6 +118,14 @@ async def test_a_check_begins_when_the_last_is_old_or_lies_ahead(
     async with running(one := new_scrubber(replica, file)):
         await until(lambda: findings.load(file).checked_ms != former.checked_ms)
     assert len(one.repairer.reports) == 1
+
+
+async def test_a_clock_that_is_corrected_after_the_start_makes_no_check_overdue(
+    replica: Replica, tmp_path: Path
+) -> None:
+    one = new_scrubber(replica, tmp_path / "found")
+    with corrected_by(*[lambda wall_ms, _: wall_ms + 100 * WEEK_MS] * 2):
+        assert one.unchecked_ms() < WEEK_MS
 
 
 async def test_a_check_goes_on_where_it_was(replica: Replica, tmp_path: Path) -> None:

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from penstock.node.cluster.clock_trust import ClockSkewDetector
 from penstock.node.guard.access.audit import NoAuditLog
 from penstock.node.guard.access.authentication import Authenticator
 from penstock.node.guard.access.authorizer import Authorizer
@@ -15,7 +16,7 @@ from penstock.node.listeners.kafka.authorization import open_permissions
 from penstock.node.listeners.kafka.messages.sasl_authenticate import SaslAuthenticateRequest
 from penstock.node.listeners.kafka.messages.sasl_handshake import SaslHandshakeRequest
 from penstock.node.listeners.kafka.server import authentication
-from penstock.node.process.clock import corrected_by, machine_ms
+from penstock.node.process.clock import corrected_by, machine_ms, monotonic_ms
 from penstock.node.settings.access import AccessSettings
 from penstock.raft.metadata.access import NO_ACCESS_TABLE
 
@@ -64,8 +65,9 @@ async def test_only_some_failures_wait_for_their_answer(services: Any, monkeypat
 async def test_a_login_lasts_by_the_own_clock_although_a_neighbours_is_ahead(services: Any) -> None:
     expires_ms = machine_ms() + 3_600_000
     services.access.authenticator.by_token = lambda host, _: CallerIdentity("dave", host, "jwt", expires_ms=expires_ms)
-    context = Client(services).context
-    with corrected_by(lambda wall_ms, _: wall_ms + 86_400_000):
+    context, trust = Client(services).context, ClockSkewDetector()
+    trust.on_cluster_time(machine_ms() + 86_400_000, monotonic_ms(), is_disputed=True)
+    with corrected_by(trust.corrected, trust.agreed):
         await authentication.handshake(SaslHandshakeRequest("OAUTHBEARER"), context)
         told = await authentication.authenticate(SaslAuthenticateRequest(b"n,,\1auth=Bearer abc\1\1"), context)
     assert told.session_lifetime_ms == pytest.approx(3_600_000, abs=600_000)
