@@ -129,7 +129,7 @@ class WrongClocks(LastingWorld):
             await channel.close()
 
     async def _tokens(self):
-        lifetimes_s = (int(HOUR_S + self._scene.sleep_s), 1)
+        lifetimes_s = (int(HOUR_S + self._scene.sleep_s), max(1, int(self._scene.sleep_s / 2)))
         requests = [pb.CreateTokenRequest(user="shop", lifetime={"seconds": seconds}) for seconds in lifetimes_s]
         return [(await self._call(self.controller(), "CreateToken", request)).token for request in requests]
 

@@ -2,6 +2,7 @@
 
 from penstock.client import Consumer
 from penstock.client.producer.sequencing import InFlightBatchWindow
+from penstock.node.cluster.clock_trust import ClockSkewDetector
 from penstock.node.cluster.controller.heartbeats import NodeSessionTable
 from penstock.node.cluster.session.core import BrokerLifecycleCore
 from penstock.node.coordinators.group.membership.member_session import MemberSession
@@ -57,6 +58,7 @@ MUTANTS = [
         "a leader deletes by a clock that has jumped",
         (scenes.retention_beside_a_wrong_clock, STARTS),
         Edit(RetentionClock, "trusted_ms", "self.is_trusted()", "True"),
+        Edit(ClockSkewDetector, "corrected", "self.agreed(wall_ms, monotonic_ms)", "wall_ms"),
     ),
     _mutant(
         "compacted and retained half as long",
