@@ -35,7 +35,7 @@ from penstock.client.backup.metadata_plan import MetadataEntries
 from penstock.client.backup.queue_plan import state_at_start
 from penstock.client.backup.repository import BackupRepository, incomplete
 from penstock.client.backup.restore_plan import PartitionToRestore, TopicToRestore, logs_of
-from penstock.client.backup.schema_ids import MAX_LATER_IDS, SchemaIdFinder
+from penstock.client.backup.schema_ids import SchemaIdFinder
 from penstock.client.backup.stored_segments import SavedLogs, StoredSegment
 from penstock.client.backup.tier_catalog import IndexRow
 from penstock.client.backup.tier_format import SHARED
@@ -46,6 +46,8 @@ from penstock.v1.backup_service_pb2 import RestoreMetadataRequest
 from penstock.v1.queue_service_pb2 import QueueStatePage
 
 PARTITIONS_AT_ONCE = 4
+ALL_IDS = 2**31 - 1
+"""A registry that cannot be read may have given out this many schema ids."""
 
 
 class BackupReader:
@@ -152,7 +154,7 @@ class BackupReader:
         try:
             content = await self._repository.read(METADATA + self._manifest.metadata)
         except DamagedObjectError as error:
-            if may_be_intact(error) and (used := await self.schema_ids(topics, MetadataEntries(), (), MAX_LATER_IDS)):
+            if may_be_intact(error) and (used := await self.schema_ids(topics, MetadataEntries(), (), ALL_IDS)):
                 if not self._skips_damaged:
                     raise await self._refusal(error, [f"the schemas of topic {min(used.values())}"]) from error
                 await self._note_skipped(error)

@@ -362,7 +362,7 @@ class RestoreJob:
             topic, partition = topics[log.topic], TopicPartition(log.topic, log.partition)
             writer = self._cluster.writer(partition, ids[log.topic], restore.mark(topic))
             if restore.options.attaches and (log.saved.index or (topic.is_tier and reader.row(log).entries)):
-                await self._attach(writer, log, ids[log.topic], reader)
+                await self._attach(writer, log, ids[log.topic], restore)
                 if log.saved.stable_end is not None:  # rule 109: these records are not in the tier
                     await self._fill_partition(writer, log, restore, None, start=log.saved.stable.end)
                 return
@@ -379,16 +379,19 @@ class RestoreJob:
         await self._trim(restore)
 
     async def _attach(
-        self, writer: RestoreLogWriter, log: PartitionToRestore, topic_id: bytes, reader: BackupReader
+        self, writer: RestoreLogWriter, log: PartitionToRestore, topic_id: bytes, restore: _Restore
     ) -> None:
         """Give a partition its tier. That has the records, so the log gets only empty batches."""
-        partition, saved = TopicPartition(log.topic, log.partition), log.saved.stable
+        partition, saved, reader = TopicPartition(log.topic, log.partition), log.saved.stable, restore.reader
         for filler in empty_batches(OffsetGap(log_end := await writer.write([]), saved.end)):
             await writer.write([filler])
         lost = [one for one in reader.lost if one[:2] == partition and one.first_offset < saved.end]
         missing_end = max((min(one.last_offset + 1, saved.end) for one in lost), default=0)
         if log_end <= saved.end:  # a longer log has its tier from an interrupted restore
-            row = None if saved.index else reader.row(log)
+            row = reader.row(log)
+            if saved.index:
+                row = await row_of_format_1(self._repository, log.partition, saved, skips=restore.options.skips_damaged)
+                missing_end = max([missing_end, *(entry.end for entry in row.entries if not entry.size_bytes)])
             await attach_restored(self._cluster, self._repository, (partition, topic_id), saved, missing_end, row)
         if missing_end:
             text = f"topic {log.topic}: readers of partition {log.partition} wait where its tier has lost records"
@@ -485,11 +488,18 @@ _WAYS_OUT = "Stop the consumers and run this again, or leave groups out with --s
 
 
 async def _schema_ids(restore: _Restore, saved: MetadataEntries, wanted: Collection[int]) -> dict[int, str]:
-    """Return the ids that the records name. A segment that an attached tier lacks may come back, with any of them."""
-    used = await restore.reader.schema_ids(restore.topics, saved, wanted)
-    lacking = {one.topic for one in restore.reader.lost}
-    attached = [topic.name for topic, name in restore.topics if name in lacking and has_tier(topic)]
-    return dict.fromkeys(wanted, attached[0]) | used if attached and restore.options.attaches else used
+    """Return the ids that the records name, each with a topic that has it.
+
+    A segment that an attached tier lacks may come back. It may name any schema of its topic's subjects, or any at all
+    if the topic has no subject although its other records name schemas.
+    """
+    used, unread = await restore.reader.schema_ids(restore.topics, saved, wanted), dict[int, str]()
+    lacking = {one.topic for one in restore.reader.lost if restore.options.attaches}
+    for topic in (topic for topic, name in restore.topics if name in lacking and has_tier(topic)):
+        subjects = f"{topic.name}-key", f"{topic.name}-value"
+        own = {one for (subject, _), one in saved.versions.items() if subject in subjects}
+        unread |= {one: topic.name for one in wanted if one in own or (not own and topic.name in used.values())}
+    return unread | used
 
 
 def _targets(

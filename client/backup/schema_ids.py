@@ -15,9 +15,6 @@ from penstock.internal.v1 import data_pb2
 from penstock.protocol.batch import InvalidBatchError, read
 from penstock.protocol.payload import record_batch_of
 
-MAX_LATER_IDS = 2**21
-"""A record that names an id further above the last known one is binary data. A promotion skips a million ids."""
-
 
 @dataclass(slots=True)
 class _Column:

@@ -30,7 +30,7 @@ from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import DamagedObjectError, ObjectError, may_be_intact, some, suppress_lost
 from penstock.client.backup.metadata_plan import MetadataEntries
 from penstock.client.backup.repository import OBJECTS_AT_ONCE, BackupRepository
-from penstock.client.backup.schema_ids import MAX_LATER_IDS, SchemaIdFinder
+from penstock.client.backup.schema_ids import SchemaIdFinder
 from penstock.client.backup.schema_plan import later_schemas, reservation
 from penstock.client.backup.tier_format import SPARE, parse_name, sequence_of, spare_of
 from penstock.client.backup.tier_job import read_index
@@ -39,6 +39,8 @@ from penstock.v1.backup_service_pb2 import RestoreMetadataRequest
 _EMPTY = PartitionBackup(0, 0, ())
 _UNKNOWN_CONFIG = {"cleanup_policy": "delete", "min_insync_replicas": 2, "remote_storage": True}
 """The settings of a topic that no manifest has. Its name is lost too."""
+MAX_LATER_IDS = 2**21
+"""A record that names an id further above the last known one is binary data. A promotion skips a million ids."""
 
 
 async def save_later_records(

@@ -124,11 +124,11 @@ async def test_a_tier_that_cannot_be_attached_is_refused_before_anything_changes
         await job.run(await lost.repository.find(None), replace(options, skips_damaged=True), validate_only=True)
 
 
-async def with_a_schema(folder):
-    """Return a cluster whose last backup has a record with the schema id 1, and the path of its segment."""
-    lost = LostCluster(folder, "a")
+async def with_a_schema(folder, subject="orders-value", schema_id=1):
+    """Return a cluster whose last backup has a record with a schema id, and the path of its segment."""
+    lost = LostCluster(folder, [subject])
     await lost.back_up()
-    await lost.take_over(1)
+    await lost.take_over(schema_id)
     return lost, (await lost.tier.segments())[0].path(0)
 
 
@@ -141,8 +141,9 @@ async def planned(lost, options):
 
 
 @pytest.mark.parametrize("refusal", [ArchivedObjectError, DiskReadError])
-async def test_a_restore_of_some_topics_awaits_their_schemas(tmp_path, refusal):
-    lost, _ = await with_a_schema(tmp_path)
+@pytest.mark.parametrize("schema_id", [1, 0x01010101])
+async def test_a_restore_of_some_topics_awaits_their_schemas(tmp_path, refusal, schema_id):
+    lost, _ = await with_a_schema(tmp_path, schema_id=schema_id)
     refuse(lost.repository, lambda name: name.startswith(METADATA), refusal)
     with pytest.raises(BackupError, match=r"schemas of topic orders.*may be intact"):
         await planned(lost, SOME)
@@ -156,6 +157,12 @@ async def test_a_tier_that_is_attached_without_a_segment_gets_the_schemas_that_t
     whole = (await planned(lost, options)).added["schemas"]
     (tmp_path / path).unlink()
     assert (await planned(lost, options)).added["schemas"] == whole != []
+
+
+async def test_a_tier_that_lacks_a_segment_gets_no_schemas_of_other_topics(tmp_path):
+    lost, path = await with_a_schema(tmp_path, "fees-value")
+    (tmp_path / path).unlink()
+    assert not (await planned(lost, replace(SOME, attaches=True, takes_over=True, skips_damaged=True))).added["schemas"]
 
 
 async def test_a_tier_without_its_index_is_attached_past_a_damaged_segment(tmp_path):
