@@ -3,7 +3,6 @@
 import datetime as dt
 from collections.abc import Callable
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -233,8 +232,8 @@ def test_a_renewal_is_taken_when_its_time_has_come(folder: Folder, monkeypatch: 
     former = files.current
     folder.renew(days=(0.1, 5))
     assert files.in_use().refusal
-    later = SimpleNamespace(now=lambda zone: dt.datetime.now(zone) + 0.2 * DAY)
-    monkeypatch.setattr(credentials, "dt", SimpleNamespace(datetime=later, UTC=dt.UTC))
+    later = dt.datetime.now(dt.UTC) + 0.2 * DAY
+    monkeypatch.setattr(credentials, "agreed_ms", lambda: int(1000 * later.timestamp()))
     assert not files.in_use().refusal
     assert files.current is not former
 
