@@ -356,6 +356,24 @@ _ON_FIVE = replace(
     transactors=Transactors(count=8, rate=1.0, crash_every_s=None),
 )
 """The same with transactions, in topics that survive the loss of two nodes."""
+REREADING = WorkloadOptions(
+    topics=(TopicPlan(ORDERS, 5), TopicPlan(TRANSFERS, 3)),
+    senders=(Senders(count=1, rate=40.0, sizes=(3_000, 8_000)),),
+    transactors=Transactors(count=1, rate=3.0),
+    members=(_STEADY,),
+    rereaders=Rereaders(count=2, topics=(ORDERS,), every_s=3.0),
+).only("senders", "transactors", "members", "rereaders")
+"""Consumers read a topic from its start again and again. Each of up to five nodes leads one of its partitions."""
+_HUNG_READS = Scenario(
+    "lasting-reads",
+    "one node's reads of older records hang for 60 s: all clients must go on, health must name it",
+    Profile({"hung-reads": 1.0}, (60.0, 60.0), quiet_s=(125.0, 125.0), warm_up_s=25.0),
+    450.0,
+    REREADING,
+    limits=GROUP_LIMITS | SMALL_JOURNAL | {"tail_cache_bytes": 1024 * 1024},
+    tail_s=10.0,
+    lasting=True,
+)
 
 RACKS = ("rack-a", "rack-b", "rack-c")
 NEAREST = replace(
@@ -533,6 +551,8 @@ _ALL: tuple[Scenario, ...] = (
     ),
     _slow("lasting-loss", "starved-links", "the links of one node carry less than its load"),
     _slow("lasting-slow-disks", "slow-disks-all", "all disks are slow"),
+    _HUNG_READS,
+    replace(_HUNG_READS, name="lasting-reads-five", summary="the same among five nodes", nodes=5),
     _long("processes", "nodes are killed, frozen, restarted", ["process"]),
     _long("links", "links are cut, slow, broken again and again", ["link"]),
     _long("disks", "full disks, failing and slow syncs, damage, loss of power", ["disk"], disk=DiskKind.EXT4),

@@ -30,6 +30,8 @@ class Course:
         """Times, each with the nodes that were then missing from an ISR, or were preferred leaders but did not lead."""
         self.stalls: dict[tuple[str, float], float] = {}
         """The end of each stall longer than BOUND_S, keyed by the names of client and partition, and by its start."""
+        self.rereads: dict[str, list[float]] = {}
+        """By partition, when a consumer that reads it from its start again and again got records."""
         self._waits: dict[str, tuple[float, float]] = {}
         """Since when each client has waited at a partition, and when its latest write ended."""
         self._writers: dict[int, str] = {}
@@ -47,6 +49,9 @@ class Course:
             self._write(entry, now)
         elif f == "view" and entry["version"] > self._version:
             self._view(entry, now)
+        elif f == "poll" and "/reread" in entry["process"]:
+            for read in entry.get("reads", ()):
+                self.rereads.setdefault(f"rereading {read['topic']}-{read['partition']}", []).append(now)
         elif f == "health":
             self.answers.append(entry | {"line": line})
         elif f == "phase":

@@ -7,7 +7,7 @@ without a line: the runner, which writes it, was stuck. BOUND_S is how long a fa
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import groupby, pairwise
 from math import inf
 from typing import ClassVar
@@ -74,14 +74,15 @@ class FalseRed:
 
 
 class NoProgress:
-    """Under a lasting fault, a writer, a group, transactions or workers make no progress for more than BOUND_S."""
+    """Under a lasting fault, a writer, a rereader, a group, transactions or workers stand still for over BOUND_S."""
 
     kind: ClassVar[str] = "no-progress"
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
         for fault, began, ended in _lasting(facts):
-            for (who, since), until in (*facts.course.stalls.items(), *_between_steps(facts)):
+            rereads = _between(facts.course.rereads) if fault.nodes else ()  # a tier that is away does stop them
+            for (who, since), until in (*facts.course.stalls.items(), *_between_steps(facts), *rereads):
                 if (waited_s := min(until, ended) - max(since, began)) > BOUND_S:
                     yield _fault_anomaly(self.kind, fault, f"{who} made no progress for {waited_s:.0f} s")
 
@@ -182,10 +183,14 @@ def _between_steps(facts: Facts) -> Iterator[tuple[tuple[str, float], float]]:
                 progress_times[f"queue {queue.name} on {where}"] |= {
                     settlement.op: settlement.answered for settlement in one.settlements if settlement.result == "ok"
                 }
+    return _between({who: times.values() for who, times in progress_times.items()})
+
+
+def _between(progress_times: Mapping[str, Iterable[float]]) -> Iterator[tuple[tuple[str, float], float]]:
     return (
         ((who, since), until)
         for who, times in progress_times.items()
-        for since, until in pairwise([0.0, *sorted(times.values()), inf])
+        for since, until in pairwise([0.0, *sorted(times), inf])
     )
 
 

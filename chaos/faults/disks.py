@@ -134,14 +134,15 @@ class _Syncs(ABC):
     async def inject(self, site: Site, params: Params) -> Injected:
         """As Fault."""
         nodes, why = await choose_one(site, params)
-        disk = _faulty_disk(site, nodes[0])
+        disk = faulty_disk_of(site, nodes[0])
         keeps_majority = await goes_on(site.cluster, nodes)
         before = disk.counts()
         detail = f"{self.begin(disk, params)} on {named(nodes)}: {why}"
         return _BadSyncs(site, disk, Effect(detail, tuple(nodes), keeps_majority), before.failed + before.delayed)
 
 
-def _faulty_disk(site: Site, node_id: int) -> FaultyDisk:
+def faulty_disk_of(site: Site, node_id: int) -> FaultyDisk:
+    """Return the control of a node's disk. Raises FaultError."""
     try:
         disk = disks_of(site).preload(node_id).disk
     except DiskError as error:
@@ -217,7 +218,9 @@ class SlowDisksAll(SlowDisk):
 
     async def inject(self, site: Site, params: Params) -> Injected:
         """As Fault."""
-        disks = {node_id: _faulty_disk(site, node_id) for node_id in await running(site.cluster, site.cluster.node_ids)}
+        disks = {
+            node_id: faulty_disk_of(site, node_id) for node_id in await running(site.cluster, site.cluster.node_ids)
+        }
         before = sum(disk.counts().delayed for disk in disks.values())
         details = {self.begin(disk, params) for disk in disks.values()}
         return _SlowSyncs(list(disks.values()), Effect(f"{', '.join(details)} on all nodes", tuple(disks)), before)

@@ -6,14 +6,18 @@ from dataclasses import replace
 from typing import ClassVar
 
 from penstock.chaos.faults.base import Effect, Fault, Hit, Injected, Params, Shape, Site
-from penstock.chaos.faults.disks import SlowDisk, SlowDisksAll
+from penstock.chaos.faults.disks import SlowDisk, SlowDisksAll, faulty_disk_of
 from penstock.chaos.faults.disturbed import CutFault, Cutting, draw_target, links_of, target
 from penstock.chaos.faults.process import KillMinority, KillNode, PauseNode
+from penstock.chaos.faults.repair import choose_one, draw_one
 from penstock.chaos.faults.strained import NarrowLink
-from penstock.chaos.faults.targets import draw_order, named, running
+from penstock.chaos.faults.targets import POLL_S, draw_order, goes_on, named, running
 from penstock.chaos.links import Cut
+from penstock.chaos.shims.faulty_disk import FaultyDisk
 from penstock.chaos.toxics import BOTH, Stream
 
+FIRST_READ_S = 20.0
+"""How long `hung-reads` waits for the node to read a segment."""
 LOSSES = {"refused": BOTH, "silent": BOTH, "no requests": (Stream.UPSTREAM,), "no responses": (Stream.DOWNSTREAM,)}
 
 
@@ -121,4 +125,60 @@ class LoseMinority(KillMinority):
         return replace(effect, majority=2 * len(left) > len(voters))
 
 
-FAULTS: tuple[Fault, ...] = (CutSomeLinks(), Relapsing(), HungDisk(), StarvedLinks(), SlowDisksAll(), LoseMinority())
+class HungReads:
+    """One node's reads of its segments hang, while its writes go on."""
+
+    name: ClassVar[str] = "hung-reads"
+    summary: ClassVar[str] = "no read of one node's older records returns"
+
+    def missing(self, site: Site) -> str | None:
+        """As Fault."""
+        return SlowDisk().missing(site)
+
+    def draw(self, rng: random.Random, shape: Shape) -> Params:
+        """As Fault."""
+        return draw_one(rng, shape)
+
+    async def inject(self, site: Site, params: Params) -> Injected:
+        """As Fault. It begins with the first read, since the node cannot notice it sooner."""
+        nodes, why = await choose_one(site, params)
+        effect = Effect(f"reads hang on {named(nodes)}: {why}", tuple(nodes), await goes_on(site.cluster, nodes))
+        hanging = _Hanging(faulty_disk_of(site, nodes[0]), effect)
+        try:
+            async with asyncio.timeout(FIRST_READ_S):
+                while not hanging.reads:  # noqa: ASYNC110  the shim has no event
+                    await asyncio.sleep(POLL_S)
+        except TimeoutError:
+            await hanging.heal()
+        except asyncio.CancelledError:
+            await hanging.heal()
+            raise
+        return hanging
+
+
+class _Hanging:
+    """A disk whose reads hang."""
+
+    def __init__(self, disk: FaultyDisk, effect: Effect) -> None:
+        self.effect, self._disk, self._before = effect, disk, disk.hung_reads()
+        disk.hang_reads()
+
+    @property
+    def reads(self) -> int:
+        return self._disk.hung_reads() - self._before
+
+    async def heal(self) -> Hit:
+        """As Injected."""
+        self._disk.heal()
+        return Hit(self.reads > 0, f"{self.reads} reads hung")
+
+
+FAULTS: tuple[Fault, ...] = (
+    CutSomeLinks(),
+    Relapsing(),
+    HungDisk(),
+    HungReads(),
+    StarvedLinks(),
+    SlowDisksAll(),
+    LoseMinority(),
+)

@@ -1,4 +1,4 @@
-/* Makes the syncs of a process fail or slow down on demand. Loaded with LD_PRELOAD.
+/* Makes the syncs of a process fail or slow down, and its reads hang, on demand. Loaded with LD_PRELOAD.
  *
  * Replaces fsync, fdatasync, msync(MS_SYNC) and writes to files opened with O_SYNC or O_DSYNC (LMDB writes its meta
  * page like this); each of these is a sync. PENSTOCK_FAULTY_DISK names the control file, which is mapped shared. The
@@ -7,16 +7,21 @@
  *
  * It can also give the disk a volatile cache. A real disk loses direct writes that were not synced, but a file system
  * that is cut off keeps them. So open ignores O_DIRECT then, and they wait in the page cache.
+ *
+ * Reads hang in pread, if the file is in a folder "segments" and is open only for reading. So writes go on.
  */
 #define _GNU_SOURCE
 #undef _FORTIFY_SOURCE /* it defines open itself */
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <limits.h>
 #include <stdarg.h>
 #include <stdatomic.h>
 #include <stdint.h>
+#include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <sys/types.h>
 #include <time.h>
@@ -30,12 +35,15 @@ struct control {
     _Atomic int64_t failed;
     _Atomic int64_t delayed;
     _Atomic int64_t cache;    /* not 0: O_DIRECT is ignored */
+    _Atomic int64_t hang;     /* not 0: reads hang */
+    _Atomic int64_t hung;     /* reads that have hung so far */
 };
 
 static struct control *control;
 static int (*real_fsync)(int);
 static int (*real_fdatasync)(int);
 static int (*real_msync)(void *, size_t, int);
+static ssize_t (*real_pread)(int, void *, size_t, off_t);
 static ssize_t (*real_pwrite)(int, const void *, size_t, off_t);
 
 static void find(void) {
@@ -44,6 +52,7 @@ static void find(void) {
     real_fsync = (int (*)(int))dlsym(RTLD_NEXT, "fsync");
     real_fdatasync = (int (*)(int))dlsym(RTLD_NEXT, "fdatasync");
     real_msync = (int (*)(void *, size_t, int))dlsym(RTLD_NEXT, "msync");
+    real_pread = (ssize_t (*)(int, void *, size_t, off_t))dlsym(RTLD_NEXT, "pread");
     real_pwrite = (ssize_t (*)(int, const void *, size_t, off_t))dlsym(RTLD_NEXT, "pwrite");
 }
 
@@ -96,6 +105,23 @@ static int fails_to_write(int file) {
     return flags >= 0 && (flags & O_DSYNC) && fails(); /* O_SYNC contains O_DSYNC */
 }
 
+static int only_reads_a_segment(int file) {
+    char link[32], path[PATH_MAX] = "";
+    snprintf(link, sizeof link, "/proc/self/fd/%d", file);
+    return (fcntl(file, F_GETFL) & O_ACCMODE) == O_RDONLY && readlink(link, path, sizeof path - 1) > 0 &&
+           strstr(path, "/segments/");
+}
+
+ssize_t pread(int file, void *data, size_t length, off_t at) {
+    find();
+    if (control && atomic_load(&control->hang) && only_reads_a_segment(file)) {
+        atomic_fetch_add(&control->hung, 1);
+        while (atomic_load(&control->hang))
+            usleep(100000);
+    }
+    return real_pread(file, data, length, at);
+}
+
 int fsync(int file) {
     find();
     return fails() ? -1 : real_fsync(file);
@@ -136,6 +162,10 @@ int open64(const char *path, int flags, ...) {
     int file = open_with(path, flags | O_LARGEFILE, rest);
     va_end(rest);
     return file;
+}
+
+ssize_t pread64(int file, void *data, size_t length, off64_t at) {
+    return pread(file, data, length, (off_t)at);
 }
 
 ssize_t pwrite64(int file, const void *data, size_t length, off64_t at) {

@@ -1,4 +1,4 @@
-"""Makes the syncs of a node fail or slow, and counts them, for the disk faults, through a preloaded C library.
+"""Makes the syncs of a node fail or slow, or its reads hang, and counts them, through a preloaded C library.
 
 Owns the control file, which faulty_disk.c maps too; its fields are listed there. A sync is fsync, fdatasync, msync, or
 a write to a file opened with O_DSYNC.
@@ -12,8 +12,8 @@ from pathlib import Path
 VARIABLE = "PENSTOCK_FAULTY_DISK"
 SOURCE = Path(__file__).with_name("faulty_disk.c")
 FOREVER = 1 << 62
-_PASS, _FAIL, _DELAY_US, _CALLS, _FAILED, _DELAYED, _CACHE = range(7)
-_BYTES = 56
+_PASS, _FAIL, _DELAY_US, _CALLS, _FAILED, _DELAYED, _CACHE, _HANG, _HUNG = range(9)
+_BYTES = 72
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,13 +45,21 @@ class FaultyDisk:
         """Delay each sync."""
         self._fields[_DELAY_US] = int(milliseconds * 1000)
 
+    def hang_reads(self) -> None:
+        """Let no read of a segment return until `heal`, but those that are part of an append."""
+        self._fields[_HANG] = 1
+
+    def hung_reads(self) -> int:
+        """Return how many reads have hung so far."""
+        return int(self._fields[_HUNG])
+
     def use_cache(self) -> None:
         """Simulate a volatile disk cache: a power loss drops unsynced direct writes to files opened from now on."""
         self._fields[_CACHE] = 1
 
     def heal(self) -> None:
-        """Let all syncs succeed again, without delay."""
-        for field in (_FAIL, _PASS, _DELAY_US):
+        """Let all syncs and reads succeed again, without delay."""
+        for field in (_FAIL, _PASS, _DELAY_US, _HANG):
             self._fields[field] = 0
 
     def counts(self) -> SyncCounts:

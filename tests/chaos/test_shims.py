@@ -26,7 +26,12 @@ def commit():
 def open_direct():
     if fcntl.fcntl(os.open("plain", os.O_RDWR | os.O_DIRECT), fcntl.F_GETFL) & os.O_DIRECT:
         raise OSError("it is direct")
+os.makedirs("segments", exist_ok=True)
+appended = os.open("segments/1.mdb", os.O_RDWR | os.O_CREAT)
 work = {
+    "read a segment": lambda: os.pread(os.open("segments/1.mdb", os.O_RDONLY), 1, 0),
+    "read for an append": lambda: os.pread(appended, 1, 0),
+    "read another file": lambda: os.pread(os.open("plain", os.O_RDONLY), 1, 0),
     "open direct": open_direct,
     "fsync": lambda: os.fsync(plain),
     "fdatasync": lambda: os.fdatasync(plain),
@@ -109,6 +114,17 @@ async def test_a_sync_hangs_until_the_repair(do: Do, disk: FaultyDisk) -> None:
     assert not syncing.done()
     disk.heal()
     assert await syncing == "done"
+
+
+async def test_a_read_of_a_segment_hangs_until_the_repair(do: Do, disk: FaultyDisk) -> None:
+    assert do("read a segment") == "done"
+    disk.hang_reads()
+    assert [do(work) for work in ("read for an append", "read another file", "commit")] == ["done"] * 3
+    reading = asyncio.create_task(asyncio.to_thread(do, "read a segment"))
+    await until(lambda: disk.hung_reads() == 1)
+    assert not reading.done()
+    disk.heal()
+    assert await reading == "done"
 
 
 def test_a_disk_with_a_cache_has_no_direct_writes(do: Do, disk: FaultyDisk) -> None:

@@ -44,6 +44,8 @@ class Story:
     """The transactions that begin then fail."""
     unsettled: range = range(0)
     """The worker of Kafka settles nothing; the other one does."""
+    unread: range = range(0)
+    """The rereader gets no records."""
     flaps: range = range(0)
     elections: range = range(0)
     out_of_sync: range = range(23, 112)
@@ -88,6 +90,9 @@ class Story:
         offsets = [["t", 0, self.uncommitted.start if at in self.uncommitted else at]]
         yield at, "c1/member1.0", "invoke", "group_commit", {"op": -at, "group": "g", "at": at, "offsets": offsets}
         yield at, "c1/member1.0", "ok", "group_commit", {"op": -at}
+        if at not in self.unread:
+            read = {"topic": "t", "partition": 0, "from": 0, "to": 0, "records": []}
+            yield at, "c1/reread1.0", "ok", "poll", {"began": at, "isolation": "read_uncommitted", "reads": [read]}
         for worker in ("c1/worker1.0", "kafka/worker2.0"):
             common = {"queue": "q", "at": at, "began": at, "op": at, "take": at, "lease_s": 5, "client": "stub"}
             result = "lost" if at in self.unsettled and "kafka" in worker else "ok"
@@ -141,6 +146,8 @@ STORIES = {
     "a group stands still to the end": (Story(uncommitted=range(60, 240)), "no-progress"),
     "the workers of one protocol stand still": (Story(unsettled=range(60, 95)), "no-progress"),
     "transactions stand still": (Story(aborted=range(60, 95)), "no-progress"),
+    "a rereader stands still": (Story(unread=range(60, 95)), "no-progress"),
+    "a rereader stands still while a location hangs": (replace(HUNG, unread=range(60, 95)), ""),
     "an ISR flaps": (Story(flaps=range(20, 110, 5)), "no-rest"),
     "controllers take turns": (Story(elections=range(20, 110, 5)), "no-rest"),
     "an ISR flaps at first": (Story(flaps=range(20, 54)), ""),
@@ -180,6 +187,7 @@ MUTANTS = [
     (liveness, ", *(at for at, _ in course.changes)", "", "red after an ISR has changed"),
     (liveness, "min(until, ended)", "until", "writes fail, but mostly after the repair"),
     (liveness, "setdefault(commit.offset,", "setdefault(commit.op,", "a group stands still"),
+    (liveness, " if fault.nodes else ()", "", "a rereader stands still while a location hangs"),
     (liveness, ", inf]", "]", "a group stands still to the end"),
     (liveness, ', f"host {host_of(one.worker)}"', ",", "the workers of one protocol stand still"),
     (liveness, "<= judged_s", "", "an ISR flaps at first"),
