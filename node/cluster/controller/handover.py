@@ -37,7 +37,8 @@ async def follow_links(
     links: LinkTable, core: ControllerCore, raft: RaftMembershipClient, wake: asyncio.Event, clock: Callable[[], int]
 ) -> None:
     """Update the core's suspects until the term ends, and hand over if this node is one. `wake` wakes the core."""
-    due_ms = tries = 0
+    # The former controller may have chosen this node just before it heard that it is unfit too, and vice versa.
+    due_ms, tries = clock() + int(1000 * INTERVAL_S), 0
     while True:
         now_ms = clock()
         suspects = links.suspects(now_ms)

@@ -40,6 +40,7 @@ class LinkProber(services.LinkServiceServicer):
         """For each peer, the task that probes it, and the event that triggers an immediate probe."""
         self._held: dict[int, tuple[grpc.aio.Channel, int]] = {}
         """The channel of an earlier probe of each peer, and since when it is held."""
+        self._is_unfit = False
 
     def tick(self, peers: Collection[int], verdict: Verdict, now_ms: int) -> None:
         """Probe these nodes from now on, and no others. See `LinkTable.tick`."""
@@ -49,6 +50,10 @@ class LinkProber(services.LinkServiceServicer):
         for peer in sorted(peer for peer in peers if peer not in self._watched):
             hurry = asyncio.Event()
             self._watched[peer] = (asyncio.create_task(self._watch(peer, hurry)), hurry)
+        was_unfit, self._is_unfit = self._is_unfit, bool(verdict.why)
+        if self._is_unfit and not was_unfit:  # until they know, the others may give way to this node
+            for _, hurry in self._watched.values():
+                hurry.set()
 
     async def close(self) -> None:
         """End all probes."""
