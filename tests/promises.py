@@ -33,6 +33,7 @@ PROMISES = {
     "nodes or clients cannot reach": (ROWS, chaos("cuts")),
     "a process stalls": (ROWS, LOST_AND_PAUSED),
     "links of a node stay dead": (LASTING,),
+    "reads of some or all records hang": ("node/partitions/test_hung_reads.py", "storage/test_hung_reads.py"),
     "a node's disk hangs": (LASTING,),
     "[a second process": ("cluster/replication/test_identities.py::test_a_twin_ends_and_is_reported",),
     "a disk is slow": (ROWS,),

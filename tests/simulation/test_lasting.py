@@ -5,7 +5,7 @@ import pytest
 from tests.mutation import caught
 from tests.simulation import lasting
 from tests.simulation.lasting import mutants
-from tests.simulation.lasting.plan import ALL_DISKS_SLOW, KINDS, SHORT_S, LastingFault, Shape
+from tests.simulation.lasting.plan import ALL_DISKS_SLOW, KINDS, READS_HANG, SHORT_S, LastingFault, Shape
 from tests.simulation.lasting.promql import Scrapes, shipped_alerts
 from tests.simulation.lasting.world import LastingWorld
 
@@ -59,6 +59,14 @@ def test_five_nodes_go_on_while_work_is_slow(plan):
 def test_a_leader_that_loses_only_its_outgoing_packets_is_tried_again_once():
     plan = tuple(LastingFault("losing", role="queue", value=0.5, way="out", peer=peer) for peer in (0, 1))
     assert mutants.ScriptedWorlds(plan, 200.0)(0) is None
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("nodes", "values", "seed"), [(3, [0.3], 0), (3, [0.8], 2), (5, [0.8, 0.3], 3)])
+def test_nodes_whose_reads_hang_give_way_and_are_named(nodes, values, seed):
+    """On five nodes, two become unfit at the same moment. They must not pass the controller to and fro."""
+    plan = tuple(LastingFault(READS_HANG, victim, "controller", value) for victim, value in enumerate(values))
+    assert mutants.ScriptedWorlds(plan, SHORT_S, nodes=nodes)(seed) is None
 
 
 class KillsUnderSlowDisks(LastingWorld):

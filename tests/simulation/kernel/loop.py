@@ -21,12 +21,20 @@ else:
 TURN_HANDLES = 2_000
 """Handles of one turn, after which time goes on a little: a loop that spins is seen in the trace, not as a hang."""
 SPIN_S = 1e-4
+HUNG_POLL_S = 0.5
 CLOSINGS = 100
 """Awaits in the `finally` blocks of one task."""
 
 
 class ProcessGone(BaseException):
     """Thrown into the tasks of a process that is gone, at each await that their `finally` blocks still come to."""
+
+
+class ThreadHangs(BaseException):
+    """Raised by work in a thread that would not return. The work is done anew once `is_over` says so."""
+
+    def __init__(self, is_over: Callable[[], bool]) -> None:
+        self.is_over = is_over
 
 
 class SimHandle(asyncio.TimerHandle):
@@ -78,6 +86,8 @@ class SimLoop(_Base):
         """Contexts that nobody handled: an exception of a callback, or of a task that nobody awaited."""
         self.thread_lag: Callable[[], float] | None = None
         """How long a thread takes to begin, and its result to arrive. None: threads run at once."""
+        self.is_in_thread = False
+        self.hung_threads = 0
         self._scheduler = scheduler
         self._lag = lag
         self._ready: deque[SimHandle] = deque()
@@ -167,12 +177,25 @@ class SimLoop(_Base):
         if self._scheduler.now < self.paused_until:
             self._scheduler.at(self.paused_until, self._execute, future, func, args)
             return
+        self.is_in_thread = True
         try:
             result = func(*args)
+        except ThreadHangs as hang:
+            self.hung_threads += 1
+            self._hang(hang.is_over, future, func, args)
         except Exception as error:  # noqa: BLE001  it goes to whoever awaits
             self._settle(future.set_exception, future, error)
         else:
             self._settle(future.set_result, future, result)
+        finally:
+            self.is_in_thread = False
+
+    def _hang(self, is_over: Callable[[], bool], *work: Any) -> None:
+        if is_over():
+            self.hung_threads -= 1
+            self._execute(*work)
+        elif not self._closed:
+            self._scheduler.after(HUNG_POLL_S, self._hang, is_over, *work)
 
     def _settle(self, settle: Callable[[Any], None], future: "asyncio.Future[Any]", value: object) -> None:
         """Hand over what a thread has found: at once, or while other things have happened."""

@@ -30,6 +30,7 @@ DEMANDS = {
     "L2-all-slow": "and none of either because all disks have become slow",
     "L2-isr": "in-sync replicas change rarely, and ever more rarely",
     "L2-log": "each node logs few lines, and ever fewer",
+    "L2-threads": "reads that hang take only a few threads for each log",
     "L3-in-sync": "when the fault is lifted, all replicas get in sync",
     "L3-leads": "and each partition gets its preferred leader",
     "H1-green": "no node says healthy while a client stands still, a replica is out of sync, or a link is dead",

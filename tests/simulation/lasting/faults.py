@@ -11,6 +11,7 @@
     store_hangs, journal_hangs         the commits of the store, or of the Raft journal, never return; disks_hang: both
     slow_store, disk_full              each commit of the store takes 0.5 to 20 s; appends are refused
     all_disks_slow                     each sync of every node takes up to 1.6 s, so no node is outside the core
+    reads_hang                         reads of old records never return, of one partition or of all
     wrong_clock, wrong_address         the clock is off by up to a day; the node advertises another one's peer address
     old_copy, twin_empty, twin_copy    the node runs on a snapshot of its disks; a second process has its id
 
@@ -22,6 +23,7 @@ from functools import partial
 from penstock.raft.metadata.image import OFFSETS_TOPIC, QUEUES_TOPIC, TRANSACTIONS_TOPIC
 from tests.simulation.kernel.network import Firewall
 from tests.simulation.lasting.clients import ORDERS
+from tests.simulation.lasting.hung_reads import HungReads
 from tests.simulation.lasting.plan import ALL_DISKS_SLOW, COPIES, EVERY_LINK_KIND
 
 COORDINATED = {"group": OFFSETS_TOPIC, "queue": QUEUES_TOPIC, "transactions": TRANSACTIONS_TOPIC}
@@ -63,6 +65,7 @@ class LastingFaults:
         self.victims = {}
         """The machines outside the core, by `LastingFault.victim`."""
         self.twins = []
+        self.hung_reads = []
         self.dead_links = []
         """Hosts (from, to) between which nothing passes."""
         self.unsteady_ends = set()
@@ -228,6 +231,11 @@ class LastingFaults:
 
         machine.hangs = True
         self._lifts.append(go_on)
+
+    def _reads_hang(self, machine, value):
+        self.hung_reads.append(fault := HungReads(self._world, machine, value))
+        self._lifts.append(fault.lift)
+        return fault.told
 
     def _slow_store(self, machine, value):
         machine.slow_commit_s = _chosen(COMMITS_S, value)

@@ -49,6 +49,8 @@ MIXED, NONE, ALL_DISKS_SLOW = "mixed_links", "none", "all_disks_slow"
 KINDS = (NONE, *LINK_KINDS, *NODE_KINDS, MIXED, "losing", ALL_DISKS_SLOW)
 KINDS += (*UNSTEADY_LINK_KINDS, *UNSTEADY_NODE_KINDS)
 """They take turns, by the seed."""
+READS_HANG = "reads_hang"
+"""It has every other turn of `store_hangs`."""
 ROLES = ("controller", "controller", "group", "queue", "transactions", "any", "any")
 """What the faulty node is when the fault begins: the controller, a coordinator, or any."""
 USUAL = {
@@ -131,9 +133,11 @@ def plan_of(seed):
     usual = every_plan.draw(seed, replace(options_of(seed, shape), members=0)) if rng.random() < 0.5 else ()
     forced, _, role = os.environ.get(FAULT_VARIABLE, "").partition("@")
     kind, _, ways = forced.partition(":")
-    if kind not in ("", *KINDS) or ways not in ("", "in", "out", "both") or role not in ("", *ROLES):
+    if kind not in ("", *KINDS, READS_HANG) or ways not in ("", "in", "out", "both") or role not in ("", *ROLES):
         raise SystemExit(f"{FAULT_VARIABLE} is kind[:in|out|both][@role], of {sorted({*KINDS})} and {sorted({*ROLES})}")
     first = kind or KINDS[seed % len(KINDS)]
+    if first == "store_hangs" and not kind and seed // len(KINDS) % 2:
+        first = READS_HANG
     lasting = _draw(rng, shape.nodes, LastingFault(first, 0, role or rng.choice(ROLES), way=ways))
     if shape.nodes == 5 and lasting and rng.random() < 0.8:
         second = _draw(rng, shape.nodes, LastingFault(kind or rng.choice(KINDS), 1, rng.choice(ROLES), way=ways))
@@ -146,7 +150,7 @@ def _draw(rng, nodes, fault):
     fault = replace(fault, value=round(rng.random(), 4))
     if fault.kind == NONE:
         return []
-    if fault.kind in (*NODE_KINDS, *UNSTEADY_NODE_KINDS, ALL_DISKS_SLOW):
+    if fault.kind in (*NODE_KINDS, *UNSTEADY_NODE_KINDS, ALL_DISKS_SLOW, READS_HANG):
         return [replace(fault, way="")]
     every = [(way, peer) for way in ("in", "out") for peer in range(nodes - 1)]
     ways = fault.way or rng.choice(("in", "out", "both", "some", "some"))

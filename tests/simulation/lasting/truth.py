@@ -144,6 +144,8 @@ class Truth:
         for (name, node_id), since in self._out_since.items():
             if self._now - since >= BOUND_S:
                 found[name, since, (f"n{node_id}",)] = f"n{node_id} is out of sync in {name} since {since:.1f}"
+        for fault in self._world.lasting.hung_reads:
+            found |= fault.troubles()
         for way in self._world.lasting.dead_links:
             found["link", self.onset, way] = f"the link {'>'.join(way)} is dead since {self.onset:.1f}"
         return found

@@ -128,6 +128,7 @@ class MemoryLog(Log):
 
     def read(self, start: int, end: int, max_bytes: int) -> list[LogBatch]:
         """See Log."""
+        self._store.before_read(self.key, start)
         row = self._present()
         state = row.state
         check_read(start, state)
@@ -317,6 +318,7 @@ class MemoryStore(Store):
         self.identity = image.identity
         self.closed = False
         self.expiring_ms = None
+        self.before_read: Callable[[PartitionKey, int], None] = lambda _key, _offset: None
         self.portions: Mapping[int, tuple[StageSeed, ...]] = {}  # of seeds, by local id; not on the disk
         self._durability = durability
         self._handles = {row.key: MemoryLog(self, row) for row in image.rows.values()}
