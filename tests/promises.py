@@ -7,6 +7,7 @@ has no key here, or if one of its entries has left continuous integration.
 ROWS = "simulation/test_guarantee.py::test_the_guarantee_holds_under_the_faults_of_a_row"
 """It plays each fault that the table names for worlds."""
 LASTING = "simulation/test_lasting.py::test_a_world_ends_well"
+HEALED = "simulation/test_lasting.py::test_the_faults_that_show_a_deliberate_bug_are_healed_without_it"
 KILLED = "cluster/replication/test_acknowledged_survives.py"
 LOST_AND_PAUSED = "cluster/replication/test_lost_and_paused.py"
 
@@ -33,7 +34,9 @@ PROMISES = {
     "nodes or clients cannot reach": (ROWS, chaos("cuts")),
     "a process stalls": (ROWS, LOST_AND_PAUSED),
     "links of a node stay dead": (LASTING,),
+    "a node loses a part of its packets": (HEALED,),
     "reads of some or all records hang": ("node/partitions/test_hung_reads.py", "storage/test_hung_reads.py"),
+    "all disks are slow": (HEALED,),
     "a node's disk hangs": (LASTING,),
     "[a second process": ("cluster/replication/test_identities.py::test_a_twin_ends_and_is_reported",),
     "a disk is slow": (ROWS,),
