@@ -277,6 +277,7 @@ async def test_a_restore_goes_on_with_its_own_backup_while_the_service_prunes(tm
             assert not [*(location / "backups").glob("*.held")]
 
 
+@pytest.mark.nightly
 async def test_rule_102_two_unclean_elections_join_no_histories(tmp_path, location):
     settings = TIERED | {"unclean_leader_election": True, "min_insync_replicas": 1}
     with tiered_cluster(tmp_path / "nodes", location, nodes=3) as cluster:

@@ -171,7 +171,7 @@ async def test_without_a_tier_the_dry_run_refuses_and_the_status_names_the_full_
             assert "start `penstock mirror run`" not in status
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 async def test_what_the_source_deletes_leaves_the_tier_of_its_copy(tmp_path):
     async with first_site(tmp_path / "first", 20) as first, Admin(first.bootstrap) as admin:
         with site(tmp_path / "second") as second:
