@@ -4,7 +4,7 @@ Each node measures its own work, such as commits and reads, and the records that
 measurements travel with the probes of `links`. Each node judges only itself and announces the verdict there, so
 elections, health and `restart-check` have the same answer on all nodes, whatever their versions.
 
-A node is "slow" if its work waits much longer than that of others. Work that "hangs" needs no comparison. A "stream"
+A node is "slow" if its work waits much longer than that of others. Work that "hangs" is a single long wait. A "stream"
 carries a leader's records to one follower. Times are monotonic ms. Rule numbers refer to docs/replication-rules.md.
 """
 
@@ -18,10 +18,13 @@ from penstock.internal.v1 import links_pb2 as pb
 from penstock.node.cluster.links.table import FIT, SLOW_FOLLOWER_WEIGHT, SLOW_WEIGHT, LinkTable, Verdict
 from penstock.node.cluster.vitals.waits import WaitWindow
 
-WINDOW_SESSIONS = 10
-"""The window of the measurements, in session timeouts."""
+WINDOW_SESSIONS, WINDOW_MS = 10, 30_000
+"""The window of the measurements is the longer of these two, so that short sessions cause no false alarms."""
 HUNG_SESSIONS = 2
 """Work hangs when one piece has waited for this many session timeouts."""
+MOST_SYNCS, MOST_HUNG_SESSIONS = 10, 8
+"""A commit with a checkpoint has many syncs. So where the work of most others waits too, a piece gets this many of
+their waits more, up to this many session timeouts in all."""
 LONG_SESSIONS, LONG_MS = 0.5, 1_500
 """A wait is long if it reaches both this many session timeouts and this time."""
 WORSE = 3
@@ -77,7 +80,8 @@ class NodeJudge:
     def __init__(self, table: LinkTable, now_ms: int) -> None:
         self._table = table
         self._session_ms = table.timeout_ms
-        self._own = WaitWindow(WINDOW_SESSIONS * table.timeout_ms)
+        self._window_ms = max(WINDOW_MS, WINDOW_SESSIONS * table.timeout_ms)
+        self._own = WaitWindow(self._window_ms, self._window_ms // 5)  # one checkpoint is no slow disk
         self._what = ""  # names the own work that has waited longest
         self._streams: dict[int, _Stream] = {}
         self._ticked_ms = now_ms
@@ -98,19 +102,24 @@ class NodeJudge:
         self._observe_streams(symptoms.streams, running_ms, now_ms)
         self._ticked_ms = now_ms
         table.work = self._report(symptoms.is_overloaded, now_ms)
-        if age_ms >= HUNG_SESSIONS * self._session_ms:
+        reports = table.work_reports(now_ms)
+        if age_ms >= HUNG_SESSIONS * self._session_ms and age_ms >= self._hung_ms(reports):
             return Verdict(f"{symptoms.oldest.what} has not ended for {age_ms / 1000:.0f} s")
         if symptoms.hindrance:
             return Verdict(symptoms.hindrance)
         long_ms = max(LONG_MS, int(LONG_SESSIONS * self._session_ms))
-        return slowness(table.node_id, table.work_reports(now_ms), long_ms, self._what)
+        return slowness(table.node_id, reports, long_ms, self._what)
+
+    def _hung_ms(self, reports: Mapping[int, pb.WorkReport]) -> int:
+        usual_ms = median_low([one.p90_ms for node, one in reports.items() if node != self._table.node_id] or [0])
+        return min(HUNG_SESSIONS * self._session_ms + MOST_SYNCS * usual_ms, MOST_HUNG_SESSIONS * self._session_ms)
 
     def _observe_streams(self, loads: Mapping[int, StreamLoad], running_ms: int, now_ms: int) -> None:
         """Count only the time in which both nodes run and reach each other: sessions and probes judge the rest."""
         reached = self._table.reached(now_ms)
         weight = min(1.0, (now_ms - self._ticked_ms) / self._session_ms)  # the rate is a moving average over a session
         for follower in loads.keys() - self._streams.keys():
-            self._streams[follower] = _Stream(WaitWindow(WINDOW_SESSIONS * self._session_ms), now_ms)
+            self._streams[follower] = _Stream(WaitWindow(self._window_ms), now_ms)
         for follower, stream in self._streams.items():
             age_ms, delivered_bytes = loads.get(follower, (0, 0))
             stream.bytes_per_second += 1000 * delivered_bytes / self._session_ms - weight * stream.bytes_per_second

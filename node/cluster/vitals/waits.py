@@ -25,8 +25,10 @@ class _Wait(NamedTuple):
 class WaitWindow:
     """The recent waits of one kind of work."""
 
-    def __init__(self, window_ms: int) -> None:
+    def __init__(self, window_ms: int, most_ms: int | None = None) -> None:
+        """A single wait fills at most `most_ms` of the window, if that is given."""
         self._window_ms = window_ms
+        self._most_ms = most_ms or window_ms
         self._waits: deque[_Wait] = deque()
 
     def observe(self, age_ms: int, now_ms: int) -> None:
@@ -62,7 +64,7 @@ class WaitWindow:
 
     def _filling(self, share_ms: int, begin_ms: int) -> int:
         for wait in sorted(self._waits, key=lambda wait: -wait.age_ms):
-            share_ms -= wait.to_ms - max(wait.from_ms, begin_ms)
+            share_ms -= min(wait.to_ms - max(wait.from_ms, begin_ms), self._most_ms)
             if share_ms <= 0:
                 return wait.age_ms + ROUNDING_MS
         return 0

@@ -317,8 +317,8 @@ class FollowerStream:
         self._reads: dict[asyncio.Task[None], None] = {}
         self._seeding: LogStartStateSender | None = None
         """The sender of seeds, which exists once the hello has arrived."""
-        self._timed: tuple[FollowerSession, int, int] | None = None
-        """The batch whose acknowledgement is being timed, one at a time as in TCP: its slot, its end, when it left."""
+        self._timed: list[tuple[FollowerSession, int, int]] = []
+        """The batch whose acknowledgement is being timed, and the latest one since: slot, end, and when each left."""
         self._delivered_bytes = 0  # the credit that has come back since the last call of `take_load`
 
     # ---- lifecycle
@@ -388,12 +388,12 @@ class FollowerStream:
     def take_load(self, now_ms: int) -> StreamLoad:
         """Return how long sent records have waited for the follower, and what it has processed since the last call."""
         delivered_bytes, self._delivered_bytes = self._delivered_bytes, 0
-        if self._timed is not None:
-            slot, end_offset, sent_ms = self._timed
+        while self._timed:
+            slot, end_offset, sent_ms = self._timed[0]
             leader = slot.core.leader if slot.session.slot in self._slots else None
             if leader is not None and leader.is_in_flight(self.node_id, slot.session, end_offset):
                 return StreamLoad(now_ms - sent_ms, delivered_bytes)
-            self._timed = None
+            del self._timed[0]
         return StreamLoad(0, delivered_bytes)
 
     @property
@@ -521,10 +521,11 @@ class FollowerStream:
                 appends.append((session.slot, cold, batches))
                 start = batches[-1].last_offset + 1
                 leader.on_pushed(follower, session, start)
-                if self._timed is None:
-                    self._timed = (slot, start, self._dependencies.now_ms())
+                last_slot, last_end = slot, start
             if start < log_end and not slot.reading:
                 (served if batches else waiting)[slot] = None
+        if appends:
+            self._timed[1:] = [(last_slot, last_end, self._dependencies.now_ms())]
         # Slots that got nothing go first, or one with much to send would take all credit for ever.
         self.ready = waiting | served
         if self.ready and bytes_left <= 0:

@@ -27,7 +27,9 @@ class LoadWriter(SteadyClient):
         self._waiting = {}
 
     async def work(self):
-        producer = Producer(self.site.bootstrap, compression="none")
+        # With one record in a batch, little is in flight. So followers catch up again and again, as on real nodes, and
+        # no partition stays below its minimum for long enough to be rescued.
+        producer = Producer(self.site.bootstrap, batch_bytes=RECORD_BYTES + 1_000)
         producer._dependencies = self.dependencies()
         await producer.open()
         world, onset, key = self.world, self.now, self.rng.randbytes(RECORD_BYTES)

@@ -124,8 +124,8 @@ Global___LinkReport: _TypeAlias = LinkReport  # noqa: Y015
 
 @_typing.final
 class WorkReport(_message.Message):
-    """How long a node's own work, such as commits and reads, has waited in the last ten session
-    timeouts. The percentiles are weighted by time. Short waits count as 0.
+    """How long a node's own work, such as commits and reads, has waited of late: by default, in
+    the last 30 s. The percentiles are weighted by time. Short waits count as 0.
     """
 
     DESCRIPTOR: _descriptor.Descriptor

@@ -64,15 +64,27 @@ def test_rule_117_a_node_is_unfit_if_its_work_waits_long_and_much_longer_than_th
     assert not nodes.run(5)
 
 
-@pytest.mark.parametrize("count", [1, 3])
-def test_rule_117_work_that_hangs_needs_no_comparison(count):
+@pytest.mark.parametrize(("count", "hung", "seconds"), [(1, {1}, 6), (3, {1}, 6), (3, {1, 2}, 6), (3, {1, 2, 3}, 24)])
+def test_rule_117_work_that_hangs_makes_any_number_of_nodes_unfit(count, hung, seconds):
     nodes = Working(count)
-    nodes.own = dict.fromkeys(nodes.tables, HANGS)
+    nodes.own = dict.fromkeys(hung, HANGS)
     assert not nodes.run(6)
+    nodes.run(seconds - 5.7)
+    assert nodes.why()[1] == f"a read of records has not ended for {seconds} s"
+    nodes.run(10)
+    assert nodes.suspects(1) == dict.fromkeys(hung, UNFIT_WEIGHT)
+
+
+def test_rule_117_a_checkpoint_makes_nobody_unfit_while_all_disks_are_slow():
+    nodes = Working()
+    nodes.own = dict.fromkeys(nodes.tables, 1.6)
+    assert not nodes.run(8)
+    nodes.own[2] = 0
     nodes.run(0.2)
-    assert nodes.why()[1] == "a read of records has not ended for 6 s"
-    nodes.run(20)
-    assert nodes.suspects(1) == dict.fromkeys(nodes.tables, UNFIT_WEIGHT)
+    nodes.own[2] = 9 * 1.6
+    assert not nodes.run(14.4)
+    nodes.own[2] = 1.6
+    assert not nodes.run(15)
 
 
 @pytest.mark.parametrize(("count", "leaders"), [(1, set()), (3, {1}), (3, {1, 2, 3}), (5, {1})])
@@ -168,6 +180,15 @@ def test_rule_117_one_cut_leaves_nobody_unfit(cut_s):
     nodes.run(1)
     nodes.streams = {}
     assert not any(nodes.why() for _ in nodes.ticks(30))
+
+
+def test_a_short_session_does_not_shorten_the_window():
+    table = LinkTable(1, 1_000, 0)
+    judge, first_ms = NodeJudge(table, 0), None
+    for now_ms in range(0, 12_000, TICK_MS):
+        table.tick((), judge.tick(Symptoms(OldestWork(now_ms % 1_800, ""), {}), now_ms), now_ms)
+        first_ms = first_ms or (table.work.p70_ms and now_ms)
+    assert 9_000 <= first_ms < 11_000
 
 
 def test_rule_117_nobody_is_blamed_for_a_stream_to_a_node_of_an_older_version():

@@ -131,8 +131,13 @@ async def test_a_stream_says_how_long_sent_records_have_waited_and_what_it_has_d
     stream._take(ReplicateRequestFields(0, [], 1_000_000, 500), None)
     await settle(stream)
     assert [stream.take_load(now_ms) for now_ms in (1_200, 4_000)] == [(200, 1_000_500), (3_000, 0)]
+    later_slot, later_leader = slot_of(stream, 2, cold=False)
+    later_slot.wake()
+    await settle(stream)
     leader.acked = 10
-    assert stream.take_load(4_200) == (0, 0)
+    assert stream.take_load(4_200) == (3_200, 0)  # what was sent meanwhile still waits, though nothing follows it
+    later_leader.acked = 10
+    assert stream.take_load(4_400) == (0, 0)
 
 
 async def test_a_partition_with_little_to_send_does_not_wait_for_one_that_has_used_up_the_credit() -> None:
