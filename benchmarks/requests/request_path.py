@@ -138,7 +138,7 @@ def by_publish(logs: Logs, senders: int) -> list[Send]:
         return send
 
     channels: dict[int, Any] = {}
-    forwarder = Forwarder(channels.get, lambda _: None)
+    forwarder = Forwarder(channels.get, lambda _: None, lambda: False)
     publishers = [PublishHandler(node_id, logs.locator(node_id), forwarder, NodeLimits()) for node_id in NODES]
     channels.update(zip(NODES, map(Channel, publishers), strict=True))
     name = logs.view.image.topics[TOPIC].name

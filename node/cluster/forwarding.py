@@ -118,8 +118,13 @@ class Forwarder:
     """
 
     def __init__(
-        self, channel_to: Callable[[int], grpc.aio.Channel | None], find_peer: Callable[[int], PeerEndpoint | None]
+        self,
+        channel_to: Callable[[int], grpc.aio.Channel | None],
+        find_peer: Callable[[int], PeerEndpoint | None],
+        is_out_of_service: Callable[[], bool],
     ) -> None:
+        self._is_out_of_service = is_out_of_service
+        """Whether this node has long served nobody, so that its callers do better at another node."""
         self._channel_to = channel_to
         self._find_peer = find_peer
         self._attempts: dict[asyncio.Task[Any], tuple[Owner, float]] = {}
@@ -153,13 +158,21 @@ class Forwarder:
         reasons: Container[Reason],
         effect: Effect,
         on_refused: Callable[[PenstockError], None] | None = None,
+        *,
+        out_of_service: Reason | None = Reason.NOT_SERVING,
     ) -> Result:
         """Repeat `attempt` after one of `reasons`, and after no answer if `effect` allows it, but not past `until_s`.
 
         `attempt` is told whether an earlier one may have had an effect. `on_refused` is called before a retry.
+
+        A node that is out of service raises `out_of_service` instead of an attempt, unless that is None or an earlier
+        attempt may have had an effect, whose outcome it still tries to learn.
         """
         is_in_doubt = False
         while True:
+            if out_of_service is not None and not is_in_doubt and self._is_out_of_service():
+                text = "this node has no session: no controller is elected, or this node is cut off; try another node"
+                raise PenstockError(out_of_service, text)
             news = self._news
             try:
                 return await attempt(is_in_doubt)

@@ -86,7 +86,7 @@ class GrpcServers:
         self.client = node.platform.server(interceptors, options_for_clients(node.config.limits))
         self._share_budget()
         reader = MetadataReader(
-            parts.cluster.view, node.has_served, parts.cluster.raft.barrier, parts.records.locator.check_serving
+            parts.cluster.view, node.has_served, parts.cluster.barrier, parts.records.locator.check_serving
         )
         services = ServiceRegistry(self.client, self._peer_services, reader)
         for subsystem in parts:
@@ -191,7 +191,7 @@ class GrpcServers:
         checker = node.platform.schema_checker()
         stack.push_async_callback(checker.close)
         schemas = SchemaRegistrar(
-            parts.cluster.view, node.has_served, parts.membership.client, checker, parts.cluster.raft.barrier
+            parts.cluster.view, node.has_served, parts.membership.client, checker, parts.cluster.barrier
         )
         schema_service_pb2_grpc.add_SchemaServiceServicer_to_server(SchemaService(schemas), self.client)
         return schemas

@@ -9,14 +9,17 @@ from penstock.internal.v1 import raft_pb2_grpc
 from penstock.node.cluster.forwarding import Forwarder
 from penstock.node.cluster.metadata_propagation import MetadataPropagationWaiter
 from penstock.node.cluster.peers import FOR_RECORDS, PeerChannelPool, PeerEndpoint
+from penstock.node.cluster.session.out_of_service import OutOfServiceDetector
 from penstock.node.cluster.vitals.conditions import HealthCondition, of_metadata
 from penstock.node.cluster.vitals.identities import NodeIdentityMonitor
+from penstock.node.partitions.replicas import TICK_MS
 from penstock.node.parts.context import NodeContext
-from penstock.node.parts.subsystem import ServiceRegistry, Subsystem, close_all
+from penstock.node.parts.subsystem import ServiceRegistry, Subsystem, Ticks, close_all
 from penstock.node.settings.config import Endpoint
 from penstock.protocol.count_limits import Count
 from penstock.protocol.keepalive import ChannelOptions
 from penstock.raft.cluster import RaftConfig
+from penstock.raft.errors import SubmitRefused
 from penstock.raft.metadata.command import uuid_given_by
 from penstock.raft.metadata.machine import MetadataStateMachine
 from penstock.raft.metadata.view import MetadataCache
@@ -32,9 +35,12 @@ class ClusterSubsystem(Subsystem):
     """Raft, the metadata, and the channels to other nodes. Its maker starts `raft`."""
 
     def __init__(self, node: NodeContext, start_id: bytes, is_serving: Callable[[], bool]) -> None:
-        """`is_serving` is called only after the node has served once."""
+        """`is_serving` is called only once all subsystems exist."""
         self._node = node
         self._is_serving = is_serving
+        limits = node.config.limits
+        self.service = OutOfServiceDetector((limits.session_timeout_ms + limits.election_timeout_max_ms) // TICK_MS)
+        """It is patient for as long as it takes to elect a controller and to register with it."""
         self.view = MetadataCache()
         machine = MetadataStateMachine(self.view.publish)
         self.raft = node.platform.consensus(self._raft_config(machine, start_id), machine)
@@ -55,10 +61,17 @@ class ClusterSubsystem(Subsystem):
         """Waits until the other nodes have applied a change of the metadata."""
 
     def new_forwarder(self, channels: PeerChannelPool) -> Forwarder:
-        """Return a forwarder of calls over these channels."""
-        forwarder = Forwarder(channels.present, self._find_peer)
+        """Return a forwarder of calls over these channels. That of `own_channels` never gives up on the node."""
+        is_out = (lambda: False) if channels is self.own_channels else self.service.is_out_of_service
+        forwarder = Forwarder(channels.present, self._find_peer, is_out)
         self.view.subscribe(forwarder.on_image)
         return forwarder
+
+    async def barrier(self, timeout_s: float) -> int:
+        """Do the same as `RaftNode.barrier`, but raise SubmitRefused at once if this node is out of service."""
+        if self.service.is_out_of_service():
+            raise SubmitRefused("this node has no session with the controller; try another node")
+        return await self.raft.barrier(timeout_s)
 
     async def refuses(self, node_id: int) -> bool:
         """Return whether no server runs at the node's peer address."""
@@ -72,6 +85,16 @@ class ClusterSubsystem(Subsystem):
     def add_services(self, services: ServiceRegistry) -> None:
         """See Subsystem."""
         raft_pb2_grpc.add_RaftServiceServicer_to_server(self.raft.servicer(), services.peer)
+
+    def on_session(self, node_epoch: int | None, serving: bool) -> None:
+        """See Subsystem."""
+        del node_epoch
+        if serving:
+            self.service.observe(is_serving=True)
+
+    def ticks(self) -> Ticks:
+        """See Subsystem."""
+        return {"watch the session": lambda _: self.service.observe(is_serving=self._is_serving())}
 
     def conditions(self) -> Iterable[HealthCondition]:
         """See Subsystem."""

@@ -125,9 +125,7 @@ class FinishedRecordSubsystem(Subsystem):
     def __init__(
         self, node: NodeContext, cluster: ClusterSubsystem, records: RecordSubsystem, queues: QueueSubsystem
     ) -> None:
-        self._trimmer = FinishedRecordTrimmer(
-            records.locator, queues.router, node.wall, cluster.raft.barrier, node.spawn
-        )
+        self._trimmer = FinishedRecordTrimmer(records.locator, queues.router, node.wall, cluster.barrier, node.spawn)
 
     def ticks(self) -> Ticks:
         """See Subsystem."""

@@ -41,7 +41,7 @@ class RecordSubsystem(Subsystem):
             view,
             replicas,
             membership.is_serving,
-            barrier=cluster.raft.barrier,
+            barrier=cluster.barrier,
             counters=replicas.counters,
             rack=config.rack,
             owners=owners,

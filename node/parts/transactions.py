@@ -146,7 +146,7 @@ class TransactionSubsystem(CoordinatingSubsystem):
         calls: TransactionCalls,
     ) -> None:
         self._config, self._view, self._forwarder = node.config, cluster.view, cluster.forwarder
-        self._barrier, self._locator, self._groups = cluster.raft.barrier, records.locator, groups.coordinators
+        self._barrier, self._locator, self._groups = cluster.barrier, records.locator, groups.coordinators
         self._calls, self.registrar = calls, calls.registrar
         self._peers = TransactionPeerService(self.ask_here, self.end_here, self._find_here, self.owner_here)
         dependencies = TransactionCoordinatorDependencies(

@@ -150,7 +150,8 @@ class LeaderOffsetFetcher:
     ) -> list[OffsetOrError]:
         """Return one answer for each query, in order. Retriable errors are retried until the timeout."""
         deadline = loop_s() + timeout_s
-        answers: list[OffsetOrError] = [PenstockError(Reason.LEADER_NOT_AVAILABLE, "not asked")] * len(queries)
+        not_asked = PenstockError(Reason.NOT_SERVING, "this node is out of service; try another node")
+        answers: list[OffsetOrError] = [not_asked] * len(queries)
 
         async def once(_: bool) -> None:
             retry_indexes = [index for index, answer in enumerate(answers) if _may_succeed(answer)]

@@ -271,7 +271,11 @@ class ControllerClient:
         attempt = partial(self._once, rpc, request, deadline_s)
         # With `one_attempt`, the time for retries ends now.
         return await self._forwarder.retry(
-            attempt, loop_s() if rpc.one_attempt else deadline_s, _MOVES, rpc.effect_of(request)
+            attempt,
+            loop_s() if rpc.one_attempt else deadline_s,
+            _MOVES,
+            rpc.effect_of(request),
+            out_of_service=Reason.NO_CONTROLLER,
         )
 
     async def _once(

@@ -17,6 +17,8 @@ from penstock.raft.metadata.image import MetadataImage
 
 SERVE_S = 10.0
 """How long a client waits until the node serves. Then it looks for another one."""
+STARTING_S = 20.0
+"""A node that has listened for this long without serving may be cut off for good. It lets no client wait any more."""
 OTHERS_S = 5.0
 """How much longer a client then waits for the other nodes to come back."""
 POLL_S = 0.1
@@ -28,6 +30,7 @@ class StartupGate:
     def __init__(self, services: HandlerDependencies) -> None:
         self._services = services
         self._is_over = False
+        self.starting_until_s = loop_s() + STARTING_S
         services.view.subscribe(self._on_image)
 
     def _on_image(self, _old: MetadataImage, _new: MetadataImage) -> None:
@@ -52,7 +55,7 @@ async def wait_for_startup(services: HandlerDependencies) -> None:
     gate = startup_gate(services)
     if gate.is_over():
         return
-    deadline, changed = loop_s() + SERVE_S, asyncio.Event()
+    deadline, changed = min(loop_s() + SERVE_S, gate.starting_until_s), asyncio.Event()
     unsubscribe = services.view.subscribe(lambda _old, _new: changed.set())
     try:
         while not gate.is_over():

@@ -104,6 +104,7 @@ class AddresseeForwardingInterceptor(grpc.aio.ServerInterceptor):
             min(deadline_s, loop_s() + CONNECT_S),
             {Reason.NOT_SERVING},
             effect,
+            out_of_service=None,  # operators behind one address must reach each node also while none serves
         )
 
     def _check_rights_are_known(self, method: str, request: Message) -> None:

@@ -59,6 +59,7 @@ class MetadataReader:
                 "try another node",
             )
         if self.view.image.version < version:
+            self.check_serving()  # otherwise the version may never come, while other nodes have it
             try:
                 await self.view.wait_for(version, _wait_s(context))
             except TimeoutError:

@@ -63,12 +63,14 @@ def image_led_by(leader):
     return MetadataImage(topics={TOPIC: TopicInfo(TOPIC, "t", TopicConfig(), (info,))})
 
 
-def call(effect, first, second=None, *, moves_to=None):
+def call(effect, first, second=None, *, moves_to=None, is_out_of_service=lambda: False):
     """Call the leader, which is `first` until another is elected after 0.1 s. Return the end and its time."""
 
     async def play():
         peers, view, began_s = {1: first, 2: second}, SimpleNamespace(image=image_led_by(1)), loop_s()
-        forwarder = Forwarder(peers.get, lambda node_id: PeerEndpoint(Endpoint(f"host{node_id}", 9093)))
+        forwarder = Forwarder(
+            peers.get, lambda node_id: PeerEndpoint(Endpoint(f"host{node_id}", 9093)), is_out_of_service
+        )
 
         def elect():
             old, view.image = view.image, image_led_by(moves_to or 1)
@@ -133,7 +135,7 @@ def test_a_former_owner_has_a_moment_to_answer_what_cannot_be_repeated():
 @pytest.mark.parametrize("is_replaced", [False, True])
 def test_a_caller_that_leaves_is_cancelled_whatever_becomes_of_the_owner(is_replaced):
     async def play():
-        forwarder = Forwarder(lambda _: Peer(SILENCE_S), lambda _: None)
+        forwarder = Forwarder(lambda _: Peer(SILENCE_S), lambda _: None, lambda: False)
         owner = Owner(1, "the controller", lambda: not is_replaced)
         task = asyncio.create_task(forwarder.call(owner, Peer.answer, loop_s() + 10, Effect.NONE))
         await asyncio.sleep(1)
@@ -143,6 +145,19 @@ def test_a_caller_that_leaves_is_cancelled_whatever_becomes_of_the_owner(is_repl
         return task.cancelled()
 
     assert in_virtual_time(play())
+
+
+def test_rule_71_a_node_that_is_out_of_service_repeats_only_what_may_have_had_an_effect():
+    def end(effect, *answers, after):
+        """The node is out of service once it has made so many attempts."""
+        peer = Peer(*answers)
+        result, _ = call(effect, peer, is_out_of_service=lambda: peer.asked >= after)
+        return "answered" if result is peer else result.reason, peer.asked
+
+    assert end(Effect.IDEMPOTENT, after=0) == (Reason.NOT_SERVING, 0)
+    assert end(Effect.IDEMPOTENT, Reason.NOT_LEADER, after=1) == (Reason.NOT_SERVING, 1)
+    assert end(Effect.NONE, UNKNOWN, after=1) == (Reason.NOT_SERVING, 1)
+    assert end(Effect.IDEMPOTENT, UNKNOWN, Reason.NOT_LEADER, after=1) == ("answered", 3)
 
 
 def test_other_changes_of_the_metadata_end_no_attempt():

@@ -23,6 +23,8 @@ DEMANDS = {
     "L1-read": "a consumer gets the records that are on the disks, whatever a tier's location does",
     "L1-queue": "a worker takes and settles jobs",
     "L1-transaction": "transactions are committed",
+    "L1-new": "a new client of each kind gets its first work done",
+    "L1-at-once": "a node that has long served nobody says so at once, and waits for no other node",
     "L1-stale": "no node serves with metadata that is long outdated",
     "L1-answer": "no append waits in a node that serves nobody",
     "L2-leaders": "few leaders are elected, and ever fewer",

@@ -1,12 +1,13 @@
 """Rules of healing and of health that are left out. Worlds with lasting faults must show each."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from penstock.node.cluster.controller import election, handover
 from penstock.node.cluster.controller.core import ControllerCore
 from penstock.node.cluster.links import shell as links
 from penstock.node.cluster.links.table import FIT, LinkTable
 from penstock.node.cluster.session.core import BrokerLifecycleCore
+from penstock.node.cluster.session.out_of_service import OutOfServiceDetector
 from penstock.node.cluster.vitals import judgement
 from penstock.node.partitions.replicas import ReplicaManager
 from penstock.node.partitions.replication.leader import FollowerProgress
@@ -34,10 +35,11 @@ class ScriptedWorlds:
     plan: tuple[LastingFault, ...]
     watch_s: float
     nodes: int = 3
+    has_newcomers: bool = False
 
     def __call__(self, seed: int) -> str | None:
         shape = Shape(nodes=self.nodes, gap_s=12.0, watch_s=self.watch_s, stops_a_node=False, awaits_return=False)
-        return LastingWorld(seed, self.plan, shape).run().failure
+        return LastingWorld(seed, self.plan, replace(shape, has_newcomers=self.has_newcomers)).run().failure
 
 
 def _mutant(name: str, demand: str, what: str, first_seed: int, *patches: Patch) -> Mutant:
@@ -85,6 +87,19 @@ _LOSSY_LEADER = tuple(
 )
 
 HEALING = [
+    Mutant(
+        "71 calls wait at a node that is out of service",
+        "L1-at-once",
+        "a node that cannot call the others tries to until each call's deadline",
+        ((OutOfServiceDetector, "is_out_of_service", lambda _: False),),
+        worlds=ScriptedWorlds(
+            tuple(LastingFault("firewall_drops", role="group", way="out", peer=peer) for peer in (0, 1)),
+            SHORT_S,
+            has_newcomers=True,
+        ),
+        budget=TRIES,
+        shows=("L1-at-once",),
+    ),
     _scripted(
         "27 a restarted leader leads on",
         "",

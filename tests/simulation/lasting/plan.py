@@ -91,6 +91,8 @@ class Shape:
     """Then a node is stopped, if `restart-check` allows it."""
     awaits_return: bool
     """After the faults are lifted, the world waits for health and for the preferred leaders."""
+    has_newcomers: bool = False
+    """New clients begin while the faults stay."""
 
 
 def shape_of(seed):
@@ -102,6 +104,7 @@ def shape_of(seed):
         watch_s=LONG_S if rng.random() < 0.08 else SHORT_S,
         stops_a_node=rng.random() < 0.25,
         awaits_return=rng.random() < 0.2,
+        has_newcomers=random.Random(f"{seed} new clients").random() < 0.5,
     )
     given = dict(one.split("=") for one in os.environ.get(SHAPE_VARIABLE, "").split(",") if one)
     return replace(shape, **{name: type(getattr(shape, name))(float(value)) for name, value in given.items()})

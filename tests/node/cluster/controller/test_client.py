@@ -77,13 +77,14 @@ class Cluster:
     def __init__(self) -> None:
         self.answers = {node_id: Answers() for node_id in (1, 2, 3)}
         self.leader: int | None = 2
+        self.is_out_of_service = False
         self.servers: dict[int, grpc.aio.Server] = {}
         self.channels: dict[int, grpc.aio.Channel] = {}
         self.client = ControllerClient(
             1,
             self.answers[1],
             lambda: self.leader,
-            forwarder_over(self.channels.get),
+            forwarder_over(self.channels.get, lambda: self.is_out_of_service),
             lambda: "drawn",
             until_usable=at_once,
         )
@@ -316,4 +317,11 @@ def test_the_table_has_one_row_for_each_rpc_with_its_types() -> None:
 async def test_a_name_that_no_topic_can_have_is_refused_without_the_controller(cluster: Cluster) -> None:
     cluster.answers[2].first.append(UNKNOWN)
     assert await reason(cluster.client.create_topic(create("no/name"), WAIT_S)) is Reason.INVALID_TOPIC_NAME
+    assert cluster.asked() == {1: 0, 2: 0, 3: 0}
+
+
+@pytest.mark.parametrize("leader", [1, 2], ids=["itself", "another"])
+async def test_rule_71_a_node_that_is_out_of_service_asks_for_no_producer_ids(cluster: Cluster, leader: int) -> None:
+    cluster.is_out_of_service, cluster.leader = True, leader
+    assert await reason(cluster.client.allocate_producer_ids(1, 3_600)) is Reason.NO_CONTROLLER
     assert cluster.asked() == {1: 0, 2: 0, 3: 0}

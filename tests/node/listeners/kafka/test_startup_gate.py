@@ -8,10 +8,11 @@ from typing import Any
 import pytest
 
 from penstock.node.listeners.kafka.api import DisconnectError, HandlerState
-from penstock.node.listeners.kafka.startup_gate import OTHERS_S, startup_gate, wait_for_startup
+from penstock.node.listeners.kafka.startup_gate import OTHERS_S, SERVE_S, STARTING_S, startup_gate, wait_for_startup
 from penstock.node.process.clock import loop_s
 from penstock.raft.metadata.image import Address, MetadataImage, NodeInfo
 from penstock.raft.metadata.view import MetadataCache
+from tests.node.services.records.test_publish_fates import in_virtual_time
 from tests.raft.metadata.metadata_world import World
 
 
@@ -88,3 +89,17 @@ async def test_clients_of_a_node_that_cannot_serve_look_for_another_one(monkeypa
     monkeypatch.setattr("penstock.node.listeners.kafka.startup_gate.SERVE_S", 0.0)
     with pytest.raises(DisconnectError):
         await wait_for_startup(Node(cluster()).services)
+
+
+@pytest.mark.parametrize(("age_s", "waits_s"), [(0, SERVE_S), (STARTING_S, 0)])
+def test_a_node_that_stays_cut_off_after_its_start_lets_no_client_wait(age_s: float, waits_s: float) -> None:
+    async def play() -> float:
+        services = Node(cluster()).services
+        startup_gate(services)
+        await asyncio.sleep(age_s)
+        began_s = loop_s()
+        with pytest.raises(DisconnectError):
+            await wait_for_startup(services)
+        return loop_s() - began_s
+
+    assert in_virtual_time(play()) == pytest.approx(waits_s, abs=0.2)

@@ -9,6 +9,7 @@ from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.services.rpc.status import Context
 from penstock.protocol.addressee import WENT_BACK
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
 from penstock.raft.errors import SubmitRefused
 from penstock.raft.metadata.image import EMPTY_IMAGE
 from penstock.raft.metadata.view import MetadataCache
@@ -38,6 +39,16 @@ async def test_a_read_of_a_version_that_does_not_come_says_so() -> None:
     reader = MetadataReader(MetadataCache(EMPTY_IMAGE), lambda: True)
     with pytest.raises(PenstockError, match="version 7"):
         await reader.at_least(7, call(0.02))
+
+
+async def test_a_node_that_does_not_serve_waits_for_no_version() -> None:
+    def check_serving() -> None:
+        raise PenstockError(Reason.NOT_SERVING, "cut off")
+
+    reader = MetadataReader(MetadataCache(EMPTY_IMAGE), lambda: True, check_serving=check_serving)
+    assert await reader.at_least(0, call()) is EMPTY_IMAGE
+    with pytest.raises(PenstockError, match="cut off"):
+        await reader.at_least(7, call())
 
 
 @pytest.mark.parametrize("serves", [False, True])
