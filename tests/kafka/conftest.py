@@ -23,8 +23,20 @@ def kafka(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, kafka_limits: dict[str, int]
 ) -> Iterator[DevCluster]:
     """Three nodes with ports for Kafka's clients, for the tests of a module. `bootstrap` has these ports."""
+    yield from _cluster(request, tmp_path_factory, kafka_limits)
+
+
+@pytest.fixture
+def kafka_of_its_own(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevCluster]:
+    """The same for one test, with the default limits."""
+    yield from _cluster(request, tmp_path_factory, {})
+
+
+def _cluster(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, limits: dict[str, int]
+) -> Iterator[DevCluster]:
     ports = free_ports(9)
-    plan = make_plan(ports[:6], limits=kafka_limits)
+    plan = make_plan(ports[:6], limits=limits)
     nodes = tuple(replace(node, kafka_port=port) for node, port in zip(plan.nodes, ports[6:], strict=True))
     cluster = formatted(tmp_path_factory.mktemp("kafka"), replace(plan, nodes=nodes))
     with running(cluster):
