@@ -38,4 +38,4 @@ def recorded_first(image: MetadataImage, voters: Mapping[int, bytes], leader: in
 
 def test_a_removal_that_is_recorded_before_it_is_committed_stops_the_cluster() -> None:
     with pytest.raises(Violation, match="not converged"):
-        world(1, next_change=recorded_first).run()
+        world(2, next_change=recorded_first).run()
