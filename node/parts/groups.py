@@ -44,8 +44,6 @@ from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.image import GroupPartition
 from penstock.storage import PartitionKey
 
-PROPOSE_TIMEOUT_S = 5.0
-
 
 class ConsumerGroupSubsystem(CoordinatingSubsystem):
     """The group coordinators and group services of one node, connected. They also keep the state of mirrors."""
@@ -62,7 +60,7 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
     ) -> None:
         self._config, self._cluster, self._partitions = node.config, cluster, partitions
         self._view, self._forwarder = cluster.view, cluster.forwarder
-        self._controller, self._locator = membership.client, records.locator
+        self._membership, self._controller, self._locator = membership, membership.client, records.locator
         # All coordinators of the node share these: the topics that groups may subscribe to, the log of process pauses,
         # the latest change of the groups' metadata, and the work that one turn of the event loop may do.
         self._catalogs, self._pauses = SubscribableTopicsCache(), ProcessPauseLogger()
@@ -110,8 +108,9 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
     async def _propose(self, changes: Sequence[metadata_pb2.GroupChange]) -> Sequence[metadata_pb2.ChangeResult]:
         """Send changes of groups to the controller, and wait until this node's metadata shows them."""
         request = controller_pb2.AlterGroupsRequest(changes=changes)
-        response = await self._controller.alter_groups(request, PROPOSE_TIMEOUT_S)
-        await self._view.wait_for(response.metadata_version, PROPOSE_TIMEOUT_S)
+        timeout_s = self._membership.controller.command_timeout_s
+        response = await self._controller.alter_groups(request, timeout_s)
+        await self._view.wait_for(response.metadata_version, timeout_s)
         return response.changes
 
     def counts(self) -> list[Count]:

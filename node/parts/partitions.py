@@ -39,7 +39,6 @@ from penstock.storage.disk_space import DiskSpaceState
 _log = logging.getLogger("penstock.node.broker")
 
 EXPIRY_INTERVAL_S = 1.0
-ALTER_TIMEOUT_S = 5.0
 LAST_APPENDS_S = 1.0
 """Appends have this time to be acknowledged after the session has ended."""
 
@@ -107,7 +106,9 @@ class PartitionSubsystem(Subsystem):
             rng=node.platform.rng,
             dial=cluster.channels.dial,
             refuses=cluster.refuses,
-            alter=lambda request: membership.own_client.alter_partitions(request, ALTER_TIMEOUT_S),
+            alter=lambda request: membership.own_client.alter_partitions(
+                request, membership.controller.command_timeout_s
+            ),
             connection_refused=membership.report_unreachable,
             fatal=node.fatal,
             store_is_full=lambda: store.room.state is DiskSpaceState.FULL,

@@ -2,6 +2,8 @@
 
 import pytest
 
+from penstock.node.parts.groups import ConsumerGroupSubsystem
+from penstock.protocol.errors import PenstockError
 from tests.mutation import caught
 from tests.simulation import lasting
 from tests.simulation.lasting import mutants
@@ -81,6 +83,24 @@ class KillsUnderSlowDisks(LastingWorld):
         self._pass(31.0)
         self.left = self._wait(self._out_of_sync, 120.0)
         self.truth.onset = self.scheduler.now
+
+
+@pytest.mark.long
+def test_rule_117_changes_of_groups_get_the_time_that_slow_disks_need(monkeypatch):
+    propose, outcomes = ConsumerGroupSubsystem._propose, []
+
+    async def noting(self, changes):
+        try:
+            results = await propose(self, changes)
+        except (PenstockError, TimeoutError):
+            outcomes.append("failed")
+            raise
+        outcomes.append("slow" if self._cluster.raft.patience_s else "quick")
+        return results
+
+    monkeypatch.setattr(ConsumerGroupSubsystem, "_propose", noting)
+    assert mutants.ScriptedWorlds(ALL_SLOW, 70.0, has_newcomers=True)(0) is None
+    assert "failed" not in outcomes[outcomes.index("slow") :]
 
 
 @pytest.mark.nightly

@@ -259,7 +259,7 @@ class Controller:
         """The table of links between nodes."""
         self.has_served = has_served
         """Returns whether this node has served since it started."""
-        self._voters = VoterReconciler(raft, view, lambda command: self.submit(command, COMMAND_TIMEOUT_S))
+        self._voters = VoterReconciler(raft, view, lambda command: self.submit(command, self.command_timeout_s))
         self.restarts = RestartReservations(view, self._submit_if_active, clock, limits.session_timeout_ms)
         self._term: ControllerTerm | None = None
         self._outage = Outage()
@@ -330,6 +330,14 @@ class Controller:
     async def _submit_if_active(self, command: metadata.MetadataCommand, timeout_s: float) -> None:
         self.active_core()
         raise_refusal(await self.submit(command, timeout_s))
+
+    @property
+    def command_timeout_s(self) -> float:
+        """The time for a command that this node makes of its own accord. It grows while its journal is slow.
+
+        The leader ends its present round, then writes the command, and then a follower does the same (rule 117).
+        """
+        return COMMAND_TIMEOUT_S + 2 * self.raft.patience_s
 
     async def catch_up(self, timeout_s: float) -> None:
         """Return when the image has all that was committed before this call. Raises NO_CONTROLLER.
@@ -417,7 +425,7 @@ class Controller:
     async def _take_over(self, term: ControllerTerm) -> None:
         while True:
             try:
-                await self.raft.barrier(COMMAND_TIMEOUT_S + self.raft.patience_s)
+                await self.raft.barrier(self.command_timeout_s)
             except (SubmitRefused, OutcomeUnknown) as error:
                 _log.info("becoming the controller in term %d is delayed: %s", term.number, error)
                 await asyncio.sleep(TICK_S)
@@ -434,7 +442,7 @@ class Controller:
     async def _submit_own(self, command: metadata.MetadataCommand, troubles: Mapping[int, str]) -> bool:
         kind = command.WhichOneof("kind")
         try:
-            outcome = await self.submit(command, COMMAND_TIMEOUT_S)
+            outcome = await self.submit(command, self.command_timeout_s)
         except PenstockError as error:
             if self._outage.is_news(kind or "", self.clock() / 1000):
                 _log.warning("the controller's command %s failed: %s", kind, error)
@@ -464,11 +472,11 @@ class Controller:
         while term is self._term:
             try:
                 await self._adapt_internal_topics()
-                await self._voters.take_step(COMMAND_TIMEOUT_S, term.number)
+                await self._voters.take_step(self.command_timeout_s, term.number)
             except (SubmitRefused, OutcomeUnknown, PenstockError) as error:
                 _log.info("a change of the voters is delayed: %s", error)
             with contextlib.suppress(PenstockError):  # the next round tries again
-                await self.restarts.remove_if_over(COMMAND_TIMEOUT_S)
+                await self.restarts.remove_if_over(self.command_timeout_s)
             await asyncio.sleep(VOTERS_INTERVAL_S)
 
     async def _adapt_internal_topics(self) -> None:
@@ -476,7 +484,7 @@ class Controller:
         for _ in range(ATTEMPTS):
             if (command := internal_replicas.next_command(self.view.image, self.raft.voters)) is None:
                 return
-            await self.submit(command, COMMAND_TIMEOUT_S)
+            await self.submit(command, self.command_timeout_s)
 
     # ---- calls: nodes
 
