@@ -29,6 +29,8 @@ HEARTBEAT_MAX_S = 0.25
 heartbeats are most of an idle node's work."""
 HEARTBEATS = 3.1
 """The number of heartbeats in the shortest election timeout. The Raft library requires more than three."""
+ALONE_MS = 30_000
+"""Calls wait for so long at a node that knows of no controller, since the whole cluster may be without one."""
 
 
 class ClusterSubsystem(Subsystem):
@@ -38,8 +40,8 @@ class ClusterSubsystem(Subsystem):
         """`is_serving` is called only once all subsystems exist."""
         self._node = node
         self._is_serving = is_serving
-        limits = node.config.limits
-        self.service = OutOfServiceDetector((limits.session_timeout_ms + limits.election_timeout_max_ms) // TICK_MS)
+        patience_ms = node.config.limits.session_timeout_ms + node.config.limits.election_timeout_max_ms
+        self.service = OutOfServiceDetector(patience_ms // TICK_MS, max(patience_ms, ALONE_MS) // TICK_MS)
         """It is patient for as long as it takes to elect a controller and to register with it."""
         self.view = MetadataCache()
         machine = MetadataStateMachine(self.view.publish)
@@ -90,11 +92,14 @@ class ClusterSubsystem(Subsystem):
         """See Subsystem."""
         del node_epoch
         if serving:
-            self.service.observe(is_serving=True)
+            self.service.observe(is_serving=True, knows_controller=True)
 
     def ticks(self) -> Ticks:
         """See Subsystem."""
-        return {"watch the session": lambda _: self.service.observe(is_serving=self._is_serving())}
+        return {"watch the session": self._watch_session}
+
+    def _watch_session(self, _now_ms: int) -> None:
+        self.service.observe(is_serving=self._is_serving(), knows_controller=self.raft.leader is not None)
 
     def conditions(self) -> Iterable[HealthCondition]:
         """See Subsystem."""

@@ -57,8 +57,9 @@ RECONNECTING = (
 """The options of a bare channel, whose own pauses must not count against a node."""
 NEW_CLIENT_S = 8.0
 """The longest pause between two new clients of one kind."""
-NOTICE_S, AT_ONCE_S = 10.0, 2.0
-"""Once a node has served nobody for NOTICE_S, it answers within AT_ONCE_S, which is less than any of its waits."""
+NOTICE_S, ALONE_S, AT_ONCE_S = 10.0, 35.0, 2.0
+"""Once a node has served nobody for NOTICE_S while it knew a controller, or for ALONE_S, it answers within AT_ONCE_S,
+which is less than any of its waits."""
 
 
 @dataclass(eq=False)
@@ -416,9 +417,13 @@ class Visitor(Publisher):
         return None if machine.is_serving else max(self._changed_at[process], process.loop.paused_until)
 
     async def _visit(self, machine, channel):
+        alone_at = self.now
         while await self.rest(WRITE_S):
             since, onset = self._idle_since(machine), self.world.truth.onset
-            if since is not None and onset is not None and self.now - max(since, onset) >= NOTICE_S:
+            if since is None or onset is None:
+                continue
+            alone_at = self.now if machine.broker.raft.leader is None else alone_at
+            if self.now >= min(max(since, onset) + ALONE_S, max(since, onset, alone_at + WRITE_S) + NOTICE_S):
                 publishing = Activity("L1-at-once", "Publish", ((ORDERS, 0),))
                 calls = {
                     type(request).__name__: self._call(method, request) for method, request in self._calls(channel)
