@@ -157,6 +157,7 @@ class ReplicaManager:
         self.unfit: frozenset[int] = frozenset()
         """The other nodes that cannot do their work, for example with a failing disk (rule 69). It is empty while this
         node is in that state itself. The broker keeps it current."""
+        self._has_appended = False
         self.own_wait_ms = 0  # see `LeaderCore.own_wait_ms`; it is kept current with `unfit`
         self.lag_max_ms, self.credit_bytes = options.replica_lag_max_ms, options.replication_credit_bytes
         self.tail_budget = TailCacheBudget(options.tail_cache_bytes)
@@ -375,6 +376,11 @@ class ReplicaManager:
 
     # ---- the outcomes of writes to the store, and timers
 
+    def take_appended(self) -> bool:
+        """Return whether records were written since the last call (rule 117)."""
+        has_appended, self._has_appended = self._has_appended, False
+        return has_appended
+
     def on_outcomes(self, outcomes: Sequence[Outcome]) -> None:
         """Pass on the outcomes of one commit. Called on the loop."""
         appended: dict[Partition, list[AppendOutcome]] = {}
@@ -399,6 +405,7 @@ class ReplicaManager:
                 continue
             partition.shell.on_outcome(outcome)
             new_leaderships += type(write) is ActIn and partition.is_leader
+        self._has_appended |= bool(appended)
         for partition, appends in appended.items():
             partition.shell.on_appends(appends)
         if new_leaderships:

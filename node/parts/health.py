@@ -168,7 +168,8 @@ class HealthSubsystem(Subsystem):
         session.set_patience(self._raft.patience_s)
         streams = self._replicas.source.take_loads(now_ms)
         hindrance = session.lag or _unusable_clock(self._node)
-        verdict = self._judge.tick(Symptoms(self._oldest_work(), streams, self._loop.is_slow, hindrance), now_ms)
+        symptoms = Symptoms(self._oldest_work(), streams, self._loop.is_slow, hindrance, self._replicas.take_appended())
+        verdict = self._judge.tick(symptoms, now_ms)
         links.tick((image.nodes or config.voters).keys() - {config.node_id}, verdict, now_ms)
         self._replicas.unfit = frozenset(() if verdict.why else table.unfit_suspects())  # it blames no others then
         self._replicas.own_wait_ms = self._judge.longest_wait_ms
@@ -177,7 +178,9 @@ class HealthSubsystem(Subsystem):
         """Return the oldest work on this node's disk. The time in a queue does not count, since it grows with load."""
         oldest = OldestWork(int(1000 * self._writer.slow_commits().waiting_s), "a write to its disk")
         in_thread = oldest_disk_work()
-        return oldest if in_thread is None else max(oldest, OldestWork(in_thread.running_ms, in_thread.what))
+        return (
+            oldest if in_thread is None else max(oldest, OldestWork(in_thread.running_ms, in_thread.what, is_read=True))
+        )
 
 
 def _unusable_clock(node: NodeContext) -> str:

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from penstock.internal.v1 import links_pb2 as pb
 from penstock.node.cluster.links.table import FIT, SLOW_FOLLOWER_WEIGHT, SLOW_WEIGHT, LinkTable, Verdict
-from penstock.node.cluster.vitals.waits import WaitWindow
+from penstock.node.cluster.vitals.waits import SHORTEST_MS, WaitWindow
 
 WINDOW_SESSIONS, WINDOW_MS = 10, 30_000
 """The window of the measurements is the longer of these two, so that short sessions cause no false alarms."""
@@ -27,6 +27,8 @@ MOST_SYNCS, MOST_HUNG_SESSIONS = 10, 8
 their waits more, up to this many session timeouts in all."""
 LONG_SESSIONS, LONG_MS = 0.5, 1_500
 """A wait is long if it reaches both this many session timeouts and this time."""
+IDLE_PARTS = 6
+"""A node is idle if it has written no records quickly in the last of this many parts of the window."""
 WORSE = 3
 """Work fares worse than other work if it waits this many times as long."""
 BUSY_BYTES_PER_SECOND, BUSY_SHARE = 2_000_000, 0.5
@@ -42,6 +44,8 @@ class OldestWork(NamedTuple):
     age_ms: int
     what: str
     """Names it in a message, such as "a write to its disk"."""
+    is_read: bool = False
+    """Only the leader does such work, so the next one may be just as slow."""
 
 
 class StreamLoad(NamedTuple):
@@ -62,6 +66,8 @@ class Symptoms(NamedTuple):
     """Its event loop runs late. Then all its work waits, and another node with the same load would do no better."""
     hindrance: str = ""
     """What else keeps it from its work: metadata that stays behind (rule 71), or a wrong clock (rule 30)."""
+    has_appended: bool = True
+    """Whether it has written records since the last tick."""
 
 
 @dataclass(slots=True)
@@ -85,6 +91,8 @@ class NodeJudge:
         self._what = ""  # names the own work that has waited longest
         self._streams: dict[int, _Stream] = {}
         self._ticked_ms = now_ms
+        self._age_ms = 0  # that of the oldest work at the last tick
+        self._quick_ms = now_ms  # when records were last written without a wait
 
     @property
     def longest_wait_ms(self) -> int:
@@ -100,18 +108,22 @@ class NodeJudge:
         if age_ms >= self._own.longest_ms():
             self._what = symptoms.oldest.what
         self._observe_streams(symptoms.streams, running_ms, now_ms)
-        self._ticked_ms = now_ms
+        if symptoms.has_appended and self._age_ms < SHORTEST_MS:
+            self._quick_ms = now_ms
+        self._ticked_ms, self._age_ms = now_ms, age_ms
         table.work = self._report(symptoms.is_overloaded, now_ms)
         reports = table.work_reports(now_ms)
         if age_ms >= HUNG_SESSIONS * self._session_ms and age_ms >= self._hung_ms(reports):
-            return Verdict(f"{symptoms.oldest.what} has not ended for {age_ms / 1000:.0f} s")
+            may_end = symptoms.oldest.is_read and age_ms < MOST_HUNG_SESSIONS * self._session_ms
+            why = f"{symptoms.oldest.what} has not ended for {age_ms / 1000:.0f} s"
+            return Verdict(why, SLOW_WEIGHT) if may_end else Verdict(why)
         if symptoms.hindrance:
             return Verdict(symptoms.hindrance)
         long_ms = max(LONG_MS, int(LONG_SESSIONS * self._session_ms))
         return slowness(table.node_id, reports, long_ms, self._what)
 
     def _hung_ms(self, reports: Mapping[int, pb.WorkReport]) -> int:
-        usual_ms = median_low([one.p90_ms for node, one in reports.items() if node != self._table.node_id] or [0])
+        usual_ms = median_low(_others_ms(self._table.node_id, reports))
         return min(HUNG_SESSIONS * self._session_ms + MOST_SYNCS * usual_ms, MOST_HUNG_SESSIONS * self._session_ms)
 
     def _observe_streams(self, loads: Mapping[int, StreamLoad], running_ms: int, now_ms: int) -> None:
@@ -132,6 +144,7 @@ class NodeJudge:
     def _report(self, is_overloaded: bool, now_ms: int) -> pb.WorkReport:
         own = self._own
         report = pb.WorkReport(p70_ms=own.p70_ms(now_ms), p90_ms=own.p90_ms(now_ms), is_overloaded=is_overloaded)
+        report.is_idle = not report.p90_ms and now_ms - self._quick_ms > self._window_ms // IDLE_PARTS
         for follower, stream in self._streams.items():
             p90_ms, rate = stream.waits.p90_ms(now_ms), int(stream.bytes_per_second)
             if p90_ms or rate >= BUSY_BYTES_PER_SECOND:
@@ -149,7 +162,7 @@ def slowness(node_id: int, reports: Mapping[int, pb.WorkReport], long_ms: int, w
     own = reports[node_id]
     if own.is_overloaded:
         return FIT
-    usual_ms = median_low(report.p90_ms for report in reports.values())
+    usual_ms = median_low([own.p90_ms, *_others_ms(node_id, reports)] if len(reports) > 1 else [own.p90_ms])
     if own.p70_ms >= max(long_ms, WORSE * usual_ms):
         return Verdict(f"{what} takes {own.p70_ms / 1000:.1f} s, much longer than on most other brokers", SLOW_WEIGHT)
     streams = list(_unexplained_streams(reports))
@@ -159,6 +172,11 @@ def slowness(node_id: int, reports: Mapping[int, pb.WorkReport], long_ms: int, w
         if stream.p70_ms >= long_ms and _at_fault(leader, stream, streams, long_ms) == node_id
     )
     return max(verdicts, key=lambda verdict: verdict.weight, default=FIT)
+
+
+def _others_ms(node_id: int, reports: Mapping[int, pb.WorkReport]) -> list[int]:
+    """Return the waits of the other nodes that have work. If none has any, a node is compared with no wait."""
+    return [report.p90_ms for node, report in reports.items() if node != node_id and not report.is_idle] or [0]
 
 
 def _unexplained_streams(reports: Mapping[int, pb.WorkReport]) -> Iterator[_LeaderStream]:

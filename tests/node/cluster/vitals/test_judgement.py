@@ -16,6 +16,7 @@ class Working(Nodes):
 
     def __init__(self, count=3):
         self.own, self.streams, self.rates, self.overloaded = {}, {}, {}, set()
+        self.idle, self.reading = set(), set()
         self._judges, self._began_ms = {}, {}
         super().__init__(count)
 
@@ -34,9 +35,11 @@ class Working(Nodes):
             )
             for other in self.tables.keys() - {node}
         }
-        oldest = OldestWork(self._age_ms(node, self.own.get(node)), "a read of records")
+        oldest = OldestWork(self._age_ms(node, self.own.get(node)), "a read of records", node in self.reading)
         judge = self._judges.get(node) or self._judges.setdefault(node, NodeJudge(table, self.now_ms))
-        return judge.tick(Symptoms(oldest, loads, node in self.overloaded), self.now_ms)
+        return judge.tick(
+            Symptoms(oldest, loads, node in self.overloaded, has_appended=node not in self.idle), self.now_ms
+        )
 
     def why(self):
         return {one.node_id: one.why for one in self.tables[1].unfit(self.now_ms)}
@@ -95,6 +98,23 @@ def test_rule_117_when_all_disks_become_slow_one_after_the_other_nobody_is_unfit
         nodes.streams |= {(leader, node): 3.2 for leader in leaders}
         assert not nodes.run(1)
     assert not nodes.run(35)
+
+
+@pytest.mark.parametrize(("others_s", "unfit"), [(1.6, set()), (0, {1})])
+def test_rule_117_nodes_that_write_nothing_do_not_count_as_faring_better(others_s, unfit):
+    nodes = Working(7)
+    nodes.run(1)
+    nodes.own, nodes.idle = {1: 1.6, 2: others_s, 3: others_s}, {4, 5, 6, 7}
+    assert nodes.run(35) == unfit
+
+
+def test_rule_117_a_read_counts_as_slow_before_it_counts_as_hung():
+    nodes = Working()
+    nodes.own, nodes.reading = {2: HANGS}, {2}
+    nodes.run(10)
+    assert nodes.suspects(1) == {2: SLOW_WEIGHT}
+    nodes.run(18)
+    assert nodes.suspects(1) == {2: UNFIT_WEIGHT}
 
 
 @pytest.mark.parametrize(("count", "others_lead"), [(3, False), (3, True), (5, False)])
