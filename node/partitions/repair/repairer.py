@@ -210,7 +210,9 @@ class Repairer:
                 raise PenstockError(
                     Reason.RECORDS_LOST if damage.is_lost else Reason.LEADER_NOT_AVAILABLE, text, offsets
                 )
-            await wait_with_timeout(damaged.progress, (until_ms - monotonic_ms()) / 1000)
+            with contextlib.suppress(TimeoutError):  # all readers share the event, so one's timeout must not set it
+                async with asyncio.timeout((until_ms - monotonic_ms()) / 1000):
+                    await damaged.progress.wait()
 
     # ---- rounds
 
