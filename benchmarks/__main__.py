@@ -83,7 +83,7 @@ def _parser() -> argparse.ArgumentParser:
     run.add_argument("--baseline", type=Path, help="another checkout with a .venv, whose nodes take turns too")
     run.add_argument("--out", type=Path, default=Path("bench-results"), help="where the results go")
     run.add_argument("--folder", type=Path, default=Path(tempfile.gettempdir()), help="where the systems' data goes")
-    run.add_argument("--minutes", type=float, default=math.inf, help="begin no turn later than this")
+    run.add_argument("--minutes", type=float, default=math.inf, help="leave out turns that would end later than this")
     run.add_argument(
         "--resume", action="store_true", help="continue the results in --out: only repeat what failed or is missing"
     )
@@ -157,8 +157,10 @@ def _results(asked: argparse.Namespace, chosen: list[Workload], baseline: str, *
     """Start new results (the old file is kept under another name) or continue the file's. Raises UsageError."""
     file: Path = asked.out / RESULTS
     began = datetime.now(UTC).isoformat(timespec="seconds")
-    if asked.resume and file.exists():
-        before = archive.load(file)
+    before = archive.load(file) if asked.resume and file.exists() else None
+    if before is not None and not before.turn_s:
+        sys.stderr.write(f"{file} has whole workloads, which turns cannot continue: all is measured again\n")
+    elif before is not None:
         if any(w != old for w in chosen for old in before.workloads if w.name == old.name):
             raise UsageError(f"{file} has results of the other form (short or full): use that form, or another --out")
         if before.turn_s != asked.seconds:

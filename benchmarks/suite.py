@@ -55,6 +55,7 @@ class Suite:
         self._rounds = rounds
         self._began = 0.0
         self._until = math.inf
+        self._longest_turn_s = results.turn_s
         self._up: dict[str, Contender] = {}
         self._not_started: dict[str, Exception] = {}
         """The servers that did not start in this comparison, and why."""
@@ -76,7 +77,7 @@ class Suite:
                 self._dependencies.say(f"{turn.system}, {turn.workload.name} is skipped: {error}")
 
     def run(self, limit_s: float = math.inf) -> None:
-        """Run the plan, and begin no turn after `limit_s`.
+        """Run the plan, and leave out the turns that would end after `limit_s`.
 
         KeyboardInterrupt is raised again after all is stopped and the results are written.
         """
@@ -103,16 +104,21 @@ class Suite:
             and not self._results.done(turn.system, turn.workload.name, number, comparison.name)
         ]
         for system in dict.fromkeys(turn.system for _, turn in turns):
-            if time.monotonic() < self._until:
+            if self._has_time():
                 self._start(system)
         for index, (number, turn) in enumerate(turns):
-            if time.monotonic() >= self._until:
+            if not self._has_time():
                 self._leave_out(comparison, len(turns) - index, number)
                 return
             if self._failures[turn] < MOST_FAILURES:
                 self._start(turn.system)
                 if self._is_available(turn):
+                    began = time.monotonic()
                     self._take(turn, number, comparison.name)
+                    self._longest_turn_s = max(self._longest_turn_s, time.monotonic() - began)
+
+    def _has_time(self) -> bool:
+        return time.monotonic() + self._longest_turn_s <= self._until
 
     def _is_available(self, turn: Turn) -> bool:
         skipped = self._results.skipped_workloads.get(turn.system, {})

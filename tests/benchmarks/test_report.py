@@ -188,13 +188,16 @@ def test_a_document_has_the_method_and_the_control_and_no_figure_of_the_baseline
     assert "| workload | penstock | jetstream-synced |" in written
 
 
-def test_a_run_by_turns_does_not_continue_an_older_file(
+def test_resuming_a_file_without_turns_keeps_it_and_begins_anew(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(disks, "MEMORY_FILESYSTEMS", set())  # the temporary folder may be in memory
     results([], []).save(tmp_path / "results.json")
-    assert main(["run", "--resume", "--out", str(tmp_path)]) == 2
-    assert "has no turns of" in capsys.readouterr().err
+    older = (tmp_path / "results.json").read_bytes()
+    monkeypatch.setattr("benchmarks.suite.Suite.prepare", lambda _: None)
+    assert main(["run", "--resume", "--minutes", "0", "--systems", "penstock", "--out", str(tmp_path)]) == 0
+    assert "all is measured again" in capsys.readouterr().err
+    assert (tmp_path / "results.before.json").read_bytes() == older
 
 
 @pytest.mark.parametrize(("change", "expected"), [(0.04, "reached"), (-0.06, "not reached"), (0.2, "not reached")])

@@ -209,7 +209,7 @@ def test_a_run_that_goes_on_does_what_is_missing_or_failed(tmp_path: Path) -> No
 
 def test_what_there_is_no_time_for_is_left_out_and_told(tmp_path: Path) -> None:
     bench = Bench(tmp_path, [workload("one"), workload("two")])
-    found = bench.run("penstock", rounds=2, limit_s=0)
+    found = bench.run("penstock", rounds=2, limit_s=bench.results.turn_s / 2)
     assert not found.runs
     assert bench.asked == ["penstock prepare"]
     assert found.left_out == ["penstock: 4 turns, from round 1 on"]
