@@ -32,6 +32,7 @@ from penstock.client.network.retry import Backoff, CallRetryPolicy
 from penstock.client.network.session import ClientSession
 from penstock.client.producer.accumulator import PartitionBatchQueue, PendingBatch, RecordAccumulator, Waiter
 from penstock.client.producer.deliveries import DeliveryReporter
+from penstock.client.producer.first_burst import FirstBurst
 from penstock.client.producer.held_records import Held, MetadataWaitQueue
 from penstock.client.producer.options import ACKS, ProducerConfig
 from penstock.client.producer.partitioner import TopicPartitioner, partition_of_key
@@ -198,6 +199,7 @@ class BatchDispatcher:
         self.held = MetadataWaitQueue(
             session.metadata, self, session.clock, config.buffer_bytes, config.delivery_timeout_ms
         )
+        self.first_burst = FirstBurst(config.buffer_bytes)
         self._retrying: dict[PartitionSendQueue, None] = {}  # the lanes that wait for their time to retry
         self._waits = BufferAndFlushWaiters()
         self._waits_of_held = BufferAndFlushWaiters()
@@ -251,9 +253,15 @@ class BatchDispatcher:
         return lane
 
     def hold(self, topic: str, record: Held) -> None:
-        """Take a record whose topic has no route yet. Raises as `check_loop` and `MetadataWaitQueue.hold` do."""
+        """Keep a record, and those that follow it, until its topic is looked up.
+
+        Raises as `check_loop` and `MetadataWaitQueue.hold` do.
+        """
         self.check_loop()
         self.held.hold(topic, record)
+        self.routes.pop(topic, None)
+        if self.held.bytes_held > self.held.full_at_bytes:
+            self.first_burst.begin()
         self._session.restarts.resume()
 
     def check_loop(self) -> None:
@@ -466,6 +474,7 @@ class BatchDispatcher:
     def _settle(self, settled: list[Done], *, append_time: bool) -> None:
         fenced: PenstockError | None = None
         for batch, answer, error in settled:
+            self.first_burst.settled(batch)
             self._accumulator.release(batch)
             if error is None and self.transaction is not None:
                 self.transaction.records += batch.record_count

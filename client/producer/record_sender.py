@@ -9,9 +9,17 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic
 
-from penstock.client.errors import BufferFullError, ClientClosedError, InvalidRequestError, RequestTimeoutError
+from penstock.client.errors import (
+    BufferFullError,
+    ClientClosedError,
+    InvalidRequestError,
+    RecordTooLargeError,
+    RequestTimeoutError,
+    UnknownPartitionError,
+)
 from penstock.client.producer.accumulator import RecordAccumulator, Waiter
 from penstock.client.producer.dispatcher import BatchDispatcher
+from penstock.client.producer.held_records import Held
 from penstock.client.producer.options import OnDelivery
 from penstock.client.producer.partitioner import TopicPartitioner
 from penstock.client.producer.record_types import check_record, wrong_type
@@ -85,7 +93,8 @@ class RecordSender(Generic[V, K]):
             try:
                 # If earlier sends wait for the window, this one queues behind them, to keep the order.
                 if dispatcher.waiting_sends or dispatcher.is_window_full():
-                    await dispatcher.wait_for_window(take)
+                    with dispatcher.first_burst:
+                        await dispatcher.wait_for_window(take)
                 else:
                     take()
             except BufferFullError:
@@ -94,7 +103,8 @@ class RecordSender(Generic[V, K]):
                 break
         if dispatcher.wants_turn:
             dispatcher.wants_turn = False
-            await asyncio.sleep(0)  # a batch is ready: let the stream send it
+            with dispatcher.first_burst:
+                await asyncio.sleep(0)  # a batch is ready: let the stream send it
         return future
 
     async def send_and_wait(  # noqa: PLR0913 - the fields of a record, by keyword
@@ -166,11 +176,17 @@ class RecordSender(Generic[V, K]):
             batch = lane.open
             if batch is None or headers or request_id or not batch.add(key, value, timestamp_ms, on_delivery):  # type: ignore[arg-type]  # bytes
                 self._dispatcher.append(route, (value, key, headers, timestamp_ms, partition, request_id, on_delivery))  # type: ignore[arg-type]  # bytes
-        except (TypeError, ValueError):
-            type_error = wrong_type(topic, value, key, headers, partition)
-            if type_error is None:
-                raise
+        except (TypeError, ValueError, RecordTooLargeError, UnknownPartitionError) as error:
+            self._hold_or_raise(topic, (value, key, headers, timestamp_ms, partition, request_id, on_delivery), error)  # type: ignore[arg-type]  # bytes
+
+    def _hold_or_raise(self, topic: str, record: Held, error: Exception) -> None:
+        """Raise the error of a record that its route has refused. In the first burst, its waiter gets that later."""
+        value, key, headers, _, partition, _, _ = record
+        if (type_error := wrong_type(topic, value, key, headers, partition)) is not None:
             raise type_error from None
+        if not self._dispatcher.first_burst.goes_on(self._accumulator.live):
+            raise error
+        self._dispatcher.hold(topic, record)
 
     def send_many_nowait(self, topic: str, values: Sequence[V], *, partition: int | None = None) -> int:
         """Send many records without keys, in order. Return how many were taken: fewer if the memory is full.
@@ -179,7 +195,8 @@ class RecordSender(Generic[V, K]):
         next `flush` raises the first failure. Raises the errors of `send_nowait`, except BufferFullError. Then the
         producer may have taken the records before the invalid one.
         """
-        taken, route = 0, None if self._tracing else self._routes.get(topic)
+        # In the first burst, `send_nowait` also returns for an invalid record, so it must check each one.
+        taken, route = 0, None if self._tracing or self._dispatcher.first_burst.is_on else self._routes.get(topic)
         try:
             while taken < len(values):
                 self.send_nowait(topic, values[taken], partition=partition)
@@ -207,7 +224,8 @@ class RecordSender(Generic[V, K]):
         self._open_loop()
         if self._writing is not None:
             await self._writing.wait()
-        await self._dispatcher.wait_for_room()
+        with self._dispatcher.first_burst:
+            await self._dispatcher.wait_for_room()
 
     async def flush(self, timeout: float | None = None) -> None:  # noqa: ASYNC109 - the blocking producer has it too
         """Wait until all records that were sent before have a result. They do not linger.

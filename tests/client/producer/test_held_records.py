@@ -4,11 +4,21 @@ import asyncio
 
 import pytest
 
-from penstock.client import BufferFullError, Producer, RequestTimeoutError, UnknownTopicError
+from penstock.client import (
+    BufferFullError,
+    Delivery,
+    InvalidRequestError,
+    Producer,
+    RecordTooLargeError,
+    RequestTimeoutError,
+    UnknownPartitionError,
+    UnknownTopicError,
+)
 from penstock.client.network.metadata import MetadataUpdater
 from penstock.client.producer import held_records
 from penstock.client.producer.dispatcher import BatchDispatcher
 from penstock.protocol.reasons import Reason
+from penstock.v1 import common_pb2, topic_service_pb2
 
 TIMEOUT_MS = 300
 
@@ -116,3 +126,53 @@ async def test_senders_go_on_when_the_first_topic_does_not_exist(cluster):
         deliveries = [await producer.send("absent", VALUE) for _ in range(3 * FIRST_RECORDS)]
         errors = await asyncio.gather(*deliveries, return_exceptions=True)
     assert {type(error) for error in errors} == {UnknownTopicError}
+
+
+COMPACTED = topic_service_pb2.TopicConfig(cleanup_policy=common_pb2.CLEANUP_POLICY_COMPACT)
+INVALID = {
+    RecordTooLargeError: {"value": bytes(9 * 1024 * 1024), "key": b"k"},
+    UnknownPartitionError: {"value": VALUE, "key": b"k", "partition": 99},
+    InvalidRequestError: {"value": VALUE},  # the topic is compacted
+}
+
+
+async def burst(producer, call, records):
+    deliveries = []
+    for record in records:
+        if call == "send":
+            deliveries.append(await producer.send("orders", **record))
+        else:
+            deliveries.append(asyncio.get_running_loop().create_future())
+            producer.send_nowait("orders", **record, on_delivery=deliveries[-1])
+            if producer.must_wait():
+                await producer.wait_for_room()
+    return deliveries
+
+
+VALID = [{"value": VALUE, "key": b"k"}] * 20 * FIRST_RECORDS
+
+
+@pytest.mark.usefixtures("patient")
+@pytest.mark.parametrize("call", ["send", "send_nowait"])
+async def test_the_first_wait_does_not_move_the_errors_of_a_first_burst_from_the_futures_to_send(cluster, call):
+    cluster.create("orders", config=COMPACTED)
+    async with Producer(cluster.bootstrap()) as producer:
+        deliveries = await burst(producer, call, [*VALID, *INVALID.values(), *VALID])
+        results = await asyncio.gather(*deliveries, return_exceptions=True)
+    kinds = [type(result) for result in results]
+    assert kinds == [Delivery] * len(VALID) + list(INVALID) + [Delivery] * len(VALID)
+    assert [result.offset for result in results if type(result) is Delivery] == list(range(2 * len(VALID)))
+
+
+@pytest.mark.usefixtures("patient")
+@pytest.mark.parametrize("call", ["send", "send_nowait"])
+@pytest.mark.parametrize("end", ["the program waits", "a buffer is sent"])
+async def test_after_the_first_burst_an_invalid_record_raises_at_send(cluster, call, end):
+    cluster.create("orders", config=COMPACTED)
+    options = {"buffer_bytes": len(VALID) * len(VALUE)} if end == "a buffer is sent" else {}
+    async with Producer(cluster.bootstrap(), **options) as producer:
+        await burst(producer, call, VALID[: len(VALID) * 3 // 4])
+        if end == "the program waits":
+            await asyncio.sleep(0)
+        with pytest.raises(UnknownPartitionError):
+            await burst(producer, call, [INVALID[UnknownPartitionError]])
