@@ -100,12 +100,16 @@ class FolderObjectStore:
             try:
                 if result.set_running_or_notify_cancel():
                     result.set_result(self._read(name, position, length))
-            except BackupError as error:
+            except Exception as error:  # noqa: BLE001 - the caller gets it
                 result.set_exception(error)
             finally:
                 self._readers.release()
 
-        threading.Thread(target=read, name="folder-read", daemon=True).start()
+        try:
+            threading.Thread(target=read, name="folder-read", daemon=True).start()
+        except RuntimeError as error:
+            self._readers.release()
+            raise BackupError(f"folder {self._root}: {error}") from error
         return await asyncio.wrap_future(result)
 
     def _read(self, name: str, position: int = 0, length: int = -1) -> bytes:

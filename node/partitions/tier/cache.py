@@ -219,9 +219,10 @@ class TierCache:
         try:
             load.value, size = await part.parse(await self.fetch(part.path, part.position, part.length))
             load.until_s = loop_s() + HOLD_S
-        except BackupError as error:
+        except Exception as error:  # noqa: BLE001 - a load without a result would block its readers for good
             self._end_hold(load)
-            load.error, load.until_s, size = error, loop_s() + RETRY_S, 0
+            load.error = error if isinstance(error, BackupError) else BackupError(f"{part.path}: {error!r}")
+            load.until_s, size = loop_s() + RETRY_S, 0
         self._resize(load, size)
         wakes, load.wakes = load.wakes, {}
         for wake in wakes:

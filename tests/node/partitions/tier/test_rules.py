@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import shutil
+import threading
 from dataclasses import replace
 from pathlib import Path
 from unittest import mock
@@ -13,6 +14,7 @@ from penstock.client.backup import backup_plan, inspection, tier_format
 from penstock.client.backup.backup_format import name_of
 from penstock.client.backup.cluster import LogChangedError
 from penstock.client.backup.errors import BackupError
+from penstock.client.backup.folder_store import FolderObjectStore
 from penstock.client.backup.repository import BackupRepository
 from penstock.client.backup.tier_catalog import IndexRow, encode_indexes
 from penstock.client.backup.tier_format import TierObjectName
@@ -651,3 +653,32 @@ async def test_rule_114_one_garbled_read_is_no_damage(tmp_path):
 
     world.repository.store.read = garbling
     assert not (await world.save()).job.progress.lost
+
+
+@pytest.mark.parametrize("fails", ["thread", "read", "parser"])
+async def test_a_load_that_fails_unexpectedly_is_reported_and_tried_again(tmp_path, monkeypatch, fails):
+    async def parse(data):
+        return data, len(data)
+
+    def fail(*_):
+        raise RuntimeError("a passing fault")
+
+    async def load(parser):
+        part, loaded = Part("object", 0, 5, parser), asyncio.Event()
+        assert cache.get(part, loaded.set) is None
+        await asyncio.wait_for(loaded.wait(), 5)
+        return cache.get(part, None)
+
+    (tmp_path / "object").write_bytes(b"block")
+    monkeypatch.setattr("penstock.node.partitions.tier.cache.RETRY_S", 0)
+    monkeypatch.setattr("penstock.client.backup.folder_store.RANGE_READERS", 1)
+    cache = TierCache(FolderObjectStore(tmp_path), 1_000)
+    with monkeypatch.context() as broken:
+        if fails != "parser":
+            broken.setattr(*((threading.Thread, "start") if fails == "thread" else (FolderObjectStore, "_read")), fail)
+        with pytest.raises(BackupError, match="a passing fault"):
+            await load(fail if fails == "parser" else parse)
+    cache.tick()
+    assert cache._store._readers.acquire(timeout=5)  # the thread of the failed read has ended
+    cache._store._readers.release()
+    assert await load(parse) == b"block"
