@@ -59,7 +59,7 @@ async def save_later_records(
         owner == cluster_uuid and {one.topic_id for one in last.topics} <= {*map(bytes.hex, topic_ids or ())}
     ):
         return []
-    indexes = await _latest_indexes(repository)
+    indexes = await _indexes(repository)
     if owner == cluster_uuid:
         indexes = {
             one: indexes[one] for one in indexes.keys() & known_ids if bytes.fromhex(one) not in (topic_ids or ())
@@ -67,14 +67,16 @@ async def save_later_records(
     unknown_ids = indexes.keys() - known_ids
     added = [TopicBackup(f"recovered-{one}", one, 3, _UNKNOWN_CONFIG, ()) for one in sorted(unknown_ids)]
     extended = [await _extended(repository, one, indexes.get(one.topic_id, {})) for one in (*last.topics, *added)]
-    topics = [topic for topic in extended if topic.topic_id not in unknown_ids or _has_own_records(topic)]
+    losses = [loss for _, of_topic in extended for loss in of_topic]
+    topics = [topic for topic, _ in extended if topic.topic_id not in unknown_ids or _has_own_records(topic)]
     changed = [topic.name for topic in topics if topic not in last.topics]
     if not changed:
-        return []
+        return [f"warning: {one}" for one in losses]
     manifest = replace(last, name=name_at(last.created_ms + 1), created_ms=last.created_ms + 1, topics=tuple(topics))
     if not has_backup:
         await repository.store.write(METADATA + last.metadata, b"")
-    metadata, losses = await _save_later_schemas(repository, owner, last, topics)
+    metadata, lost_schemas = await _save_later_schemas(repository, owner, last, topics)
+    losses += lost_schemas
     later = f"topic {changed[0]!r} has later records than {last.name}"
     inexact = None if last.inexact is None else (*last.inexact, later, *losses)  # each restore tells these again
     manifest = replace(manifest, metadata=metadata, inexact=inexact)
@@ -178,21 +180,25 @@ def _has_own_records(topic: TopicBackup) -> bool:
     return any(segment.name.startswith(topic.topic_id) for one in topic.partitions for segment in one.segments)
 
 
-async def _latest_indexes(repository: BackupRepository) -> dict[str, dict[int, str]]:
-    """Return the latest index of format 1 in the location, by topic id and partition."""
-    latest, spares = defaultdict[str, dict[int, str]](dict), await repository.store.list(SPARE)
-    for path in sorted(await repository.store.list(TIER), key=sequence_of):
+async def _indexes(repository: BackupRepository) -> dict[str, dict[int, list[str]]]:
+    """Return the indexes of format 1 in the location, by topic id and partition, the latest first."""
+    found, spares = defaultdict[str, dict[int, list[str]]](dict), await repository.store.list(SPARE)
+    for path in sorted(await repository.store.list(TIER), key=sequence_of)[::-1]:
         # Only an index of format 2 has a second copy.
         if (name := parse_name(path)) is not None and name.is_index and name.topic_id and spare_of(path) not in spares:
-            latest[name.topic_id.hex()][name.partition] = path
-    return latest
+            found[name.topic_id.hex()].setdefault(name.partition, []).append(path)
+    return found
 
 
-async def _extended(repository: BackupRepository, topic: TopicBackup, indexes: Mapping[int, str]) -> TopicBackup:
+async def _extended(
+    repository: BackupRepository, topic: TopicBackup, indexes: Mapping[int, Sequence[str]]
+) -> tuple[TopicBackup, list[str]]:
+    """Add the records of each partition's latest index that is intact. Also return what is lost with later ones."""
     partitions = [*topic.partitions, *[_EMPTY] * (max(indexes, default=-1) + 1 - len(topic.partitions))]
-    for partition, path in indexes.items():
-        saved = partitions[partition]
-        if sequence_of(path) > sequence_of(saved.index):
+    losses = []
+    for partition, paths in indexes.items():
+        saved, damaged = partitions[partition], []
+        for path in (one for one in paths if sequence_of(one) > sequence_of(saved.index)):
             with suppress_lost():
                 index = await read_index(repository, path)
                 if index.end > saved.end:
@@ -200,4 +206,9 @@ async def _extended(repository: BackupRepository, topic: TopicBackup, indexes: M
                     partitions[partition] = PartitionBackup(
                         max(saved.log_start, index.start), index.end, segments, path
                     )
-    return replace(topic, partitions=tuple(partitions))
+                break
+            damaged.append(path)
+        if damaged:
+            records = f"{topic.name}-{partition} from offset {partitions[partition].end} on"
+            losses.append(f"no backup has the later records of {records}, as their index is damaged: {some(damaged)}")
+    return replace(topic, partitions=tuple(partitions)), losses

@@ -188,6 +188,22 @@ async def test_records_that_only_a_failed_run_of_format_1_has_come_back_in_the_s
     assert (await world.repository.find(None)).topics[0].partitions[0].end == 2
 
 
+@pytest.mark.parametrize("failed_runs", [1, 3])
+async def test_later_records_before_a_damaged_index_are_rescued_and_the_others_named(tmp_path, failed_runs):
+    world = World(tmp_path)
+    world.write("early")
+    await world.save_in_format_1()
+    for _ in range(failed_runs):
+        world.write("late")
+        await world.save_in_format_1(with_manifest=False)
+    index = tmp_path / world.partition.tier.pointer.index
+    index.write_bytes(index.read_bytes()[:-1])
+    notes = await save_later_records(world.repository, "new", 0)
+    assert (await world.repository.find(None)).topics[0].partitions[0].end == failed_runs
+    assert notes[-1].startswith("warning: ")
+    assert f"from offset {failed_runs} on, as their index is damaged: tier/{index.name}" in notes[-1]
+
+
 async def test_an_interrupted_run_leaves_its_segments_to_the_next(tmp_path, monkeypatch):
     for name, size in {"MIN_SEGMENT_BYTES": 100, "MAX_SEGMENT_BYTES": 100}.items():
         monkeypatch.setattr(backup_format, name, size)
