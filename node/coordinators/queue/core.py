@@ -146,6 +146,7 @@ class QueueCoordinatorCore:
         Call `on_committed` afterwards: it starts each lease anew.
         """
         self.context.image, self.context.now_ms, self._log_bytes = image, now_ms, table.log_bytes
+        self.must_restate |= table.has_gap  # each later load would deliver jobs again for it
         for info in image.queues.values():
             if (stored := table.queues.pop(info.queue_id, None)) is not None:
                 queue = self._new_queue(info)

@@ -144,6 +144,11 @@ class QueueLogTable:
         self._again_from: int | None = None
         """The `again_from` of partitions that first appear from now on."""
 
+    @property
+    def has_gap(self) -> bool:
+        """Whether records of the log were given up."""
+        return self._again_from is not None
+
     def apply_gap(self) -> None:
         """Records are missing here, because an operator has given them up (rule 77)."""
         self._again_from = LOG_START

@@ -79,6 +79,22 @@ def test_rule_77_a_lost_piece_of_a_restatement_forgets_no_job(monkeypatch):
     assert set(range(20)) <= set(offsets_of(stand.take()))
 
 
+def test_rule_77_a_gap_that_a_successor_finds_repeats_no_later_job():
+    stand = Stand(10)
+    stand.settle(stand.take())
+    stand.log[-1] = b""
+    stand.replace_coordinator()
+    stand.settle(stand.take())
+    stand.alter_topic(MAILS, partitions=2)
+    stand.wait(1_000)
+    taken = stand.take()
+    assert len(taken.jobs) == 10
+    done = [Settlement(MAILS, job.partition, job.offset, taken.lease, DONE) for job in taken.jobs]
+    stand.call(WorkerRequest(QUEUE, QUEUE_ID, "ada", done))
+    stand.replace_coordinator()
+    assert not stand.take().jobs
+
+
 def test_rule_77_a_coordinator_that_still_knows_all_repeats_no_job():
     stand = Stand(30)
     stand.settle(stand.take(30))
