@@ -79,6 +79,7 @@ class PendingBatch(BatchColumns):
         "deadline_ms",
         "due",
         "full_bytes",
+        "header_bytes",
         "headers",
         "lane",
         "latest_ms",
@@ -107,6 +108,8 @@ class PendingBatch(BatchColumns):
         self.keys = None
         self.headers: dict[int, bytes] = {}
         """Serialized headers by the record's index, for records that have headers."""
+        self.header_bytes = 0
+        """The share of the headers in `size`."""
         self.timestamp_ms = timestamp_ms
         self.latest_ms = timestamp_ms
         """The largest timestamp."""
@@ -197,8 +200,8 @@ class RecordAccumulator(BufferMemory):
         size = RECORD_OVERHEAD if value is None else RECORD_OVERHEAD + len(value)
         if key is not None:
             size += len(key)
-        if headers:
-            size += _size_of(headers)
+        header_bytes = _size_of(headers) if headers else 0
+        size += header_bytes
         if request_id is not None:
             size += BATCH_OVERHEAD + 4 * len(request_id)
         used = self.used_bytes + size + RECORD_MEMORY
@@ -213,6 +216,7 @@ class RecordAccumulator(BufferMemory):
         if waiter is not None:
             batch.has_waiters = True
         batch.room -= size
+        batch.header_bytes += header_bytes
         self.used_bytes = used
         if request_id is not None:
             batch.request_ids[len(batch.waiters) - 1] = request_id

@@ -55,4 +55,4 @@ class FirstBurst:
 
 
 def _held_bytes(batch: PendingBatch) -> int:
-    return batch.size + batch.record_count * (RECORD_MEMORY - RECORD_OVERHEAD)
+    return batch.size - batch.header_bytes + batch.record_count * (RECORD_MEMORY - RECORD_OVERHEAD)

@@ -181,10 +181,11 @@ class RecordSender(Generic[V, K]):
 
     def _hold_or_raise(self, topic: str, record: Held, error: Exception) -> None:
         """Raise the error of a record that its route has refused. In the first burst, its waiter gets that later."""
-        value, key, headers, _, partition, _, _ = record
+        value, key, headers, _, partition, request_id, _ = record
         if (type_error := wrong_type(topic, value, key, headers, partition)) is not None:
             raise type_error from None
-        if not self._dispatcher.first_burst.goes_on(self._accumulator.live):
+        # A held record with a request id would let those behind it fail too.
+        if request_id is not None or not self._dispatcher.first_burst.goes_on(self._accumulator.live):
             raise error
         self._dispatcher.hold(topic, record)
 

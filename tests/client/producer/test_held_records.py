@@ -176,3 +176,22 @@ async def test_after_the_first_burst_an_invalid_record_raises_at_send(cluster, c
             await asyncio.sleep(0)
         with pytest.raises(UnknownPartitionError):
             await burst(producer, call, [INVALID[UnknownPartitionError]])
+
+
+@pytest.mark.usefixtures("patient")
+async def test_headers_do_not_shorten_the_first_burst(cluster):
+    cluster.create("orders")
+    records = [{"value": b"v", "headers": [("name", VALUE)]}] * 1_500
+    async with Producer(cluster.bootstrap(), buffer_bytes=len(records) * len(VALUE)) as producer:
+        *_, last = await burst(producer, "send", [*records[:1_200], INVALID[UnknownPartitionError]])
+        with pytest.raises(UnknownPartitionError):
+            await last
+
+
+@pytest.mark.usefixtures("patient")
+async def test_an_invalid_record_with_a_request_id_raises_once_its_topic_is_known(cluster):
+    cluster.create("orders")
+    async with Producer(cluster.bootstrap()) as producer:
+        await burst(producer, "send", VALID)
+        with pytest.raises(UnknownPartitionError):
+            await producer.send("orders", VALUE, partition=99, request_id="order-1")
