@@ -113,9 +113,7 @@ class Suite:
             if self._failures[turn] < MOST_FAILURES:
                 self._start(turn.system)
                 if self._is_available(turn):
-                    began = time.monotonic()
                     self._take(turn, number, comparison.name)
-                    self._longest_turn_s = max(self._longest_turn_s, time.monotonic() - began)
 
     def _has_time(self) -> bool:
         return time.monotonic() + self._longest_turn_s <= self._until
@@ -189,6 +187,7 @@ class Suite:
         pairs = zip(before, (one.cpu_s() for one in resting), strict=True)
         used_s = sum(last - first for first, last in pairs if first is not None and last is not None)
         run.resting_cores = used_s / (time.monotonic() - began)
+        self._longest_turn_s = max(self._longest_turn_s, time.monotonic() - began)
         run.load, run.call_s, run.servers, run.warm_up = found.load, found.call_s, found.servers, contender.warmed
 
     def _say(self, text: str) -> None:
