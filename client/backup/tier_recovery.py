@@ -210,5 +210,6 @@ async def _extended(
             damaged.append(path)
         if damaged:
             records = f"{topic.name}-{partition} from offset {partitions[partition].end} on"
-            losses.append(f"no backup has the later records of {records}, as their index is damaged: {some(damaged)}")
+            cause = f"as their index is damaged: {some(damaged)}"
+            losses.append(f"no backup has the later records of {records}, {cause}. Pruning will delete their segments")
     return replace(topic, partitions=tuple(partitions)), losses
