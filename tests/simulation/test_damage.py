@@ -2,6 +2,7 @@
 
 import pytest
 
+from penstock.node.partitions.repair import repairer
 from tests.mutation import Mutant, caught
 from tests.simulation.damage import run
 from tests.simulation.damage.mutants import MUTANTS
@@ -16,9 +17,14 @@ def test_damage_is_repaired_or_told(seed: int) -> None:
     assert run(seed).failure is None, f"replay: make replay WORLD=damage SEED={seed}"
 
 
+def test_rule_76_a_new_leader_resigns_in_time_although_its_pauses_have_grown(monkeypatch) -> None:
+    monkeypatch.setattr(repairer, "FIRST_PAUSE_MS", repairer.LAST_PAUSE_MS)
+    assert run(4).failure is None
+
+
 @pytest.mark.nightly
 def test_a_world_can_be_repeated() -> None:
-    first, second = run(4), run(4)
+    first, second = run(5), run(5)
     assert first.failure is None
     assert first.facts["repairs"]
     assert (first.hash, first.steps, first.facts) == (second.hash, second.steps, second.facts)

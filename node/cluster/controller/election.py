@@ -444,7 +444,7 @@ def _obstacle(info: PartitionInfo, nodes: Mapping[int, NodeInfo], preferred: int
 def resignation(image: MetadataImage, asked: controller.Resignation) -> pb.Election | pb.ChangeResult:
     """Return the election that follows a leader's resignation, or why there is none.
 
-    Another in-sync replica leads. If there is none, the same node leads in a new leader epoch (rule 26). But if that
+    The next in-sync replica leads. If there is none, the same node leads in a new leader epoch (rule 26). But if that
     node asks to leave the ISR, a member of the ELR leads instead (rule 76), or no node does.
     """
     info = image.partition(asked.topic_id, asked.partition)
@@ -454,7 +454,10 @@ def resignation(image: MetadataImage, asked: controller.Resignation) -> pb.Elect
         detail = f"leader is {info.leader} in leader_epoch {info.leader_epoch}"
         return pb.ChangeResult(refusal=pb.REFUSAL_NOT_LEADER, detail=detail)
     if not asked.leave_isr:
-        choice = choose_leader(info, image.nodes, avoid=(asked.leader,))
+        # The replicas take turns. Otherwise two that resign for the same reason would elect only each other.
+        after = info.replicas.index(asked.leader) + 1
+        in_turn = replace(info, replicas=info.replicas[after:] + info.replicas[:after])
+        choice = choose_leader(in_turn, image.nodes, avoid=(asked.leader,))
     else:
         others = tuple(member for member in info.isr if member != asked.leader)
         choice = choose_leader(replace(info, isr=others), image.nodes) or LeaderChoice(NO_LEADER, others)

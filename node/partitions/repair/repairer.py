@@ -41,6 +41,9 @@ READER_WAIT_MS = 3_000
 """How long a reader waits for a repair before it is told to retry."""
 FIRST_PAUSE_MS, LAST_PAUSE_MS = 250, 16_000
 """The bounds of the pause between rounds. The pause is at least three times as long as the round."""
+UNCOMMITTED_PAUSE_MS = 500
+"""The longest pause while damaged records are not committed. A new leader must resign for them before it drops the
+followers that lack them from the ISR, or it would commit records that nobody can read (rule 76)."""
 LASTING_MS = 1_000
 """Repairs that take longer than this appear in the node's health report."""
 TIMEOUT_MS = 1_500
@@ -193,7 +196,7 @@ class Repairer:
                 if damaged.task is None:
                     damaged.task = asyncio.create_task(self._work(key, damaged))
                 # A follower may be elected before a pause ends, and then could never ask for a seed (rule 76). A new
-                # leader keeps its pause: two that resign at once would elect each other without end.
+                # leader keeps its pause, which slows the elections while no intact replica can lead.
                 if partition.shell.blocked_cut is not None and damaged.blocked_epoch != partition.leader_epoch:
                     damaged.blocked_epoch = partition.leader_epoch
                     damaged.reported.set()
@@ -238,7 +241,9 @@ class Repairer:
                 if has_repaired:  # a failed repair may succeed now
                     continue
                 pause_ms = min(max(FIRST_PAUSE_MS, 2 * pause_ms), LAST_PAUSE_MS)
-                await wait_with_timeout(damaged.reported, max(pause_ms, 3 * (monotonic_ms() - began_ms)) / 1000)
+                is_uncommitted = any(each.end > partition.high_watermark for each in damaged.known)
+                wait_ms = min(pause_ms, UNCOMMITTED_PAUSE_MS) if is_uncommitted else pause_ms
+                await wait_with_timeout(damaged.reported, max(wait_ms, 3 * (monotonic_ms() - began_ms)) / 1000)
         except Exception:  # the next tick begins again
             LOG.exception("partition %s: cannot repair its log, will retry", key)
             await asyncio.sleep(LAST_PAUSE_MS / 1000)

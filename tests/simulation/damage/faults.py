@@ -150,6 +150,21 @@ class DamageFaults(Faults):
     def _short_absence(self, _, value):
         self._orphan(*self._first_leader(), self._rng(value), 0.45, has_last_copy=False)
 
+    def _shared_tail(self, _, value):
+        """The last replica is cut off for a moment, and what the others take meanwhile is damaged on both."""
+        world, rng, (_, key) = self._world, self._rng(value), self._first_leader()
+        *damaged, last = (world.machines[node] for node in world.checks.partition(key).replicas)
+        ways = [way for machine in damaged for way in ((machine.host, last.host), (last.host, machine.host))]
+        for way in ways:
+            world.network.cut(*way, reset=True)
+        self._cut_for(0.45, ways)
+        self._write_once(key)
+        for machine in damaged:
+            world.scheduler.after(0.3, self._flush, machine, key)
+            world.scheduler.after(
+                0.4, partial(self.harm, machine, key, 2**62, rng, ways=[harm.bit_in_heads], is_fair=False)
+            )
+
     def _demand_progress(self, *_):
         """The controller would replace a leader that is stuck, but only after seconds (rule 70)."""
         world, truth = self._world, self._world.checks.truth(self._first_leader()[1])

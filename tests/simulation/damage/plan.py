@@ -52,6 +52,7 @@ SCENES = (
     Scene("a member of the ELR cannot cut its tail", 3, {3.0: "long_absence", 6.5: "heal"}),
     Scene("a leader cannot send its tail", 2, {3.0: "short_absence", 6.5: "demand_progress"}),
     Scene("loss", 2, {4.0: "destroy"}),
+    Scene("two replicas cannot send the same tail", 3, {3.1: "shared_tail", 7.0: "demand_progress"}),
 )
 
 

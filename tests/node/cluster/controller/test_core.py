@@ -361,6 +361,16 @@ def test_rule_26_who_resigns_is_followed_by_another_in_sync_replica() -> None:
     assert info.isr == (1, 2, 3)
 
 
+def test_rule_76_two_that_resign_do_not_elect_only_each_other() -> None:
+    world = World.with_nodes(3)
+    world.create("t")
+    leaders = {world.partition().leader}
+    for _ in range(2):
+        elect(world, resignation(world.image, asked(world)))
+        leaders.add(world.partition().leader)
+    assert leaders == {1, 2, 3}
+
+
 def test_rule_26_who_resigns_alone_leads_on_in_a_new_epoch() -> None:
     world = World.with_nodes(1)
     world.create("t", [1], minimum=1)
