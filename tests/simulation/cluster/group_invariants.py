@@ -77,11 +77,12 @@ class CommitsAreOfOwners(Invariant):
     """What is committed is by the partition's present owner: nothing from before another one's grant (rules 20, 31).
 
     It may be gone or fenced by then, as long as nobody else was granted the partition: a commit in flight comes before.
+    A coordinator that writes its table again (rule 77) repeats the present commit, whoever owns the partition by then.
     """
 
     def on_extended(self, machine: "Machine", truth: Truth, batch: LogBatch) -> None:
         for spot, commit in commits_in(self, truth, batch):
-            if commit is not None and commit.member_id:
+            if commit is not None and commit.member_id and commit != group_of(self.checks).commits.get(spot):
                 granted, owner = group_of(self.checks).granted.get(spot, (0, ""))
                 if commit.member_id != owner or commit.generation < granted:
                     self.breach(f"{commit} counts for {spot}, which was granted to {owner} in {granted}")
