@@ -454,9 +454,9 @@ def resignation(image: MetadataImage, asked: controller.Resignation) -> pb.Elect
         detail = f"leader is {info.leader} in leader_epoch {info.leader_epoch}"
         return pb.ChangeResult(refusal=pb.REFUSAL_NOT_LEADER, detail=detail)
     if not asked.leave_isr:
-        # The replicas take turns. Otherwise two that resign for the same reason would elect only each other.
+        # All take turns, also leaving ones. Otherwise two that resign for the same reason would elect only each other.
         after = info.replicas.index(asked.leader) + 1
-        in_turn = replace(info, replicas=info.replicas[after:] + info.replicas[:after])
+        in_turn = replace(info, replicas=info.replicas[after:] + info.replicas[:after], target=())
         choice = choose_leader(in_turn, image.nodes, avoid=(asked.leader,))
     else:
         others = tuple(member for member in info.isr if member != asked.leader)

@@ -361,9 +361,12 @@ def test_rule_26_who_resigns_is_followed_by_another_in_sync_replica() -> None:
     assert info.isr == (1, 2, 3)
 
 
-def test_rule_76_two_that_resign_do_not_elect_only_each_other() -> None:
-    world = World.with_nodes(3)
-    world.create("t")
+@pytest.mark.parametrize("is_moving", [False, True])
+def test_rule_76_two_that_resign_do_not_elect_only_each_other(is_moving: bool) -> None:
+    world = World.with_nodes(4)
+    world.create("t", [1, 2, 3])
+    if is_moving:
+        world.reassign([1, 2, 4])
     leaders = {world.partition().leader}
     for _ in range(2):
         elect(world, resignation(world.image, asked(world)))
