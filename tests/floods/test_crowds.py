@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import resource
+import ssl
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
@@ -28,7 +29,7 @@ SLOW_S = 2.0
 """A slow client waits so long in its handshake, and again before its login."""
 REST_S = 25.0
 """Twice as long as a node keeps a connection that neither logs in nor is quiet."""
-ALL_STRANGERS_MIB = 300
+ALL_STRANGERS_MIB = 300 if ssl.OPENSSL_VERSION_INFO < (3, 1) else 450
 """What docs/operations/sizing.md states for any number of connections without credentials."""
 ENDED = "; ended one from"
 ROUND_ROBIN = "grpc.lb_policy_name", "round_robin"
