@@ -129,7 +129,7 @@ class NodeLimits:
     """Most connections of Kafka's clients; further ones are closed at once."""
     quiet_connections: int = 6_000
     """With access control: most connections of gRPC that have [made no call yet](docs/security.md#connections), and at
-    most half of the open-file limit. Each takes about 25 KiB with TLS."""
+    most half of the open-file limit. Each takes 25 to 37 KiB with TLS."""
     subscribers: int = 100
     """Most streams of [`Subscribe`](docs/protocol/consuming.md#subscribe); further ones are refused."""
     store_journal_bytes: int = JOURNAL_BYTES[1]
