@@ -89,7 +89,7 @@ def test_a_deliberate_bug_is_found(mutant: Mutant) -> None:
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("name", ["no resignation", "seed without tombstones"])
+@pytest.mark.parametrize("name", ["no resignation", "seed without tombstones", "topic by name"])
 def test_a_scripted_world_fails_with_its_bug_and_not_without(name: str) -> None:
     (mutant,) = [one for one in MUTANTS if one.name == name]
     seed = caught(mutant)

@@ -254,6 +254,14 @@ class Faults:
             if value < 0.7:
                 self._world.network.cut(client, machine.host)
 
+    def _delay_clients(self, _: Machine, value: float) -> None:
+        """For `value` seconds, only the administrator gets through. Then the others are heard before they hear."""
+        world = self._world
+        clients = [host for host in world.workload.hosts() if host != world.workload.admin.site.host]
+        ways = [(client, machine.host) for client in clients for machine in world.machines.values()]
+        self._cut_for(value, ways)
+        self._cut_for(value + 0.3, [(node, client) for client, node in ways])
+
     def _crash_client(self, _: Machine, value: float) -> None:
         self._world.workload.crash_client(value)
 

@@ -209,8 +209,9 @@ MUTANTS: tuple[Mutant, ...] = (
         "topic by name",
         "24",
         "a topic made again takes its predecessor's requests",
-        MANY,
-        ((PartitionLocator, "leader_of", nodes.leader_of_the_name),),
+        FEW,
+        ((PartitionLocator, "leading", nodes.leading_by_name), (PartitionLocator, "topic_of", nodes.topic_by_name)),
+        world_of=scripted.with_a_topic_made_again,
     ),
     _mutant(
         "new numbers at a retry",

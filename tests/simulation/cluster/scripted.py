@@ -15,3 +15,10 @@ def with_a_late_wipe(seed: int) -> World:
     """A node loses its disk after compaction has had time to remove tombstones."""
     options = Options(cleanup=True, compaction_interval_ms=100)
     return World(seed, (Action(WARM_UP_S + 4.0, "wipe", 1, value=0.1),), options=options)
+
+
+def with_a_topic_made_again(seed: int) -> World:
+    """A topic is deleted and made again while requests for it are on their way."""
+    options = Options(seconds=3.0, partitions=1, producers=3, records_per_s=60.0)
+    plan = (Action(WARM_UP_S + 0.5, "delay_clients", 1, value=0.9), Action(WARM_UP_S + 0.7, "recreate_topic", 1))
+    return World(seed, plan, options=options)

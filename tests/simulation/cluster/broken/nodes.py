@@ -124,17 +124,23 @@ def readable_to_the_log_end(self: Partition, request: PartitionReadRequest) -> i
     return log.durable_end if request.offset < log.durable_end else None
 
 
-_leader_of = PartitionLocator.leader_of
+_leading, _topic_of = PartitionLocator.leading, PartitionLocator.topic_of
 _NAMES: dict[bytes, str] = {}
 
 
-def leader_of_the_name(self: PartitionLocator, topic_id: bytes, index: int) -> Partition:
+def _successor(self: PartitionLocator, topic_id: bytes) -> bytes:
     """Rule 24: a topic that was made again takes what is meant for its predecessor."""
     topics = self.image.topics
     _NAMES.update((topic.topic_id, topic.name) for topic in topics.values())
-    if topic_id not in topics and topic_id in _NAMES:
-        topic_id = self.image.topic_ids.get(_NAMES[topic_id], topic_id)
-    return _leader_of(self, topic_id, index)
+    return self.image.topic_ids.get(_NAMES.get(topic_id, ""), topic_id)
+
+
+def leading_by_name(self: PartitionLocator, topic_id: bytes, index: int) -> Partition:
+    return _leading(self, _successor(self, topic_id), index)
+
+
+def topic_by_name(self: PartitionLocator, topic_id: bytes):
+    return _topic_of(self, _successor(self, topic_id))
 
 
 # ---- sessions
