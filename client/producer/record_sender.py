@@ -196,8 +196,9 @@ class RecordSender(Generic[V, K]):
         next `flush` raises the first failure. Raises the errors of `send_nowait`, except BufferFullError. Then the
         producer may have taken the records before the invalid one.
         """
-        # In the first burst, `send_nowait` also returns for an invalid record, so it must check each one.
-        taken, route = 0, None if self._tracing or self._dispatcher.first_burst.is_on else self._routes.get(topic)
+        taken, route = 0, None if self._tracing else self._routes.get(topic)
+        if route is not None and self._dispatcher.first_burst.is_on:
+            route = None  # `send_nowait` then also returns for an invalid record, so it must check each one
         try:
             while taken < len(values):
                 self.send_nowait(topic, values[taken], partition=partition)
