@@ -1,6 +1,7 @@
 """Rules of healing and of health that are left out. Worlds with lasting faults must show each."""
 
 from dataclasses import dataclass, replace
+from unittest import mock
 
 from penstock.node.cluster.controller import election, handover
 from penstock.node.cluster.controller.core import ControllerCore
@@ -40,6 +41,14 @@ class ScriptedWorlds:
     def __call__(self, seed: int) -> str | None:
         shape = Shape(nodes=self.nodes, gap_s=12.0, watch_s=self.watch_s, stops_a_node=False, awaits_return=False)
         return LastingWorld(seed, self.plan, replace(shape, has_newcomers=self.has_newcomers)).run().failure
+
+
+class WorldsWithoutUnfitNodes(ScriptedWorlds):
+    """Only probes notice a fault here. Rule 117 would notice some of them too, by the records that wait."""
+
+    def __call__(self, seed: int) -> str | None:
+        with mock.patch.object(LinkTable, "unfit", return_value=[]):
+            return super().__call__(seed)
 
 
 def _mutant(name: str, demand: str, what: str, first_seed: int, *patches: Patch) -> Mutant:
@@ -114,12 +123,14 @@ HEALING = [
         _into("firewall_drops", "controller", (0,)),
         (LinkTable, "suspects", lambda *_: {}),
     ),
-    _scripted(
+    Mutant(
         "69 small probes",
         "L1",
         "a link that passes only small packets looks sound",
-        _into("small_only", "controller"),
-        (links, "PADDING", b""),
+        ((links, "PADDING", b""),),
+        worlds=WorldsWithoutUnfitNodes(_into("small_only", "controller"), SHORT_S),
+        budget=TRIES,
+        shows=("L1",),
     ),
     _scripted(
         "69 reports only on new connections",
