@@ -196,8 +196,14 @@ class BatchDispatcher:
         self._streams: dict[str, LeaderProduceStream] = {}
         self._tasks: list[asyncio.Task[None]] = []
         self._ids = ProducerIdRequester(session, self._adopted, self._without_id)
+        # If a transaction's first burst waited, a bad record would find batches in flight, whose outcome is unknown.
         self.held = MetadataWaitQueue(
-            session.metadata, self, session.clock, config.buffer_bytes, config.delivery_timeout_ms
+            session.metadata,
+            self,
+            session.clock,
+            config.buffer_bytes,
+            config.delivery_timeout_ms,
+            awaits_first=not config.is_transactional,
         )
         self.first_burst = FirstBurst(config.buffer_bytes)
         self._retrying: dict[PartitionSendQueue, None] = {}  # the lanes that wait for their time to retry

@@ -75,6 +75,8 @@ class MetadataWaitQueue:
         clock: Clock,
         limit_bytes: int,
         timeout_ms: int,
+        *,
+        awaits_first: bool = True,
     ) -> None:
         self.bytes_held = 0
         self._metadata = metadata
@@ -89,7 +91,7 @@ class MetadataWaitQueue:
         """For the deadline of each topic's oldest record."""
         self._awaited: set[str] = set()
         """Topics whose records do not linger, because a caller waits for one of them."""
-        self.full_at_bytes = FIRST_BYTES
+        self.full_at_bytes = FIRST_BYTES if awaits_first else sys.maxsize
         """Senders should wait while more than this is held. It is sys.maxsize when the first lookup is not awaited."""
         self._first_wait: asyncio.TimerHandle | None = None  # the timer of the present step, while senders wait
         self.is_closed = False

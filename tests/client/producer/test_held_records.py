@@ -195,3 +195,19 @@ async def test_an_invalid_record_with_a_request_id_raises_once_its_topic_is_know
         await burst(producer, "send", VALID)
         with pytest.raises(UnknownPartitionError):
             await producer.send("orders", VALUE, partition=99, request_id="order-1")
+
+
+@pytest.mark.usefixtures("patient")
+@pytest.mark.parametrize("error", INVALID)
+async def test_the_first_burst_of_a_transaction_fails_with_its_cause_and_no_unknown_outcome(cluster, error):
+    async def transact():
+        async with producer.transaction() as transaction:
+            deliveries = await burst(transaction, "send", [*VALID, INVALID[error], *VALID])
+            results.extend(await asyncio.gather(*deliveries, return_exceptions=True))
+
+    cluster.create("orders", config=COMPACTED)
+    results = []
+    async with Producer(cluster.bootstrap(), transactional_id="billing") as producer:
+        with pytest.raises(error):
+            await transact()
+    assert {type(result) for result in results} == {error}
