@@ -342,7 +342,11 @@ def consume(  # noqa: PLR0913  the options of the command
     ] = None,
     partition: Annotated[list[int] | None, typer.Option(min=0, help="Only this partition. Repeatable.")] = None,
     exit_at_end: Annotated[
-        bool, typer.Option("--exit-at-end", help="Stop at the end that the log has when the command starts.")
+        bool,
+        typer.Option(
+            "--exit-at-end",
+            help="Stop at the end that the log has when the command starts. With --queue: when no job is ready.",
+        ),
     ] = False,
     max_records: Annotated[
         int | None, typer.Option("--max-records", "--max-messages", min=1, help="Stop after this many records.")

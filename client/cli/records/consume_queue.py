@@ -21,10 +21,13 @@ from penstock.client import (
     QueuePartitionDescription,
     Record,
     Stop,
+    TopicPartition,
     UnknownQueueError,
 )
 from penstock.client.consumer.options import ConsumerOptions
 from penstock.client.consumer.processing.options import MAX_TIMEOUT_MS
+from penstock.client.consumer.unread import warn_of_transactions
+from penstock.client.records import Isolation
 from penstock.client.tasks import end_tasks
 
 HELD_JOBS = 500
@@ -119,13 +122,25 @@ async def _described(admin: Admin, job: QueueConsumeJob) -> QueueDescription | N
 
 
 async def _knows_ends(queue: QueueDescription, admin: Admin, job: QueueConsumeJob) -> bool:
-    """Return whether the queue knows the leaders' current log ends. It counts jobs only up to the ends it knows."""
+    """Return whether the queue knows the leaders' current log ends. It counts jobs only up to the ends it knows.
+
+    If it does, this warns of the records that an open transaction holds back.
+    """
     known_ends = {(one.topic, one.partition): one.end_offset or 0 for one in queue.partitions}
-    for topic in job.topics:
-        ends = await admin.list_offsets(topic, isolation="read_committed")
-        if any(known_ends.get((topic, one.partition), 0) < one.offset for one in ends):
-            return False
+    written = await _log_ends(admin, job, "read_uncommitted")
+    stable = await _log_ends(admin, job, "read_committed")
+    if any(known_ends.get(partition, 0) < end for partition, end in stable.items()):
+        return False
+    warn_of_transactions(stable, {partition: written.get(partition, 0) for partition in stable})
     return True
+
+
+async def _log_ends(admin: Admin, job: QueueConsumeJob, isolation: Isolation) -> dict[TopicPartition, int]:
+    return {
+        TopicPartition(topic, one.partition): one.offset
+        for topic in job.topics
+        for one in await admin.list_offsets(topic, isolation=isolation)
+    }
 
 
 def _is_idle(worker: str, queue: QueueDescription) -> bool:
