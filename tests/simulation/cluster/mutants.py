@@ -209,7 +209,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "topic by name",
         "24",
         "a topic made again takes its predecessor's requests",
-        FEW,
+        SOME,
         ((PartitionLocator, "leading", nodes.leading_by_name), (PartitionLocator, "topic_of", nodes.topic_by_name)),
         world_of=scripted.with_a_topic_made_again,
     ),
