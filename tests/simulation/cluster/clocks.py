@@ -26,18 +26,25 @@ class ProcessTime:
         """For how long all machines have slept. Meanwhile the world's time and the monotonic clocks stood still."""
         self.jumps: list[tuple[str, float]] = []
         """Each host whose clock has jumped so far, and by how much it was then ahead of the true time."""
+        self._unnoticed_s: list[float] = []
+        """By how much the clock of a cluster's only node was ahead when it started."""
 
     def jump(self, machine: Any, ahead_s: float) -> None:
         """Set a machine's wall clock so far ahead of the true time."""
         self.skew_s[machine.host] = machine.clock_skew + ahead_s
         self.jumps.append((machine.host, ahead_s))
 
+    def start_alone(self, machine: Any) -> None:
+        """Note that a cluster's only node starts. It has no way to notice the jumps before that."""
+        self._unnoticed_s += [ahead_s for host, ahead_s in self.jumps if host == machine.host][-1:]
+
     def believed_s(self) -> tuple[float, float]:
         """Return by how much a clock that nodes may trust has been behind, and ahead, at most.
 
-        No node may trust a clock that agrees neither with the true time nor with that of another node.
+        No node may trust a clock that agrees neither with the true time nor with that of another node, unless it
+        is the only node and has started with that clock.
         """
-        errors_s = [0.0] + [
+        errors_s = [0.0, *self._unnoticed_s] + [
             ahead_s
             for host, ahead_s in self.jumps
             if any(other != host and abs(ahead_s - by_s) <= AGREEING_S for other, by_s in (("", 0.0), *self.jumps))

@@ -154,6 +154,8 @@ class World:
         if machine.process is None and not machine.is_out:
             self.trace("start", machine.node_id)
             self.network.power(machine.host)
+            if len(self.machines) == 1:
+                self.time.start_alone(machine)
             machine.start()
 
     def lose(self, machine: Machine, *, silently: bool) -> None:
