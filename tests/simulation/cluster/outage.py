@@ -15,6 +15,9 @@ FIRST_WRITES_S = 0.2
 """The probes have reached their leaders by then, unless these change."""
 LATE_S = 0.6
 """A session or a replica's lag is over for at most so long before the metadata shows it: two ticks, and a commit."""
+FORGOTTEN_S = 34.0
+"""A leader that had to wait for its own threads gives followers more time for 30 s (rule 29). The last slow thread ends
+within 3 s of the healing."""
 
 
 class Outage:
@@ -29,11 +32,14 @@ class Outage:
         self._machine: Machine | None = None
         self._term: int | None = None
         self._began = 0.0
+        self.is_postponed = False
 
     @property
     def may_begin(self) -> bool:
         """Everything has converged, and all voters vote."""
         world = self._world
+        if self.is_postponed:
+            return False
         return world.checks.converged() is None and all(machine.may_vote for machine in world.machines.values())
 
     def choose(self) -> tuple[Machine, bool]:

@@ -23,6 +23,7 @@ from tests.simulation.cluster.consensus import RAFT_PORT
 from tests.simulation.cluster.faults import Faults
 from tests.simulation.cluster.history import Outcome
 from tests.simulation.cluster.machine import CLIENT_PORT, OTHER_CLIENT_PORT, Machine
+from tests.simulation.cluster.outage import FORGOTTEN_S
 from tests.simulation.cluster.parts import Part
 from tests.simulation.cluster.plan import WARM_UP_S, Action, Options, options_of, plan_of
 from tests.simulation.cluster.strangers import ReassigningNetwork, Strangers
@@ -277,11 +278,21 @@ class World:
         elif self.options.rests:
             self._come_to_rest()
         self.workload.finish()
+        if self.options.outage and self.options.slow_threads:
+            self._postpone_outage()
         self._await(self._why_not, "not converged")
         self.checks.at_end()
         self.workload.check()
         for part in self.parts:
             part.check()
+
+    def _postpone_outage(self) -> None:
+        """Let the leaders forget their slow threads first, so that the outage's bounds hold as they are."""
+        workload = self.workload
+        workload.outage.is_postponed = True
+        self._await(lambda: self.checks.converged() if workload.probe.done else workload.unfinished(), "not converged")
+        self.scheduler.run_until(self.scheduler.now + FORGOTTEN_S)
+        workload.outage.is_postponed = False
 
     def _bring_parts_to_rest(self) -> None:
         def still_writing() -> str | None:
