@@ -19,6 +19,8 @@ ANSWER_S = 10.0
 SCRAPE_S = 15.0
 ALWAYS = {"OPEN_LISTENER"}
 """Warnings that name each node of every world."""
+REJOIN_S = 0.6
+"""Health stops naming a cause when it has ended. The replica is back in the ISR after two ticks and a commit."""
 
 
 def _all(answer):
@@ -122,7 +124,10 @@ class Oracle(SteadyClient):
         victims = world.lasting.victims.values()
         named = {one.node_id for one in victims if any(names(answer, one.node_id) for answer in of_core)}
         missed = (world.truth.culprits(troubles) & world.truth.culprits(world.truth.troubles())) - named
-        if victims and (missed or not named) and (trouble := self._still(troubles)):
+        if not victims or (named and not missed):
+            return
+        await asyncio.sleep(REJOIN_S)
+        if trouble := self._still(troubles):
             whom = sorted(missed or (one.node_id for one in victims))
             self._breach("H1-names", f"the core does not name {whom} in {list(map(_said, of_core))}, but {trouble}")
 
