@@ -103,6 +103,8 @@ class StoreMachine(RuleBasedStateMachine):
         self.now_ms = 0
         self.to_compare = set(KEYS)
         """Logs that something was done to since they were compared; all of them are compared at the end."""
+        self.unrecorded_bytes: dict[int, int] = {}
+        """What a crash has left behind the recorded end of each segment. Nothing is appended there again."""
 
     def teardown(self) -> None:
         self.compare(KEYS)
@@ -122,7 +124,8 @@ class StoreMachine(RuleBasedStateMachine):
             rows = {space: txn.stat(self.store.environment.db[space])["entries"] for space in DATABASES}
         assert (rows["partitions"], rows["garbage"]) == (len(logs), 0)
         assert rows["blocks"] <= sum(len(model.batches) for model in logs)
-        assert self.store.environment.segments.lengths() == self.store.segments.files()
+        lengths = {one: size + self.unrecorded_bytes.get(one, 0) for one, size in self.store.segments.files().items()}
+        assert self.store.environment.segments.lengths() == lengths
         assert rows["known"] == rows["producers"] == sum(len(model.producers()) for model in logs)
         assert rows["epochs"] <= sum(len(model.epochs()) for model in logs)
         aborts = [b for model in logs for b in model.batches if b.header.control and not is_commit(b.header)]
@@ -634,6 +637,9 @@ class StoreMachine(RuleBasedStateMachine):
             crash_at_commit(self.store, Committer(self.store).sweep)
         self.store.close()
         self.store = Store.open(self.path, OPTIONS)
+        if kind in {"before commit", "in sweep"}:
+            lengths = self.store.environment.segments.lengths()
+            self.unrecorded_bytes = {one: lengths[one] - size for one, size in self.store.segments.files().items()}
         self.to_compare = set(KEYS)
         self.begin_group()
         self.dirty = True
