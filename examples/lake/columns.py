@@ -39,6 +39,22 @@ def delta_type(kind: pa.DataType) -> pa.DataType:
     return pa.float64() if types.is_floating(kind) else pa.string() if types.is_time(kind) else kind
 
 
+def cast(array: pa.Array, kind: pa.DataType) -> pa.Array:
+    """Cast an array field by field. Arrow's own cast gives nested nulls of unknown type a wrong length."""
+    if array.type == kind:
+        return array
+    if not types.is_nested(kind):
+        return array.cast(kind)
+    if types.is_struct(kind):
+        fields = [cast(array.field(one.name), one.type) for one in kind]
+        return pa.StructArray.from_arrays(fields, fields=list(kind), mask=array.is_null())
+    array = pa.concat_arrays([array])  # Arrow takes no slice below
+    if types.is_map(kind):
+        keys, items = cast(array.keys, kind.key_type), cast(array.items, kind.item_type)
+        return pa.MapArray.from_arrays(array.offsets, keys, items, kind, mask=array.is_null())
+    return pa.ListArray.from_arrays(array.offsets, cast(array.values, kind.value_type), kind, mask=array.is_null())
+
+
 def grown(old: pa.DataType | None, new: pa.DataType) -> pa.DataType | None:
     """Return the stored type with the new fields whose types are known, or None if nothing is known."""
     if old is not None and types.is_null(old) and not types.is_struct(new):  # an earlier version stored such types
@@ -85,7 +101,7 @@ def converted(array: pa.Array, kind: pa.DataType) -> pa.Array | None:
     if _becomes_text(array.type, kind):
         return None
     column = concat_pieces([pa.table([pa.nulls(0, kind)], ["v"]), pa.table([array], ["v"])])["v"]
-    return column.cast(kind).combine_chunks() if _is_same(column.type, kind) else None
+    return cast(column.combine_chunks(), kind) if _is_same(column.type, kind) else None
 
 
 def _becomes_text(old: pa.DataType, new: pa.DataType) -> bool:
@@ -142,7 +158,7 @@ class RowFitter:
             if not isinstance(value, dict) or name not in value:
                 return cell
             if isinstance(value := value[name], pa.Scalar):
-                value = pa.repeat(value, 1).cast(delta_type(value.type)).to_pylist(maps_as_pydicts="strict")[0]
+                value = cast(pa.repeat(value, 1), delta_type(value.type)).to_pylist(maps_as_pydicts="strict")[0]
         return value
 
     def _cell(self, value: Any, kind: pa.DataType, row: int, path: tuple[str, ...]) -> Any:

@@ -28,6 +28,7 @@ from examples.lake.columns import (
     MESSAGE_TYPE,
     RESCUED,
     RowFitter,
+    cast,
     delta_type,
     grown,
     has_content,
@@ -185,7 +186,8 @@ class DeltaSink:
             fields = [{_stored_name(name): one for name, one in row.items()} for row in piece.originals()]
             return fields if kept is None else [fields[row] for row in kept]
 
-        rows = self._fitted(rows.cast(pa.schema(delta_type(pa.struct(rows.schema)))), RowFitter(originals))
+        columns = [cast(one.combine_chunks(), delta_type(one.type)) for one in rows.columns]
+        rows = self._fitted(pa.table(columns, rows.column_names), RowFitter(originals))
         commit = CommitProperties(app_transactions=transactions)
         write_deltalake(self._table, rows, mode="append", schema_mode="merge", commit_properties=commit)
 

@@ -233,6 +233,14 @@ def test_a_field_that_was_stored_as_void_gets_a_type_unless_that_is_a_struct(tmp
     ]
 
 
+def test_lists_that_have_only_nulls_do_not_stop_the_sink(tmp_path):
+    unknown = {"a": [None, None], "items": [{"n": 1, "tags": [None] * 3, "note": None}, {"n": 2}]}
+    known = {"a": [None, 7]}
+    first, second = after_rounds(tmp_path, [unknown], [known])
+    assert (first["items"], second["a"]) == ([{"n": 1}, {"n": 2}], [None, 7])
+    assert json.loads(first["_rescued"])["a"] == [None, None]
+
+
 def test_an_odd_value_is_rescued_and_its_neighbours_are_stored(tmp_path, caplog):
     usual = {"id": 2**53 + 1, "user": {"name": "Ada"}}
     odd = [usual | {"id": "n/a"}, usual | {"user": 7}, usual | {"ID": 1}]
