@@ -145,8 +145,9 @@ def _members(owner: type) -> Iterator[tuple[str, str]]:
         is_method = inspect.isfunction(vars(definer).get(name))  # its first argument is not the caller's
         value = getattr(owner, name, None)
         yield name, _kind(value, skip_first=is_method) if inspect.isroutine(value) else "attribute"
+    client = import_module("penstock.client")  # it loads its names on demand, so `vars` would lack some
     for base in owner.__mro__[1:-1]:
-        if base in (tuple, Exception, *vars(import_module("penstock.client")).values()):
+        if base in (tuple, Exception, *(getattr(client, name) for name in client.__all__)):
             yield f"is {base.__name__}", "base"
 
 
