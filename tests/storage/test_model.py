@@ -640,6 +640,7 @@ class StoreMachine(RuleBasedStateMachine):
         if kind in {"before commit", "in sweep"}:
             lengths = self.store.environment.segments.lengths()
             self.unrecorded_bytes = {one: lengths[one] - size for one, size in self.store.segments.files().items()}
+            assert min(self.unrecorded_bytes.values(), default=0) >= 0
         self.to_compare = set(KEYS)
         self.begin_group()
         self.dirty = True
