@@ -25,12 +25,13 @@ from penstock.client.consumer.cursor import NO_EPOCH
 from penstock.client.consumer.fetched import credit_of
 from penstock.client.errors import UnavailableError, error_of
 from penstock.client.network.connection import BrokerConnectionPool
-from penstock.client.network.failures import StreamEndStatus, error_of_call, fault_of_stream, hides_status
+from penstock.client.network.failures import error_of_call, fault_of_stream, hides_status
 from penstock.client.network.retry import Backoff
 from penstock.client.records import TopicPartition
 from penstock.client.tasks import spawn
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+from penstock.protocol.stream_status import StreamEndStatus
 from penstock.protocol.wire_format import Nesting, read_message
 from penstock.v1 import consumer_service_pb2 as pb
 

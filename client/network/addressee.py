@@ -23,7 +23,7 @@ import grpc
 from penstock.client import clock
 from penstock.client.errors import UnavailableError
 from penstock.client.network.advertised import NodeAddressOf, as_advertised
-from penstock.client.network.failures import error_of_call, failure_of, within
+from penstock.client.network.failures import error_of_call, within
 from penstock.protocol.addressee import (
     ASKING,
     CLUSTER_ID_KEY,
@@ -41,6 +41,7 @@ from penstock.protocol.addressee import (
 from penstock.protocol.calls import status_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+from penstock.protocol.stream_status import failure_of
 from penstock.v1.cluster_service_pb2 import ClusterMetadata, GetMetadataResponse
 
 GONE_AFTER_S = 15.0

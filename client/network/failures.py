@@ -1,13 +1,13 @@
 """Turns failed gRPC calls into the client's errors. A write whose answer was lost has an unknown outcome."""
 
 import asyncio
-from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 from grpc.aio import AioRpcError, Metadata
 
 from penstock.client.errors import RequestTimeoutError, UnavailableError, error_of, is_retriable, make_error
+from penstock.protocol import stream_status
 from penstock.protocol.calls import status_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -22,9 +22,6 @@ _BY_CODE = {
 """Codes that gRPC itself, or a gateway, returns before a handler runs. So the call had no effect."""
 _BREAKS = {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED}
 """Codes that, without a reason from the server, mean a broken connection or a server that is stopping."""
-T = TypeVar("T")
-STATUS_TIMEOUT_S = 1.0
-"""How long a failed read waits for the stream's status. Usually the status has arrived already."""
 
 
 class UnknownCallError(PenstockError):
@@ -65,43 +62,6 @@ def error_of_call(failure: grpc.aio.AioRpcError | grpc.Call, *, write: bool) -> 
     return UnavailableError(Reason.NOT_SERVING, f"{code.name}: {details}")
 
 
-class StreamEndStatus:
-    """The status with which a server ended a stream. Make it before the first write to the stream.
-
-    gRPC for Python loses the status when a write fails because the stream has ended: it raises INTERNAL, for the write
-    and for every later read. So a client that was writing would not learn that it was refused, and why.
-    """
-
-    def __init__(self, call: Any) -> None:
-        self._ended = asyncio.Event()
-        self._status: AioRpcError | None = None
-        call.add_done_callback(self._keep)
-
-    async def of(self, failure: AioRpcError) -> AioRpcError:
-        """Return what the server said, for a failure that gRPC has raised."""
-        if self._status is None:
-            try:
-                async with asyncio.timeout(STATUS_TIMEOUT_S):
-                    await self._ended.wait()
-            except TimeoutError:
-                return failure
-        return self._status or failure
-
-    def _keep(self, call: Any) -> None:
-        """Save the status. gRPC calls this when the status arrives, and may have lost it when another task runs."""
-        self._status = failure_of(call) or self._status
-        self._ended.set()
-
-
-def failure_of(call: Any) -> AioRpcError | None:
-    """Return the status of a call that has ended, or None if it succeeded."""
-    code = _present(call.code())
-    if code is grpc.StatusCode.OK:
-        return None
-    initial, trailing = _present(call.initial_metadata()), _present(call.trailing_metadata())
-    return AioRpcError(code, initial, trailing, _present(call.details()))
-
-
 async def within(timeout_s: float, call: Any) -> Any:
     """Wait for a call that has no deadline, and end it with the status that a deadline would give."""
     try:
@@ -111,12 +71,8 @@ async def within(timeout_s: float, call: Any) -> Any:
         raise AioRpcError(grpc.StatusCode.DEADLINE_EXCEEDED, Metadata(), Metadata(), "Deadline Exceeded") from None
 
 
-def _present(value: Coroutine[Any, Any, T]) -> T:
-    """Return the result of a coroutine that has nothing to wait for."""
-    try:
-        value.send(None)
-    except StopIteration as done:
-        result: T = done.value
-        return result
-    value.close()
-    raise RuntimeError("gRPC has called back before the status was there")
+# Former names, which programs may still import.
+STATUS_TIMEOUT_S = stream_status.STATUS_TIMEOUT_S
+StreamEndStatus = stream_status.StreamEndStatus
+T = stream_status.T
+failure_of = stream_status.failure_of

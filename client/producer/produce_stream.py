@@ -17,7 +17,7 @@ import grpc
 from penstock.client.clock import Clock
 from penstock.client.errors import OutcomeUnknownError, is_unknown
 from penstock.client.network.connection import BrokerConnectionPool
-from penstock.client.network.failures import StreamEndStatus, error_of_call
+from penstock.client.network.failures import error_of_call
 from penstock.client.network.retry import Backoff
 from penstock.client.producer.accumulator import (
     EncodedBatch,
@@ -32,6 +32,7 @@ from penstock.protocol.batch import ProducerStamp, serialized_head
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.protocol.record_set import varint
+from penstock.protocol.stream_status import StreamEndStatus
 from penstock.v1 import common_pb2
 from penstock.v1 import producer_service_pb2 as pb
 
