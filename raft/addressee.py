@@ -10,7 +10,6 @@ UPGRADED, which says that the cluster was founded without a UUID. The UUID is "c
 "late" if such an older cluster has got it since (`raft.cluster_uuid`). Each node's Raft journal has a random id, too.
 """
 
-import asyncio
 from collections.abc import Callable, Generator, Iterable
 from functools import lru_cache, partial
 from typing import Any, NamedTuple, Self, cast
@@ -22,6 +21,7 @@ from google.rpc.status_pb2 import Status
 from penstock.internal.v1 import raft_pb2
 from penstock.protocol.errors import PenstockError, from_status, to_status
 from penstock.protocol.reasons import Reason
+from penstock.protocol.stream_status import failure_of
 from penstock.raft.cluster_uuid import UPGRADED, is_complete, is_late, may_be_same, shown_journals
 
 HEADER = "penstock-addressee-bin"
@@ -184,7 +184,6 @@ class IdentityCheckedPeerChannel:
         self._channel = channel
         self._addressee = addressee
         self._streams: dict[Any, None] = {}  # the open streaming calls, as an ordered set
-        self._reading_ends: set[asyncio.Task[None]] = set()  # tasks that read the status of ended streams
         self.unary_unary = partial(self._method, "unary_unary")
         self.unary_stream = partial(self._method, "unary_stream")
         self.stream_stream = partial(self._method, "stream_stream")
@@ -213,14 +212,10 @@ class IdentityCheckedPeerChannel:
             raise grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, grpc.aio.Metadata(), details, text) from error
 
     def _on_stream_end(self, addressee: NodeAddressee, stream: Any) -> None:
-        async def read_end() -> None:
-            self._note_end(addressee, await stream.code(), await stream.trailing_metadata())
-
+        """Read the status at once: a write that fails would replace it."""
         self._streams.pop(stream, None)
-        if not stream.cancelled():
-            task = asyncio.get_running_loop().create_task(read_end())
-            self._reading_ends.add(task)
-            task.add_done_callback(self._reading_ends.discard)
+        if (failure := failure_of(stream)) is not None:
+            self._note_end(addressee, failure.code(), failure.trailing_metadata())
 
     def _note_end(self, addressee: NodeAddressee, code: grpc.StatusCode, trailing: grpc.aio.Metadata | None) -> None:
         if _is_refused(trailing) or (is_complete(addressee.cluster_uuid) and _is_unserved(code, trailing)):

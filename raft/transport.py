@@ -36,6 +36,7 @@ import grpc.aio
 from penstock.internal.v1 import raft_pb2, raft_pb2_grpc
 from penstock.protocol.address import canonical, grpc_target
 from penstock.protocol.connecting import Outage, plain_reason
+from penstock.protocol.stream_status import StreamEndStatus
 from penstock.raft import messages
 from penstock.raft.addressee import NodeAddressee, addressed
 from penstock.raft.cluster_uuid import UNKNOWN, UPGRADED, is_late, may_be_same, shown_journals
@@ -256,11 +257,14 @@ class OutboundPeerStream:
         ) as channel:
             own_uuid = self._transport.cluster_uuid()
             call = raft_pb2_grpc.RaftServiceStub(channel).Exchange()
+            status = StreamEndStatus(call)
             try:
                 greeting = PeerHandshake(await self._greet(call), own_uuid)
                 with self._transport.admitted(greeting, self.peer):
                     self.channel = channel
                     await self._exchange(call, greeting)
+            except grpc.aio.AioRpcError as failure:
+                raise status.received or failure from None
             finally:
                 self.channel = None
                 call.cancel()

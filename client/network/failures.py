@@ -1,7 +1,7 @@
 """Turns failed gRPC calls into the client's errors. A write whose answer was lost has an unknown outcome."""
 
 import asyncio
-from typing import Any
+from typing import Any, TypeVar
 
 import grpc
 from grpc.aio import AioRpcError, Metadata
@@ -42,7 +42,7 @@ def fault_of_stream(failure: grpc.aio.AioRpcError) -> PenstockError | None:
 
 def hides_status(fault: PenstockError) -> bool:
     """Whether gRPC has put this fault in the place of the server's status, as grpcio 1.76 does during a write."""
-    return fault.reason is Reason.INTERNAL and fault.message.endswith("Internal error from Core")
+    return fault.reason is Reason.INTERNAL and fault.message.endswith(stream_status.WRITE_FAILED)
 
 
 def error_of_call(failure: grpc.aio.AioRpcError | grpc.Call, *, write: bool) -> PenstockError:
@@ -74,5 +74,5 @@ async def within(timeout_s: float, call: Any) -> Any:
 # Former names, which programs may still import.
 STATUS_TIMEOUT_S = stream_status.STATUS_TIMEOUT_S
 StreamEndStatus = stream_status.StreamEndStatus
-T = stream_status.T
+T = TypeVar("T")
 failure_of = stream_status.failure_of

@@ -18,6 +18,7 @@ from penstock.node.process.wakeup import Wakeup
 from penstock.protocol.calls import from_call
 from penstock.protocol.errors import PenstockError, from_status, to_status
 from penstock.protocol.reasons import Reason
+from penstock.protocol.stream_status import StreamEndStatus
 from penstock.raft.addressee import WRONG_ADDRESSEE
 
 _log = logging.getLogger("penstock.node.cluster.multiplexer")
@@ -92,8 +93,11 @@ class _ClientStream:
 
     async def _run(self, channel: grpc.aio.Channel) -> None:
         try:
-            await self._exchange(services.MultiplexServiceStub(channel).Multiplex())
-        except grpc.aio.AioRpcError as error:
+            call = services.MultiplexServiceStub(channel).Multiplex()
+            status = StreamEndStatus(call)
+            await self._exchange(call)
+        except grpc.aio.AioRpcError as failure:
+            error = status.received or failure
             if _is_from_stranger(error):
                 self.abort("another node or program has the address of that node", is_refused=True)
             else:

@@ -21,7 +21,9 @@ from penstock.raft.addressee import (
     addressed,
     metadata_for,
     refusal,
+    wrong_addressee,
 )
+from tests.lost_status import refusing_during_a_write
 
 OLDER = None
 """A caller of a version before 0.8, which names nobody."""
@@ -168,3 +170,11 @@ async def test_a_channel_that_has_reached_a_stranger_is_replaced(own, cluster_uu
                         await channel.unary_stream("/service/Stream")(b"x").read()
         assert channels.present(1) is channel
         await channels.close()
+
+
+async def test_a_channel_notes_a_stranger_whose_refusal_has_crossed_a_write() -> None:
+    async with refusing_during_a_write(wrong_addressee("this is node 3")) as address:
+        async with addressed(grpc.aio.insecure_channel(address), lambda: NodeAddressee("c", "", 2)) as channel:
+            with pytest.raises(grpc.aio.AioRpcError, match="Internal error from Core"):
+                await channel.stream_stream(OTHER_PATH)().write(b"")
+        assert channel.has_met_stranger

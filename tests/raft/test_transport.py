@@ -16,10 +16,12 @@ from hypothesis import strategies as st
 from penstock.internal.v1 import raft_pb2, raft_pb2_grpc
 from penstock.node.services.rpc.addressee_check import at_both_paths
 from penstock.raft import messages, transport
+from penstock.raft.addressee import wrong_addressee
 from penstock.raft.journal_records import JournalIdentity, RaftLogEntry
 from penstock.raft.machine import Event, PeerConnected, PeerDisconnected, ReceivedRaftMessage
 from penstock.raft.snapshot import SnapshotChunk
 from penstock.raft.transport import RaftInbox, RaftServicer, RaftTransport
+from tests.lost_status import refusing_during_a_write
 from tests.nodes import BEHIND_A_DEAD_PROXY
 from tests.waiting import until
 
@@ -210,6 +212,14 @@ async def test_a_link_outlives_whatever_ends_its_stream() -> None:
         one.transport.set_voters({2: f"127.0.0.1:{port}"})
         await until(lambda: calls >= 5)
     await server.stop(None)
+
+
+async def test_the_log_has_a_refusal_that_has_crossed_the_greeting(caplog) -> None:
+    caplog.set_level("INFO", transport.log.name)
+    async with refusing_during_a_write(wrong_addressee("this is node 3")) as address, ends(End(1)) as (one,):
+        one.transport.set_voters({2: address})
+        await until(lambda: "no consensus stream" in caplog.text)
+    assert f"no consensus stream to node 2 at {address}, trying again: this is node 3" in caplog.messages
 
 
 async def test_a_new_stream_ends_the_old_one_and_its_messages() -> None:

@@ -33,6 +33,7 @@ from penstock.node.partitions.replication.wire import (
 )
 from penstock.node.process.wakeup import Wakeup
 from penstock.protocol.connecting import Outage, plain_reason
+from penstock.protocol.stream_status import StreamEndStatus, failure_of
 from penstock.storage import PartitionKey
 
 LOG = logging.getLogger("penstock.node.partitions.replication.fetcher")
@@ -249,7 +250,7 @@ class ReplicaFetcher:
         """Use one stream until it breaks. Return whether the leader had accepted it."""
         welcomed = False
         call: Call = channel.stream_stream(f"/{SERVICE}/Replicate", None, RESPONSES.read)()
-        self._call = call
+        self._call, status = call, StreamEndStatus(call)
         try:
             await self._hello(call, node_epoch)
             # Each response is read as a pair: the frequent fields as a tuple, and the parsed message if it has others.
@@ -261,7 +262,7 @@ class ReplicaFetcher:
                 LOG.info("the replication stream from node %d is open, after %.1f s without one", self.leader, lasted_s)
             await self._exchange(call, first_response)
         except (grpc.aio.AioRpcError, asyncio.InvalidStateError):  # the latter: a write after the end of the call
-            await self._note_break(call)
+            self._note_break(status.received or failure_of(call))
         except asyncio.CancelledError:  # also raised when the leader cancels the call
             task = asyncio.current_task()
             if task is None or task.cancelling():
@@ -343,8 +344,8 @@ class ReplicaFetcher:
         for replica in list(self._members.values()):
             replica.disconnect()
 
-    async def _note_break(self, call: Call) -> None:
-        code, details = await call.code(), await call.details() or ""
+    def _note_break(self, failure: grpc.aio.AioRpcError | None) -> None:
+        code, details = (failure.code(), failure.details() or "") if failure else (grpc.StatusCode.OK, "")
         cause = plain_reason(details)
         if self._outage.is_news(cause, asyncio.get_running_loop().time()):
             LOG.info("no replication stream from node %d, trying again: %s", self.leader, cause)

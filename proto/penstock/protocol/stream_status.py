@@ -10,19 +10,26 @@ from grpc.aio import AioRpcError
 T = TypeVar("T")
 STATUS_TIMEOUT_S = 1.0
 """How long a failed read waits for the stream's status. Usually the status has arrived already."""
+WRITE_FAILED = "Internal error from Core"
+"""The details of the INTERNAL status that gRPC puts in the place of the server's."""
 
 
 class StreamEndStatus:
     """The status with which a server ended a stream. Make it before the first write to the stream.
 
     gRPC for Python loses the status when a write fails because the stream has ended: it raises INTERNAL, for the write
-    and for every later read. So a client that was writing would not learn that it was refused, and why.
+    and for every later read. So a caller that was writing would not learn that it was refused, and why.
     """
 
     def __init__(self, call: Any) -> None:
         self._ended = asyncio.Event()
         self._status: AioRpcError | None = None
         call.add_done_callback(self._keep)
+
+    @property
+    def received(self) -> AioRpcError | None:
+        """The failure that has arrived so far, for a caller that may not wait: a status comes after all messages."""
+        return self._status
 
     async def of(self, failure: AioRpcError) -> AioRpcError:
         """Return what the server said, for a failure that gRPC has raised."""
@@ -35,8 +42,9 @@ class StreamEndStatus:
         return self._status or failure
 
     def _keep(self, call: Any) -> None:
-        """Save the status. gRPC calls this when the status arrives, and may have lost it when another task runs."""
-        self._status = failure_of(call) or self._status
+        """Save the status. gRPC calls this when the status arrives, and grpcio 1.76 also when it replaces it."""
+        if self._status is None or self._status.details() == WRITE_FAILED:
+            self._status = failure_of(call) or self._status
         self._ended.set()
 
 

@@ -8,10 +8,10 @@ import pytest
 
 from penstock.internal.v1.multiplex_pb2_grpc import add_MultiplexServiceServicer_to_server
 from penstock.node.cluster.multiplexer import MultiplexClient, MultiplexService
-from penstock.node.services.rpc.status import ErrorStatusInterceptor
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.addressee import wrong_addressee
+from tests.lost_status import refusing_during_a_write
 
 
 @contextlib.asynccontextmanager
@@ -69,21 +69,10 @@ async def test_a_caller_that_leaves_cancels_its_call_and_a_broken_stream_ends_th
 @pytest.mark.parametrize("is_node", [True, False])
 async def test_a_call_that_has_reached_a_stranger_has_had_no_effect(is_node):
     """The address may have gone to another node, which refuses the stream, or to a program without the service."""
-
-    class Refusing(MultiplexService):
-        async def Multiplex(self, request_iterator, context):  # noqa: N802  the generated name
-            await context.read()
-            raise wrong_addressee("this is another node")
-
-    server = grpc.aio.server(interceptors=(ErrorStatusInterceptor(),))
-    if is_node:
-        add_MultiplexServiceServicer_to_server(Refusing({}), server)
-    port = server.add_insecure_port("127.0.0.1:0")
-    await server.start()
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
+    refusal = wrong_addressee("this is another node") if is_node else None
+    async with refusing_during_a_write(refusal) as address, grpc.aio.insecure_channel(address) as channel:
         with pytest.raises(PenstockError, match="another node or program") as raised:
             await MultiplexClient().call("Call", b"", channel, 60)
-    await server.stop(None)
     assert raised.value.reason is Reason.LEADER_NOT_AVAILABLE
 
 
@@ -109,18 +98,11 @@ async def test_a_stream_that_cannot_be_written_ends_and_the_next_call_has_a_new_
 
 
 async def test_the_error_of_a_broken_stream_says_what_the_other_node_has_said():
-    class Refusing(MultiplexService):
-        async def Multiplex(self, request_iterator, context):  # noqa: N802  the generated name
-            await context.abort(grpc.StatusCode.PERMISSION_DENIED, "the certificate is not a node's")
-
-    server = grpc.aio.server()
-    add_MultiplexServiceServicer_to_server(Refusing({}), server)
-    port = server.add_insecure_port("127.0.0.1:0")
-    await server.start()
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
-        with pytest.raises(PenstockError, match="PERMISSION_DENIED: the certificate is not a node's"):
+    refusal = PenstockError(Reason.ACCESS_DENIED, "the certificate is not a node's")
+    async with refusing_during_a_write(refusal) as address, grpc.aio.insecure_channel(address) as channel:
+        with pytest.raises(PenstockError, match="has broken: the certificate is not a node's") as raised:
             await MultiplexClient().call("Call", b"", channel, 60)
-    await server.stop(None)
+    assert raised.value.reason is Reason.OUTCOME_UNKNOWN
 
 
 async def test_an_answer_that_crosses_the_cancellation_is_reported():

@@ -11,7 +11,10 @@ from penstock.internal.v1 import replication_pb2 as pb
 from penstock.node.partitions.replication import fetcher
 from penstock.node.partitions.replication.events import FollowerPosition, ReplicaSessionKey
 from penstock.node.partitions.replication.fetcher import ReplicaFetcher
+from penstock.raft.addressee import wrong_addressee
 from penstock.storage import PartitionKey
+from tests import waiting
+from tests.lost_status import refusing_during_a_write
 from tests.simulation.kernel.contract_worlds import SimWorld, until
 
 
@@ -74,6 +77,19 @@ def test_the_log_tells_once_that_a_stream_is_missing_and_when_it_is_open_again(c
     missing, back = caplog.messages
     assert missing == "no replication stream from node 1, trying again: the connection was closed"
     assert back.startswith("the replication stream from node 1 is open, after 0.")
+
+
+async def test_the_log_has_a_refusal_that_has_crossed_the_hello(caplog) -> None:
+    caplog.set_level("INFO", fetcher.LOG.name)
+    async with refusing_during_a_write(wrong_addressee("this is node 3")) as address:
+        dependencies: Any = SimpleNamespace(
+            node_id=2, cluster_id="c", node_epoch=5, credit_bytes=100, dial=lambda _: grpc.aio.insecure_channel(address)
+        )
+        link = ReplicaFetcher(dependencies, 1, random.Random(1), iter(range(1, 100)).__next__)
+        link.add_replica(Follower())  # type: ignore[arg-type]
+        await waiting.until(lambda: "no replication stream" in caplog.text)
+        await link.close()
+    assert "no replication stream from node 1, trying again: this is node 3" in caplog.messages
 
 
 KEY = PartitionKey(bytes(16), 0)
