@@ -106,6 +106,9 @@ class StreamEnd:
     def cancel(self) -> None:
         """Do nothing: the stream ends with the event loop."""
 
+    def add_done_callback(self, _: object) -> None:
+        """Do nothing: the stream has no status."""
+
 
 class Channel:
     """A stand-in for the channel to a node, on which other nodes pass calls on."""

@@ -52,6 +52,9 @@ class Wire:
     def cancel(self) -> None:
         """Do nothing: the process ends with the benchmark."""
 
+    def add_done_callback(self, _: object) -> None:
+        """Do nothing: the stream has no status."""
+
 
 def wires(parse_request: Callable[[bytes], Any], parse_response: Callable[[bytes], Any]) -> tuple[Wire, Wire]:
     """Return the client's and the server's side of a new stream."""
