@@ -13,7 +13,7 @@ from penstock.raft.addressee import DETAILS_KEY
 async def refusing_during_a_write(refusal: PenstockError | None):
     """Yield the address of a server that ends each stream with this error, or that has no service.
 
-    The first write of each stream crosses that end, which happens by itself to about one stream in a few hundred.
+    The first write of each stream crosses that end, which by itself is rare for a single write.
     """
 
     async def refuse(_, context):

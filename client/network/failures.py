@@ -42,7 +42,7 @@ def fault_of_stream(failure: grpc.aio.AioRpcError) -> PenstockError | None:
 
 def hides_status(fault: PenstockError) -> bool:
     """Whether gRPC has put this fault in the place of the server's status, as grpcio 1.76 does during a write."""
-    return fault.reason is Reason.INTERNAL and fault.message.endswith(stream_status.WRITE_FAILED)
+    return fault.reason is Reason.INTERNAL and fault.message.endswith("Internal error from Core")
 
 
 def error_of_call(failure: grpc.aio.AioRpcError | grpc.Call, *, write: bool) -> PenstockError:

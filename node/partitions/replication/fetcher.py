@@ -33,7 +33,7 @@ from penstock.node.partitions.replication.wire import (
 )
 from penstock.node.process.wakeup import Wakeup
 from penstock.protocol.connecting import Outage, plain_reason
-from penstock.protocol.stream_status import StreamEndStatus, failure_of
+from penstock.protocol.stream_status import StreamEndStatus
 from penstock.storage import PartitionKey
 
 LOG = logging.getLogger("penstock.node.partitions.replication.fetcher")
@@ -262,7 +262,7 @@ class ReplicaFetcher:
                 LOG.info("the replication stream from node %d is open, after %.1f s without one", self.leader, lasted_s)
             await self._exchange(call, first_response)
         except (grpc.aio.AioRpcError, asyncio.InvalidStateError):  # the latter: a write after the end of the call
-            self._note_break(status.received or failure_of(call))
+            await self._note_break(call, status)
         except asyncio.CancelledError:  # also raised when the leader cancels the call
             task = asyncio.current_task()
             if task is None or task.cancelling():
@@ -344,8 +344,10 @@ class ReplicaFetcher:
         for replica in list(self._members.values()):
             replica.disconnect()
 
-    def _note_break(self, failure: grpc.aio.AioRpcError | None) -> None:
-        code, details = (failure.code(), failure.details() or "") if failure else (grpc.StatusCode.OK, "")
+    async def _note_break(self, call: Call, status: StreamEndStatus) -> None:
+        code, details = await call.code(), await call.details() or ""
+        if (received := status.received) is not None:
+            code, details = received.code(), received.details() or ""
         cause = plain_reason(details)
         if self._outage.is_news(cause, asyncio.get_running_loop().time()):
             LOG.info("no replication stream from node %d, trying again: %s", self.leader, cause)

@@ -10,8 +10,6 @@ from grpc.aio import AioRpcError
 T = TypeVar("T")
 STATUS_TIMEOUT_S = 1.0
 """How long a failed read waits for the stream's status. Usually the status has arrived already."""
-WRITE_FAILED = "Internal error from Core"
-"""The details of the INTERNAL status that gRPC puts in the place of the server's."""
 
 
 class StreamEndStatus:
@@ -42,9 +40,8 @@ class StreamEndStatus:
         return self._status or failure
 
     def _keep(self, call: Any) -> None:
-        """Save the status. gRPC calls this when the status arrives, and grpcio 1.76 also when it replaces it."""
-        if self._status is None or self._status.details() == WRITE_FAILED:
-            self._status = failure_of(call) or self._status
+        """Save the first status. gRPC calls this when it arrives, and grpcio 1.76 again when it replaces it."""
+        self._status = self._status or failure_of(call)
         self._ended.set()
 
 
