@@ -227,8 +227,22 @@ class PromotionJob:
             _refuse((await self._schema_source.plan()).conflicts)
 
     async def _check_records(self) -> None:
+        await self._persist(self._find_stops, "the copies cannot be compared", "Try again")
+
+    async def _find_stops(self) -> str:
+        """Refuse if copying the rest would stop. Return a temporary failure."""
         copies = await compare_partitions(self._source, self._target, self._topics.values())
         _refuse(list(_stops(copies, accepts_gap=self._options.records.accepts_gap)))
+        return await self._not_checked(copies)
+
+    async def _not_checked(self, copies: Mapping[TopicPartition, PartitionCopy]) -> str:
+        """Return why a dry run could not compare a partition, or "". Those that are not here yet need no comparison."""
+        topics = self._topics.values()
+        here = [TopicPartition(one.setting.origin.topic, index) for one in topics for index in range(one.partitions)]
+        if why := _not_compared(copies, here):
+            _, promoted = await mirrored_topics(self._target, list(self._topics))
+            _refuse([f"topic {name} has been promoted meanwhile" for name in promoted])
+        return why
 
     async def _check_stops(self) -> None:
         mirrors = await self._target.list_mirrors(self._topics)
@@ -453,8 +467,9 @@ class PromotionJob:
             )
         )
         if self._options.validate_only:
-            self.result.notes += kept_notes
-            return ""
+            if not (why := await self._not_checked(copies)):
+                self.result.notes += kept_notes
+            return why
         if why := _not_compared(copies, ends):
             return why
         results = await copy_groups(target, groups, copies, final=False)
@@ -579,9 +594,9 @@ def _stale_keys(check: PartitionCheck) -> str:
     return f"{text}. Delete the topic here to copy it anew, or keep those keys with --force"
 
 
-def _not_compared(copies: Mapping[TopicPartition, PartitionCopy], ends: Ends) -> str:
+def _not_compared(copies: Mapping[TopicPartition, PartitionCopy], partitions: Iterable[TopicPartition]) -> str:
     """Return why a partition could not be compared with the source, or "" if all could."""
-    for partition in ends:
+    for partition in partitions:
         copy = copies.get(partition)
         if copy is None:
             return f"{partition_name(partition)} has no leader here"

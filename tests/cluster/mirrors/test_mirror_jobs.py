@@ -725,6 +725,49 @@ async def test_a_group_that_is_deleted_here_is_copied_again(sites):
         await sites.has_offset(sites.name, 1)
 
 
+@pytest.mark.parametrize("answers", [0, 1])
+async def test_a_dry_run_does_not_pass_a_copy_that_it_could_not_compare(sites, monkeypatch, answers):
+    """It compares twice: for the records, and for the groups."""
+    await sites.write(3)
+    async with sites.mirror():
+        await sites.reaches(3)
+    await sites.admin.add_partitions(sites.name, 2)
+    await sites.promote(validate_only=True)  # a promotion would add the new partition
+    log_ends, asked = sites.target.log_ends, itertools.count()
+
+    async def without_a_leader(topics):
+        return await log_ends(topics) if next(asked) < answers else {}
+
+    monkeypatch.setattr(sites.target, "log_ends", without_a_leader)
+    with pytest.raises(PromotionRefusedError, match=f"partition 0 of {sites.name} has no leader here"):
+        await sites.promote(validate_only=True, patience_ms=0)
+
+
+async def test_a_dry_run_says_that_a_promotion_has_overtaken_it(sites, monkeypatch):
+    async with sites.mirror():
+        await sites.reaches(0)
+    log_ends = sites.target.log_ends
+
+    async def overtaken(topics):
+        await sites.force(validate_only=False)
+        return await log_ends(topics)
+
+    monkeypatch.setattr(sites.target, "log_ends", overtaken)
+    with pytest.raises(PromotionRefusedError, match=f"topic {sites.name} has been promoted meanwhile"):
+        await sites.promote(validate_only=True)
+
+
+async def test_a_forced_promotion_without_an_end_says_that_programs_will_repeat_records(sites):
+    await sites.write(3)
+    async with sites.mirror():
+        await sites.reaches(3)
+    result = await ForcedPromotionJob(sites.target, 0, sites.told.append).run([sites.name])
+    assert [one.end for one in result.partitions] == [None]
+    assert "will repeat the partitions whose end is not known" in result.notes[-1]
+    (ancestor,) = (await sites.target.topics())[sites.name].lineage.ancestors
+    assert ancestor.shared(0, 3) == 0
+
+
 async def test_a_taken_name_is_in_the_way_and_a_promoted_topic_is_not(sites):
     taken = f"{sites.name}-taken"
     for admin in (sites.admin, sites.target):
