@@ -32,6 +32,8 @@ from tests.simulation.mirror.sites.programs import Program
 
 RESIDENT = Stage("resident", "residents", "")
 """The group and the topic that a second cluster in use has. Its user has the name of the group."""
+FORCE_PATIENCE_MS = 30_000
+"""It outlasts the faults. A forced promotion that stops waiting goes on without the ends, which the lineage needs."""
 
 
 class Command(Program):
@@ -246,5 +248,5 @@ class Promoting(MirrorCommand):
 
 class Forcing(MirrorCommand):
     async def command(self, admin):
-        await ForcedPromotionJob(admin, PATIENCE_MS, self.trace).run(list(self.world.topics))
+        await ForcedPromotionJob(admin, FORCE_PATIENCE_MS, self.trace).run(list(self.world.topics))
         await release_schemas(admin)
