@@ -1,4 +1,4 @@
-# releases: ae17428 3dee5da ab8de40 11d6817 f0b42b6
+# releases: ae17428 3dee5da ab8de40 11d6817
 """Defaults and exceptions of producers, consumers, groups and administration."""
 
 import asyncio

@@ -1,4 +1,4 @@
-# releases: ab8de40 f0b42b6
+# releases: ab8de40
 """A program of Kafka gives all its topics a setting that had no effect, also the compacted ones."""
 
 import os

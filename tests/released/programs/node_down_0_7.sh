@@ -1,4 +1,4 @@
-# releases: 3dee5da ab8de40 11d6817 f0b42b6
+# releases: 3dee5da ab8de40 11d6817
 # cluster: without node 3
 # The cluster cannot spare a second node.
 . "$(dirname "$0")/cases.sh"

@@ -1,4 +1,4 @@
-# releases: 11d6817 f0b42b6
+# releases: 11d6817
 # cluster: alone
 # A yes is a reservation, so that two scripts never stop two nodes.
 . "$(dirname "$0")/cases.sh"

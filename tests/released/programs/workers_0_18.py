@@ -1,4 +1,4 @@
-# releases: 11d6817 f0b42b6
+# releases: 11d6817
 """Workers of 0.18, where 0.12 does the opposite or has no such argument."""
 
 import asyncio

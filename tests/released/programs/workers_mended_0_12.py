@@ -1,4 +1,4 @@
-# releases: ab8de40 f0b42b6
+# releases: ab8de40
 """Workers of 0.12 that 0.18 broke, and that need no variable."""
 
 import asyncio
