@@ -105,7 +105,10 @@ class ForcedPromotionJob:
 
         async def records() -> None:
             if validate_only:
-                self._ends = await self._target.log_ends(self._topics.values())
+                ends = await self._target.log_ends(self._topics.values())
+                self._ends = {
+                    at: end for at, end in ends.items() if at.partition not in self._topics[at.topic].under_min_isr
+                }
             else:
                 await self._ask_ends()
             await self._describe()
@@ -133,9 +136,6 @@ class ForcedPromotionJob:
         ends = [self._ends.get(TopicPartition(topic.name, index)) for index in range(topic.partitions)]
         await self._target.set_mirror(topic.ending_at(ends), None)
         self.result.promoted.append(topic.name)
-        if None in ends and topic.lineage.ancestors:
-            text = "programs that remember what they have handled will repeat the partitions whose end is not known"
-            self.result.notes.append(f"topic {topic.name}: {text}")
 
     async def _ask_ends(self) -> None:
         """Ask with the new token, so that the ends are committed and no former mirror adds to them.
@@ -213,9 +213,13 @@ class ForcedPromotionJob:
             TopicPartition(one.name, index): state for one in mirrors for index, state in enumerate(one.partitions)
         }
         for topic in self._topics.values():
-            for partition in (TopicPartition(topic.name, index) for index in range(topic.partitions)):
+            partitions = [TopicPartition(topic.name, index) for index in range(topic.partitions)]
+            for partition in partitions:
                 state = states.get(partition, pb.MirrorPartitionState())
                 self.result.partitions.append(_forced(topic, partition, self._ends.get(partition), state))
+            if topic.lineage.ancestors and any(one not in self._ends for one in partitions):
+                text = "programs that remember what they have handled will repeat the partitions whose end is not known"
+                self.result.notes.append(f"topic {topic.name}: {text}")
 
 
 def _forced(

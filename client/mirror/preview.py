@@ -160,6 +160,8 @@ class _PreviewJob:
         self._queues = QueueFollower(source, target, options.groups)
         self._groups: list[SourceGroup] = []
         self._can_tier = False
+        self._leaderless: set[TopicPartition] = set()
+        """The source's partitions whose copies have no leader that tells their end."""
 
     async def choose_topics(self, plans: Sequence[TopicPlan]) -> None:
         copied: list[tuple[TopicPlan, SourceTopic]] = []
@@ -228,6 +230,8 @@ class _PreviewJob:
         for plan, topic in copied:
             for partition in _partitions(topic):
                 here = TopicPartition(plan.name, partition.partition)
+                if plan.present is not None and here.partition < plan.present.partitions and here not in ends:
+                    self._leaderless.add(partition)
                 positions.append(SourcePosition(partition, topic.topic_id, ends.get(here, 0), epochs.get(here)))
         return {one.position.partition: one for one in (await self._source.inspect(positions) if positions else ())}
 
@@ -263,6 +267,8 @@ class _PreviewJob:
             result.obstacles.append(f"topic {plan.name}, partition {problems[0][0]}{more}: {problems[0][1]}")
 
     def _problem(self, read: SourceRead) -> str:
+        if read.position.partition in self._leaderless:
+            return "it cannot be compared with the source, because it has no leader here"
         if read.fault is None:
             return ""
         if read.fault.kind is not SourceFaultKind.BELOW_START:

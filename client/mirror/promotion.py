@@ -233,7 +233,14 @@ class PromotionJob:
         """Refuse if copying the rest would stop. Return a temporary failure."""
         copies = await compare_partitions(self._source, self._target, self._topics.values())
         _refuse(list(_stops(copies, accepts_gap=self._options.records.accepts_gap)))
-        return await self._not_checked(copies)
+        return await self._not_checked(copies) or await self._under_min_isr()
+
+    async def _under_min_isr(self) -> str:
+        """Name a partition that has had too few replicas in sync since the start, and so would take no records."""
+        names = [one.name for one in self._topics.values() if one.under_min_isr]
+        topics, _ = await mirrored_topics(self._target, names) if names else ([], [])
+        partitions = (TopicPartition(one.name, index) for one in topics for index in one.under_min_isr)
+        return next((f"{partition_name(one)} has too few replicas in sync here" for one in partitions), "")
 
     async def _not_checked(self, copies: Mapping[TopicPartition, PartitionCopy]) -> str:
         """Return why a dry run could not compare a partition, or "". Those that are not here yet need no comparison."""

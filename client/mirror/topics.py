@@ -116,6 +116,8 @@ class TargetTopic:
     """The names of the explicitly set settings, and the mirror's own entries. See TopicConfig.explicit."""
     config: pb.TopicConfig = field(default_factory=pb.TopicConfig, compare=False, repr=False)
     lineage: TopicLineage = field(default=NO_LINEAGE, compare=False, repr=False)
+    under_min_isr: Sequence[int] = field(default=(), compare=False, repr=False)
+    """The partitions with too few replicas in sync. They tell a promotion no end (rule 64)."""
 
     @classmethod
     def of(cls, topic: pb.Topic) -> "TargetTopic":
@@ -130,6 +132,7 @@ class TargetTopic:
             tuple(config.explicit),
             config,
             TopicLineage.parse(topic.lineage),
+            tuple(index for index, one in enumerate(topic.partitions) if len(one.isr) < config.min_insync_replicas),
         )
 
     @property

@@ -6,6 +6,7 @@ import itertools
 import random
 import re
 from dataclasses import dataclass, field, replace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -743,6 +744,19 @@ async def test_a_dry_run_does_not_pass_a_copy_that_it_could_not_compare(sites, m
         await sites.promote(validate_only=True, patience_ms=0)
 
 
+async def test_the_dry_run_of_a_mirror_names_a_copy_that_it_could_not_compare(sites, monkeypatch):
+    await sites.write(5)
+    async with sites.mirror():
+        await sites.reaches(5)
+    await sites.admin.trim_topic(sites.name, 3)
+    await sites.admin.add_partitions(sites.name, 2)
+    assert (await sites.preview()).obstacles == []
+    monkeypatch.setattr(sites.target, "log_ends", AsyncMock(return_value={}))
+    assert (await sites.preview()).obstacles == [
+        f"topic {sites.name}, partition 0: it cannot be compared with the source, because it has no leader here"
+    ]
+
+
 async def test_a_dry_run_says_that_a_promotion_has_overtaken_it(sites, monkeypatch):
     async with sites.mirror():
         await sites.reaches(0)
@@ -763,9 +777,32 @@ async def test_a_forced_promotion_without_an_end_says_that_programs_will_repeat_
         await sites.reaches(3)
     result = await ForcedPromotionJob(sites.target, 0, sites.told.append).run([sites.name])
     assert [one.end for one in result.partitions] == [None]
-    assert "will repeat the partitions whose end is not known" in result.notes[-1]
+    assert "will repeat the partitions whose end is not known" in result.notes[0]
     (ancestor,) = (await sites.target.topics())[sites.name].lineage.ancestors
     assert ancestor.shared(0, 3) == 0
+
+
+async def test_dry_runs_say_what_a_promotion_does_with_too_few_replicas_in_sync(sites, start_cluster):
+    second = await asyncio.to_thread(start_cluster, 3, offsets_topic_partitions=1, **CALM)
+    async with MirrorTarget(second.bootstrap) as target:
+        sites = replace(sites, here=second.bootstrap, target=target)
+        await sites.write(3)
+        async with sites.mirror(replication_factor=3):
+            await sites.reaches(3)
+        await target.alter_topic(sites.name, {"min_insync_replicas": 3})
+        await asyncio.to_thread(second.stop, [(await target.describe_topic(sites.name)).partitions[0].replicas[-1]])
+
+        async def has_shrunk():
+            return len((await target.describe_topic(sites.name)).partitions[0].isr) == 2
+
+        await poll_until(has_shrunk)
+        with pytest.raises(PromotionRefusedError, match=f"partition 0 of {sites.name} has too few replicas in sync"):
+            await sites.promote(validate_only=True, patience_ms=0)
+        seen = await sites.force()
+        done = await ForcedPromotionJob(target, 1, sites.told.append).run([sites.name])
+    for result in (seen, done):
+        assert [one.end for one in result.partitions] == [None]
+        assert "will repeat the partitions whose end is not known" in result.notes[0]
 
 
 async def test_a_taken_name_is_in_the_way_and_a_promoted_topic_is_not(sites):
