@@ -100,6 +100,10 @@ class DamageRepairer(Protocol):
         """Do the same, and wait for the repair."""
         ...
 
+    def is_leader_whole(self, key: PartitionKey, start: int) -> bool:
+        """Whether the leader has shown that it can read what this follower has from `start` on. Asks it if not."""
+        ...
+
 
 @dataclass(frozen=True, slots=True)
 class ReplicationOptions:
@@ -197,6 +201,10 @@ class ReplicaManager:
     async def until_repaired(self, error: DamagedBlockError) -> None:
         """Report a damaged block, and wait for its repair."""
         await self._dependencies.repairer().until_repaired(error)
+
+    def is_leader_whole(self, key: PartitionKey, start: int) -> bool:
+        """See DamageRepairer."""
+        return self._dependencies.repairer().is_leader_whole(key, start)
 
     # ---- for the broker and the API
 

@@ -31,6 +31,8 @@ NO_COPY = "has no intact copy"
 PORTION_BYTES = 4 * RANGE_BYTES
 """In the legacy file (store formats 3 to 5), a damaged range can have any size. So it is written in portions of about
 this size."""
+OUTDATED = "needs an upgrade"
+"""Why a node is silent whose version has no repairs."""
 
 
 class NoCopyError(Exception):
@@ -224,9 +226,7 @@ class RangeCopier:
             remote = await read_remote(channel, request, self._timeout_s)
         except grpc.aio.AioRpcError as error:
             is_old = error.code() is grpc.StatusCode.UNIMPLEMENTED
-            self.silent[node] = (
-                "needs an upgrade" if is_old else f"does not answer: {plain_reason(error.details() or '')}"
-            )
+            self.silent[node] = OUTDATED if is_old else f"does not answer: {plain_reason(error.details() or '')}"
         except InvalidBatchError as error:
             self.silent[node] = f"has sent a damaged batch: {error}"
         else:

@@ -19,7 +19,7 @@ import grpc
 
 from penstock.node.partitions import Partition
 from penstock.node.partitions.awaited_writes import AwaitedWrites
-from penstock.node.partitions.repair.copier import NoCopyError, RangeCopier
+from penstock.node.partitions.repair.copier import OUTDATED, NoCopyError, RangeCopier
 from penstock.node.partitions.repair.gaps import GapFiller
 from penstock.node.partitions.replicas import ReplicaLogStore, ReplicaManager
 from penstock.node.process.clock import monotonic_ms, wait_with_timeout
@@ -151,6 +151,8 @@ class Repairer:
         self.counts = RepairCounts()
         self._replicas, self._store, self._image, self._channel_to = replicas, store, image, channel_to
         self._logs: dict[PartitionKey, _DamagedLog] = {}
+        self._leader_checks: dict[PartitionKey, tuple[int, asyncio.Task[bool]]] = {}
+        """For each follower that is to drop its log: the leader epoch, and the task that asks that leader."""
         self._steps = asyncio.Semaphore(LOGS_AT_ONCE)
         self._is_closed = False
 
@@ -189,6 +191,10 @@ class Repairer:
 
     def tick(self, _now_ms: int) -> None:
         """Start repair tasks for the damaged logs whose replicas exist now, and forget logs that were deleted."""
+        for key, (leader_epoch, check) in list(self._leader_checks.items()):
+            if (partition := self._replicas.find(key)) is None or partition.leader_epoch != leader_epoch:
+                check.cancel()
+                del self._leader_checks[key]
         for key, damaged in list(self._logs.items()):
             if self._store.log(key) is None:
                 del self._logs[key]
@@ -204,7 +210,8 @@ class Repairer:
     async def close(self) -> None:
         """End all repairs."""
         self._is_closed = True
-        tasks = [log.task for log in self._logs.values() if log.task is not None]
+        tasks: list[asyncio.Task[object]] = [log.task for log in self._logs.values() if log.task is not None]
+        tasks += [check for _, check in self._leader_checks.values()]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -224,6 +231,38 @@ class Repairer:
             with contextlib.suppress(TimeoutError):  # all readers share the event, so one's timeout must not set it
                 async with asyncio.timeout((until_ms - monotonic_ms()) / 1000):
                     await damaged.progress.wait()
+
+    def is_leader_whole(self, key: PartitionKey, start: int) -> bool:
+        """Whether the leader has shown that it can read what this follower has from `start` on (rule 75).
+
+        If not, it is asked in the background. An answer counts once, and only in its leader epoch.
+        """
+        if (partition := self._replicas.find(key)) is None or self._is_closed:
+            return False
+        leader_epoch, check = self._leader_checks.pop(key, (None, None))
+        if check is not None and leader_epoch == partition.leader_epoch:
+            if not check.done():
+                self._leader_checks[key] = partition.leader_epoch, check
+                return False
+            if not check.cancelled() and check.result():  # a channel that closes cancels its calls
+                return True
+        elif check is not None:
+            check.cancel()
+        self._leader_checks[key] = partition.leader_epoch, asyncio.create_task(self._check_leader(partition, start))
+        return False
+
+    async def _check_leader(self, partition: Partition, start: int) -> bool:
+        """Let the leader read its log. It then repairs what is damaged, unless its version has no repairs."""
+        core, log = partition.shell.core, partition.shell.log
+        if core is None or log is None or core.follower is None:
+            return False
+        leader, timeout_s = core.follower.leader, (TIMEOUT_MS + LAST_PAUSE_MS) / 1000
+        copier = RangeCopier(partition, log, {leader: partial(self._channel_if_up, leader)}, self.writes, timeout_s)
+        try:
+            is_whole = await copier.is_whole(leader, start, core.log.log_end_offset)
+        except grpc.aio.UsageError:  # the channel was closed
+            return False
+        return is_whole or copier.silent.get(leader) == OUTDATED
 
     # ---- rounds
 

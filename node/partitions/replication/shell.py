@@ -159,6 +159,10 @@ class ReplicaDependencies(Protocol[ReplicaT_contra]):
         """Start the repair of damaged batches, without waiting for it."""
         ...
 
+    def is_leader_whole(self, key: PartitionKey, start: int) -> bool:
+        """Whether the leader has shown that it can read what this follower has from `start` on. Asks it if not."""
+        ...
+
     def submit(self, write: Write) -> None:
         """Queue a write. Its outcome is reported to `on_appends` or `on_outcome`."""
         ...
@@ -706,7 +710,18 @@ class ReplicaShell:
             self._submit(DiscardSeed(self._log()))
 
     def on_seed(self, session: ReplicaSessionKey, seed: ReplicaSeed, portions: int = 0) -> None:
-        """The leader asks this replica to drop its log and start from a seed, and the portions that came before it."""
+        """The leader asks this replica to drop its log and start from a seed, and the portions that came before it.
+
+        The log may be the last intact copy of records that the leader keeps, so the leader must read them first (rule
+        75). Until then the session ends, and the next one gets the seed again.
+        """
+        core = self.core
+        if core is not None and (follower := core.follower) is not None and follower.session == session:
+            start = max(seed.start_offset, core.log.log_start_offset)
+            is_checked = follower.wants_seed or start >= core.log.log_end_offset
+            if not is_checked and not self._dependencies.is_leader_whole(self.key, start):
+                self.on_refused(session)
+                return
         self._seed = (seed, session, portions)
         epochs = tuple((entry.leader_epoch, entry.start_offset) for entry in seed.epochs)
         self.run(lambda core: core.on_seed(session, seed.start_offset, epochs, seed.tombstones_below))

@@ -81,7 +81,9 @@ class DamageFaults(Faults):
     def _must_be_copied_anew(self, key, node):
         broker = self._world.machines[node].broker
         partition = broker and broker.replicas.find(key)
-        return partition is not None and partition.shell.blocked_cut is not None
+        if partition is None:
+            return False
+        return partition.shell.blocked_cut is not None or key in broker.parts.partitions.repairer._leader_checks
 
     def _offset(self, key, rng):
         end = self._world.checks.truth(key).end
