@@ -71,6 +71,8 @@ class RangeCopier:
     ) -> None:
         """`channels` has one for each other replica, in the order in which to ask them; None if its node is down."""
         self.copied_bytes = 0
+        self.whole_below = 0
+        """How far `is_whole` has come."""
         self.sources: set[int] = set()  # the nodes from which batches were taken
         self.silent: dict[int, str] = {}
         """The nodes that have not answered, and why."""
@@ -124,7 +126,7 @@ class RangeCopier:
             remote = await self._ask(node, start, end, only_checks=True)
             if remote is None or not remote.end:
                 return False
-            start = remote.end
+            start = self.whole_below = remote.end
         return True
 
     async def _draft(self, start: int) -> _Draft:

@@ -44,6 +44,8 @@ FIRST_PAUSE_MS, LAST_PAUSE_MS = 250, 16_000
 UNCOMMITTED_PAUSE_MS = 500
 """The longest pause while damaged records are not committed. A new leader must resign for them before it drops the
 followers that lack them from the ISR, or it would commit records that nobody can read (rule 76)."""
+CHECK_PAUSE_MS = 500
+"""The pause before a leader is asked again for an offset that it could not read."""
 LASTING_MS = 1_000
 """Repairs that take longer than this appear in the node's health report."""
 TIMEOUT_MS = 1_500
@@ -191,10 +193,7 @@ class Repairer:
 
     def tick(self, _now_ms: int) -> None:
         """Start repair tasks for the damaged logs whose replicas exist now, and forget logs that were deleted."""
-        for key, (leader_epoch, check) in list(self._leader_checks.items()):
-            if (partition := self._replicas.find(key)) is None or partition.leader_epoch != leader_epoch:
-                check.cancel()
-                del self._leader_checks[key]
+        self._drop_leader_checks(list(self._leader_checks))
         for key, damaged in list(self._logs.items()):
             if self._store.log(key) is None:
                 del self._logs[key]
@@ -235,34 +234,50 @@ class Repairer:
     def is_leader_whole(self, key: PartitionKey, start: int) -> bool:
         """Whether the leader has shown that it can read what this follower has from `start` on (rule 75).
 
-        If not, it is asked in the background. An answer counts once, and only in its leader epoch.
+        If not, it is asked in the background. An answer counts once, and only while the follower waits for its seed.
         """
-        if (partition := self._replicas.find(key)) is None or self._is_closed:
-            return False
-        leader_epoch, check = self._leader_checks.pop(key, (None, None))
-        if check is not None and leader_epoch == partition.leader_epoch:
-            if not check.done():
-                self._leader_checks[key] = partition.leader_epoch, check
+        self._drop_leader_checks([key] if key in self._leader_checks else [])
+        if key in self._leader_checks:
+            if not (check := self._leader_checks[key][1]).done():
                 return False
-            if not check.cancelled() and check.result():  # a channel that closes cancels its calls
-                return True
-        elif check is not None:
-            check.cancel()
-        self._leader_checks[key] = partition.leader_epoch, asyncio.create_task(self._check_leader(partition, start))
+            del self._leader_checks[key]
+            return not check.cancelled() and check.result()  # a channel that closes cancels its calls
+        if (partition := self._replicas.find(key)) is not None and not self._is_closed:
+            self._leader_checks[key] = partition.leader_epoch, asyncio.create_task(self._check_leader(partition, start))
         return False
 
+    def _drop_leader_checks(self, keys: list[PartitionKey]) -> None:
+        """End those checks whose followers have another leader, or go on without a seed."""
+        for key in keys:
+            (leader_epoch, check), partition = self._leader_checks[key], self._replicas.find(key)
+            core = None if partition is None else partition.shell.core
+            follower = None if core is None else core.follower
+            if follower is None or follower.leader_epoch != leader_epoch or follower.is_replicating:
+                check.cancel()
+                del self._leader_checks[key]
+
     async def _check_leader(self, partition: Partition, start: int) -> bool:
-        """Let the leader read its log. It then repairs what is damaged, unless its version has no repairs."""
+        """Let the leader read its log, and wait while it repairs what is damaged. Too old a version repairs nothing."""
         core, log = partition.shell.core, partition.shell.log
         if core is None or log is None or core.follower is None:
             return False
         leader, timeout_s = core.follower.leader, (TIMEOUT_MS + LAST_PAUSE_MS) / 1000
-        copier = RangeCopier(partition, log, {leader: partial(self._channel_if_up, leader)}, self.writes, timeout_s)
-        try:
-            is_whole = await copier.is_whole(leader, start, core.log.log_end_offset)
-        except grpc.aio.UsageError:  # the channel was closed
-            return False
-        return is_whole or copier.silent.get(leader) == OUTDATED
+        has_waited = False
+        with contextlib.suppress(grpc.aio.UsageError):  # the channel was closed
+            while True:
+                channel = partial(self._channel_if_up, leader)
+                copier = RangeCopier(partition, log, {leader: channel}, self.writes, timeout_s)
+                if await copier.is_whole(leader, start, core.log.log_end_offset):
+                    return True
+                if (why := copier.silent.get(leader)) == OUTDATED:
+                    return True
+                start = max(start, copier.whole_below)
+                if why is None and not has_waited:
+                    has_waited = True
+                    text = "partition %s: keeps its log until node %d can read offset %d, and is then copied anew"
+                    LOG.warning(text, partition.name, leader, start)
+                await asyncio.sleep(CHECK_PAUSE_MS / 1000)
+        return False
 
     # ---- rounds
 

@@ -97,6 +97,11 @@ class FollowerCore:
             return FollowerState.IDLE
         return FollowerState.OPENING if self._fetching is None else FollowerState.FETCHING
 
+    @property
+    def is_replicating(self) -> bool:
+        """Whether the leader has accepted this log in the present session."""
+        return self._fetching is not None and self._leader_mark >= 0
+
     def connect(self, session: ReplicaSessionKey) -> Outputs:
         """The stream to the leader is up, and `session` is this partition's new session in it."""
         self.session, self._fetching = session, None
