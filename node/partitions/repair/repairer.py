@@ -262,13 +262,16 @@ class Repairer:
         if core is None or log is None or core.follower is None:
             return False
         leader, timeout_s = core.follower.leader, (TIMEOUT_MS + LAST_PAUSE_MS) / 1000
-        has_waited = False
+        first, has_waited = start, False
         with contextlib.suppress(grpc.aio.UsageError):  # the channel was closed
             while True:
                 channel = partial(self._channel_if_up, leader)
                 copier = RangeCopier(partition, log, {leader: channel}, self.writes, timeout_s)
                 if await copier.is_whole(leader, start, core.log.log_end_offset):
-                    return True
+                    if start == first:
+                        return True
+                    start = first  # what was read before the wait may have been damaged since
+                    continue
                 if (why := copier.silent.get(leader)) == OUTDATED:
                     return True
                 start = max(start, copier.whole_below)

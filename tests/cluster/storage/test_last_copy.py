@@ -1,0 +1,71 @@
+"""A replica that must be copied anew, and has the last intact copy of records. On real nodes."""
+
+import os
+import random
+
+from penstock.client import Admin, NewRecord, Producer, TopicPartition
+from penstock.node.settings.config import load
+from tests.cluster.conftest import CALM
+from tests.cluster.reading import healthy
+from tests.waiting import poll_until
+
+RECORDS = 60
+BODY = random.Random(1).randbytes(500_000)
+"""So large that the records soon leave the journal for segments."""
+COMPACTED = {"cleanup_policy": "compact", "min_dirty_ratio": 0, "delete_retention_ms": 0, "min_insync_replicas": 1}
+
+
+def damage(cluster, offset):
+    """Change a byte of this record on node 1."""
+    segments = load(cluster.node_dir(1) / "node.toml").store_dir.glob("segments/*")
+    places = [(path, at) for path in segments if (at := path.read_bytes().find(b"<record %d>" % offset)) >= 0]
+    assert places
+    for path, at in places:
+        with path.open("r+b", buffering=0) as file:
+            os.pwrite(file.fileno(), b"=", at)
+
+
+async def test_rule_75_a_replica_keeps_its_log_until_its_leader_can_read_all_of_it(start_cluster):
+    """Node 3 returns with a log that lacks a tombstone. The second damage comes while it waits for the first."""
+    cluster = start_cluster(store_check_interval_ms=0, compaction_interval_ms=200, **CALM)
+    await healthy(cluster)
+    partition = TopicPartition("t", 0)
+    async with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap) as producer:
+
+        async def counts():
+            return {one.node_id: log.record_count for one in await admin.list_logs(topics=["t"]) for log in one.logs}
+
+        async def has_moved():
+            return not await admin.list_reassignments()
+
+        async def has_no_tombstone():
+            if (await counts())[1] == RECORDS + 2:
+                return True
+            for index in range(3):
+                await producer.append("t", 0, [NewRecord(BODY * 2, key=b"other %d" % index)])
+            return False
+
+        async def waits_for(offset):
+            async def is_reported():
+                texts = (one.message for one in (await admin.health()).problems)
+                return any(f"offsets {offset} to" in text and "node 3 has values" in text for text in texts)
+
+            await poll_until(is_reported, every_s=0.3)
+
+        await admin.create_topic("t", assignments=[[1, 3]], config=COMPACTED)
+        for offset in range(RECORDS):
+            await producer.append("t", 0, [NewRecord(b"<record %d>" % offset + BODY, key=b"%d" % offset)])
+        await admin.reassign_partitions({partition: [1]})
+        await poll_until(has_moved)
+        await producer.append("t", 0, [NewRecord(None, key=b"0")])
+        await poll_until(has_no_tombstone, timeout_s=200, every_s=2.5)
+
+        damage(cluster, 55)
+        await admin.reassign_partitions({partition: [1, 3]})
+        await waits_for(55)
+        damage(cluster, 10)
+        assert not await admin.give_up_records("t", 0, force=True)
+        await waits_for(10)
+        assert not await admin.give_up_records("t", 0, force=True)
+        await poll_until(has_moved)
+        assert await counts() == {1: RECORDS + 2, 3: RECORDS + 2}
