@@ -11,7 +11,8 @@ once).
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
-from typing import NamedTuple, TypeVar
+from types import SimpleNamespace
+from typing import Any, NamedTuple, TypeVar
 
 from penstock.storage import (
     BatchSummary,
@@ -146,6 +147,17 @@ class MemoryLog(Log):
                 break
             found.append(batch)
         return found
+
+    def look(self, read: Callable[[Any], T]) -> T:
+        """See Log. The snapshot serves a leader's check of its log. It has no heads, since nothing here is repaired."""
+        row, head = self._present(), SimpleNamespace(undo=None, tombstones_since_ms=None)
+
+        def whole(start: int, end: int) -> Iterator[tuple[LogBatch, Any]]:
+            self._store.before_read(self.key, start)
+            batches = row.batches[row.first : row.stop]
+            return ((batch, head) for batch in batches if start <= batch.last_offset and batch.base_offset < end)
+
+        return read(SimpleNamespace(state=row.state, row=row, batches=SimpleNamespace(whole=whole)))
 
     def read_decided(self, start: int, end: int, max_bytes: int) -> tuple[list[LogBatch], frozenset[int]]:
         """See Log."""
