@@ -10,7 +10,7 @@ Invariants:
 - **Log.** It is never empty. The latest configuration in it is in force, whether it is committed or not.
 - **Elections.** A vote counts once, and only if it comes from a voter of the configuration in force. A node is a
   candidate only after a majority has said that it would vote for it. Nodes that heard from a leader within the shortest
-  election timeout do not say so (pre-vote, Raft thesis 9.6).
+  election timeout do not say so (pre-vote, Raft thesis 9.6). Nor do those that wait for an election on slow disks.
 - **Replication.** A follower acknowledges and commits only entries that it has compared with this leader's log in this
   term. It truncates its log only where a term differs, and never at or below its commit index. Within a term, a
   leader's knowledge of a follower only grows. While it probes for the common point, it only moves backwards. A
@@ -292,6 +292,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
     _followed: tuple[PeerNode | None, float] = (None, NEVER)  # the last leader, even if lost, and when it was heard
     patience_s = 0.0  # how much longer this node waits for others, because its own rounds are slow
     _patient_until = NEVER
+    _voted_at = NEVER  # when this node voted, for itself or another, in an election whose winner it does not know yet
     outdated_voters: frozenset[int] = frozenset()  # voters that last told this leader of an old journal
 
     def __init__(
@@ -389,6 +390,8 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
         if now - began >= SLOW_ROUND_SHARE * low:
             self.patience_s = min(PATIENCE_ROUNDS * (now - began), MOST_PATIENCE * high)
             self._patient_until = now + PATIENCE_LASTS * high
+            if self._voted_at >= began:
+                self._voted_at = now  # the vote has only just been sent
             if now >= self._hurries_until and not self.__transferInProgress:
                 self._postpone_election(now)
         elif self.patience_s and now >= self._patient_until:
@@ -579,6 +582,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
             self._new_term()
         self.__raftCurrentTerm = term
         self.__votedForNodeId = votedForNodeId
+        self._voted_at = NEVER if votedForNodeId is None else clock()
         self.__raftLog.setCurrentTerm(term, votedForNodeId)
 
     def _new_term(self) -> None:
@@ -666,9 +670,11 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
         leader_lives = self.__raftState == LEADER or (
             clock() - self._leader_heard_at < self._settings.election_timeout_s[0]
         )
+        awaits_winner = clock() - self._voted_at < self.patience_s  # a further candidate would undo the election
         granted = (
             self._may_vote(message["journal_id"])
             and not leader_lives
+            and not awaits_winner
             and not stands_instead
             and message["term"] >= self.__raftCurrentTerm
             and (message["last_log_term"], message["last_log_index"]) >= (last.term, last.index)
@@ -713,6 +719,9 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
             self._handle_by_library(node, message)
             if self.__raftCurrentTerm != term:
                 self._lose_leader()
+                if self.patience_s and self.__votedForNodeId is None:
+                    # The candidate's log fell behind while it synced, so it may lose. Its voters refuse the pre-vote.
+                    self.__raftElectionDeadline = NEVER
 
     def _on_response_vote(self, node: PeerNode, message: Message) -> None:
         """Library bug: it counts votes instead of voters, and accepts votes from any node.
@@ -926,6 +935,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
             self.__raftState = FOLLOWER
         self._leader_heard_at = clock()
         self._followed = (node, self._leader_heard_at)
+        self._voted_at = NEVER
         self._may_campaign = False
         self._pre_votes = frozenset()
         self._hurries_until = NEVER

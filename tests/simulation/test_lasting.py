@@ -6,6 +6,7 @@ from penstock.node.parts.groups import ConsumerGroupSubsystem
 from penstock.protocol.errors import PenstockError
 from tests.mutation import caught
 from tests.simulation import lasting
+from tests.simulation.cluster.plan import Action
 from tests.simulation.lasting import mutants
 from tests.simulation.lasting.plan import ALL_DISKS_SLOW, KINDS, READS_HANG, SHORT_S, LastingFault, Shape
 from tests.simulation.lasting.promql import Scrapes, shipped_alerts
@@ -108,6 +109,21 @@ def test_rule_117_a_node_that_is_killed_while_all_disks_are_slow_comes_back():
     world = KillsUnderSlowDisks(0, ALL_SLOW, Shape(3, 1.0, SHORT_S, stops_a_node=False, awaits_return=False))
     assert world.run().failure is None
     assert world.left is None
+
+
+@pytest.mark.long
+def test_rule_117_an_election_on_slow_disks_is_not_undone():
+    assert mutants.election_on_slow_disks(0) is None
+
+
+@pytest.mark.long
+def test_rule_117_nobody_waits_for_a_candidate_whose_log_fell_behind():
+    """The frozen controller returns and appends while the candidate syncs its vote. Both others refuse theirs."""
+    plan = (Action(4.3, "power_in_commit", 0, "leader", 0.72), Action(4.35, "pause", 1, "", 0.38), *ALL_SLOW)
+    shape = Shape(nodes=3, gap_s=0.0, watch_s=SHORT_S, stops_a_node=False, awaits_return=False)
+    world = mutants.OneElectionWorld(6, plan, shape)
+    assert world.run().failure is None
+    assert 4 * 3.2 < world.elected_s[0] < 6.5 * 3.2, "a lost election and one that is won, in commits of a journal"
 
 
 def _scraped():

@@ -56,6 +56,10 @@ class Calm(logging.Handler):
                 if set(info.isr) != set(before.isr) and self._world.truth.is_covered(info.replicas):
                     self._note("L2-isr", f"{topic.name}-{info.partition}", str(sorted(info.isr)))
 
+    def controllers_since(self, since):
+        """Return how many seconds after that time each controller was elected."""
+        return [time - since for time, demand, *_ in self._events if time >= since and demand == "L2-controllers"]
+
     def judge_all_slow(self, onset):
         """Where no node is better off than another, nothing may have moved."""
         if moves := [event for event in self._events if event[0] >= onset and event[1] in MOVES]:

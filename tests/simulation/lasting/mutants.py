@@ -19,9 +19,11 @@ from penstock.raft import machine
 from penstock.raft.transport import RaftTransport
 from penstock.v1 import cluster_service_pb2 as pb
 from tests.mutation import Mutant, Patch
+from tests.simulation import lasting
 from tests.simulation.lasting import run
-from tests.simulation.lasting.plan import KINDS, SHORT_S, LastingFault, Shape
+from tests.simulation.lasting.plan import KINDS, SHORT_S, LastingFault, Shape, shape_of
 from tests.simulation.lasting.world import LastingWorld
+from tests.simulation.runner.found import REGRESSIONS, read
 
 WORLDS = "tests.simulation.lasting"
 TRIES = 5
@@ -49,6 +51,22 @@ class WorldsWithoutUnfitNodes(ScriptedWorlds):
     def __call__(self, seed: int) -> str | None:
         with mock.patch.object(LinkTable, "unfit", return_value=[]):
             return super().__call__(seed)
+
+
+class OneElectionWorld(LastingWorld):
+    """The first controller that is elected after the faults have begun must stay."""
+
+    def _let_faults_stay(self):
+        super()._let_faults_stay()
+        self.elected_s = self.calm.controllers_since(self.truth.onset)
+        if len(self.elected_s) != 1:
+            self.demands.breach("L2-controllers", f"controllers were elected after {self.elected_s} s")
+
+
+def election_on_slow_disks(_seed: int) -> str | None:
+    """Play the kept world in which an election begins just as all disks become slow."""
+    found = read(REGRESSIONS / "election-on-slow-disks.json")
+    return OneElectionWorld(found.seed, found.actions(lasting), shape_of(found.seed)).run().failure
 
 
 def _mutant(name: str, demand: str, what: str, first_seed: int, *patches: Patch) -> Mutant:
@@ -249,6 +267,15 @@ HEALING = [
 
 MUTANTS = [
     *HEALING,
+    Mutant(
+        "117 a slow election is undone",
+        ANY_DEMAND,
+        "a node that has just voted on a slow disk grants a pre-vote to a further candidate",
+        ((machine.RaftMachine, "_voted_at", property(lambda _: machine.NEVER, lambda *_: None)),),
+        worlds=election_on_slow_disks,
+        budget=1,
+        shows=("L1-", "L2-controllers"),
+    ),
     _mutant(
         "72 unfit followers stay",
         "L1",

@@ -3,6 +3,10 @@
 from tests.simulation.lasting.clients import MIN_INSYNC
 from tests.simulation.lasting.demands import BOUND_S
 
+HEALING_COMMITS = 10
+"""If all disks are slow, the guarantee sets no time for a failure to heal. It gets so many commits of a journal more:
+four for an election, and the others for a node's return and a group's rebalance."""
+
 
 class Truth:
     """Looks at the world twice a second, and demands progress of the core."""
@@ -11,6 +15,8 @@ class Truth:
         self._world = world
         self.onset = None
         """When the lasting faults began. None: they are not there."""
+        self.is_healing = False
+        """Whether they began so soon after other faults that those had not healed."""
         self.calm_since = world.scheduler.now
         """None: there is a fault."""
         self.stopped = None
@@ -88,8 +94,15 @@ class Truth:
         """Whether something that is demanded has not been done since then."""
         return any(one.due_at < time and self._is_demanded(one) for one in self._going_on())
 
+    @property
+    def bound_s(self):
+        """How long an activity may stand still."""
+        commit_s = min(machine.journal_commit_s for machine in self._world.nodes.values())
+        return BOUND_S + (HEALING_COMMITS * commit_s if self.is_healing else 0.0)
+
     def _stalled(self):
-        return [one for one in self._going_on() if self._now - max(one.due_at, self.onset) >= BOUND_S]
+        bound_s = self.bound_s
+        return [one for one in self._going_on() if self._now - max(one.due_at, self.onset) >= bound_s]
 
     def _stall(self, activity):
         image = self._world.checks.image

@@ -23,6 +23,8 @@ RESTART_S = 2.0
 """A process that has ended is started again after this time, as a service manager does it."""
 KILL_S = 15.0
 """And one that does not stop is killed after this."""
+HEALED_S = 4.0
+"""The usual faults count as healed after this time."""
 SLOWNESS = 4.0
 """By so much clients are slower while the world only waits."""
 
@@ -126,7 +128,7 @@ class LastingWorld(World):
             self._pass(max(action.time for action in usual) - WARM_UP_S + 0.5)
             self.trace("repair")
             self.faults.heal()
-            self.truth.calm_since = self.scheduler.now
+            self.truth.calm_since, self.truth.is_healing = self.scheduler.now, self.shape.gap_s < HEALED_S
         self.is_repaired = True
         self._pass(self.shape.gap_s)
         if self.lasting.need_sync:
@@ -146,7 +148,7 @@ class LastingWorld(World):
         if [action.kind for action in self.plan] == [ALL_DISKS_SLOW]:  # after usual faults, leaderships still return
             self.calm.judge_all_slow(self.truth.onset)
         ended = self.scheduler.now  # a client that waits now is watched until it can be judged, and health with it
-        self._wait(lambda: self.truth.waits_since(ended - 2.0), BOUND_S + LOOK_S)
+        self._wait(lambda: self.truth.waits_since(ended - 2.0), self.truth.bound_s + LOOK_S)
 
     def _operate(self, work):
         """Let the operator do something, and give its result."""
