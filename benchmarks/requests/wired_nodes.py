@@ -122,6 +122,7 @@ class WiredNode:
             registrar=unused,
             tiers=None,
             repairer=unused,
+            is_leader_whole=unused,
         )
         options = ReplicationOptions(replica_lag_max_ms=LAG_MAX_MS)
         self.replicas = ReplicaManager(("c", node_id), store, submit, options, dependencies)

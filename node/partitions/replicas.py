@@ -100,10 +100,6 @@ class DamageRepairer(Protocol):
         """Do the same, and wait for the repair."""
         ...
 
-    def is_leader_whole(self, key: PartitionKey, start: int) -> bool:
-        """Whether the leader has shown that it can read what this follower has from `start` on. Asks it if not."""
-        ...
-
 
 @dataclass(frozen=True, slots=True)
 class ReplicationOptions:
@@ -139,6 +135,8 @@ class ReplicaManagerDependencies:
     tiers: TierPort | None
     repairer: Callable[[], DamageRepairer]
     """Returns the repairer, which is made after the replicas."""
+    is_leader_whole: Callable[[PartitionKey, int], bool]
+    """Whether the leader has shown that it can read what this follower has from an offset on. Asks it if not."""
 
 
 class ReplicaManager:
@@ -203,8 +201,8 @@ class ReplicaManager:
         await self._dependencies.repairer().until_repaired(error)
 
     def is_leader_whole(self, key: PartitionKey, start: int) -> bool:
-        """See DamageRepairer."""
-        return self._dependencies.repairer().is_leader_whole(key, start)
+        """See ReplicaManagerDependencies."""
+        return self._dependencies.is_leader_whole(key, start)
 
     # ---- for the broker and the API
 

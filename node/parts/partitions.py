@@ -115,6 +115,7 @@ class PartitionSubsystem(Subsystem):
             registrar=registrar,
             tiers=self.tiers,
             repairer=lambda: self.repairer,
+            is_leader_whole=lambda key, start: self.repairer.leader_checks.is_whole(key, start),  # noqa: PLW0108  made later
         )
         identity = (store.identity.cluster_id, node.config.node_id)
         return ReplicaManager(identity, store, self._storage.writer.submit, options, dependencies)

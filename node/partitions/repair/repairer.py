@@ -19,8 +19,9 @@ import grpc
 
 from penstock.node.partitions import Partition
 from penstock.node.partitions.awaited_writes import AwaitedWrites
-from penstock.node.partitions.repair.copier import OUTDATED, NoCopyError, RangeCopier
+from penstock.node.partitions.repair.copier import NoCopyError, RangeCopier
 from penstock.node.partitions.repair.gaps import GapFiller
+from penstock.node.partitions.repair.leader_check import LeaderChecks
 from penstock.node.partitions.replicas import ReplicaLogStore, ReplicaManager
 from penstock.node.process.clock import monotonic_ms, wait_with_timeout
 from penstock.node.process.threads import Work, in_thread
@@ -44,8 +45,6 @@ FIRST_PAUSE_MS, LAST_PAUSE_MS = 250, 16_000
 UNCOMMITTED_PAUSE_MS = 500
 """The longest pause while damaged records are not committed. A new leader must resign for them before it drops the
 followers that lack them from the ISR, or it would commit records that nobody can read (rule 76)."""
-CHECK_PAUSE_MS = 500
-"""The pause before a leader is asked again for an offset that it could not read."""
 LASTING_MS = 1_000
 """Repairs that take longer than this appear in the node's health report."""
 TIMEOUT_MS = 1_500
@@ -151,10 +150,9 @@ class Repairer:
     ) -> None:
         self.writes = AwaitedWrites(replicas.submit)
         self.counts = RepairCounts()
+        self.leader_checks = LeaderChecks(replicas, self._copier_from)
         self._replicas, self._store, self._image, self._channel_to = replicas, store, image, channel_to
         self._logs: dict[PartitionKey, _DamagedLog] = {}
-        self._leader_checks: dict[PartitionKey, tuple[int, asyncio.Task[bool]]] = {}
-        """For each follower that is to drop its log: the leader epoch, and the task that asks that leader."""
         self._steps = asyncio.Semaphore(LOGS_AT_ONCE)
         self._is_closed = False
 
@@ -193,7 +191,7 @@ class Repairer:
 
     def tick(self, _now_ms: int) -> None:
         """Start repair tasks for the damaged logs whose replicas exist now, and forget logs that were deleted."""
-        self._drop_leader_checks(list(self._leader_checks))
+        self.leader_checks.tick()
         for key, damaged in list(self._logs.items()):
             if self._store.log(key) is None:
                 del self._logs[key]
@@ -209,10 +207,10 @@ class Repairer:
     async def close(self) -> None:
         """End all repairs."""
         self._is_closed = True
-        tasks: list[asyncio.Task[object]] = [log.task for log in self._logs.values() if log.task is not None]
-        tasks += [check for _, check in self._leader_checks.values()]
+        tasks = [log.task for log in self._logs.values() if log.task is not None]
         for task in tasks:
             task.cancel()
+        await self.leader_checks.close()
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def until_repaired(self, error: DamagedBlockError) -> None:
@@ -230,57 +228,6 @@ class Repairer:
             with contextlib.suppress(TimeoutError):  # all readers share the event, so one's timeout must not set it
                 async with asyncio.timeout((until_ms - monotonic_ms()) / 1000):
                     await damaged.progress.wait()
-
-    def is_leader_whole(self, key: PartitionKey, start: int) -> bool:
-        """Whether the leader has shown that it can read what this follower has from `start` on (rule 75).
-
-        If not, it is asked in the background. An answer counts once, and only while the follower waits for its seed.
-        """
-        self._drop_leader_checks([key] if key in self._leader_checks else [])
-        if key in self._leader_checks:
-            if not (check := self._leader_checks[key][1]).done():
-                return False
-            del self._leader_checks[key]
-            return not check.cancelled() and check.result()  # a channel that closes cancels its calls
-        if (partition := self._replicas.find(key)) is not None and not self._is_closed:
-            self._leader_checks[key] = partition.leader_epoch, asyncio.create_task(self._check_leader(partition, start))
-        return False
-
-    def _drop_leader_checks(self, keys: list[PartitionKey]) -> None:
-        """End those checks whose followers have another leader, or go on without a seed."""
-        for key in keys:
-            (leader_epoch, check), partition = self._leader_checks[key], self._replicas.find(key)
-            core = None if partition is None else partition.shell.core
-            follower = None if core is None else core.follower
-            if follower is None or follower.leader_epoch != leader_epoch or follower.is_replicating:
-                check.cancel()
-                del self._leader_checks[key]
-
-    async def _check_leader(self, partition: Partition, start: int) -> bool:
-        """Let the leader read its log, and wait while it repairs what is damaged. Too old a version repairs nothing."""
-        core, log = partition.shell.core, partition.shell.log
-        if core is None or log is None or core.follower is None:
-            return False
-        leader, timeout_s = core.follower.leader, (TIMEOUT_MS + LAST_PAUSE_MS) / 1000
-        first, has_waited = start, False
-        with contextlib.suppress(grpc.aio.UsageError):  # the channel was closed
-            while True:
-                channel = partial(self._channel_if_up, leader)
-                copier = RangeCopier(partition, log, {leader: channel}, self.writes, timeout_s)
-                if await copier.is_whole(leader, start, core.log.log_end_offset):
-                    if start == first:
-                        return True
-                    start = first  # what was read before the wait may have been damaged since
-                    continue
-                if (why := copier.silent.get(leader)) == OUTDATED:
-                    return True
-                start = max(start, copier.whole_below)
-                if why is None and not has_waited:
-                    has_waited = True
-                    text = "partition %s: keeps its log until node %d can read offset %d, and is then copied anew"
-                    LOG.warning(text, partition.name, leader, start)
-                await asyncio.sleep(CHECK_PAUSE_MS / 1000)
-        return False
 
     # ---- rounds
 
@@ -315,6 +262,10 @@ class Repairer:
         other_replicas.sort(key=lambda node: (node in self._replicas.unfit, info is not None and node not in info.isr))
         channels = {node: partial(self._channel_if_up, node) for node in other_replicas}
         return RangeCopier(partition, log, dict(channels), self.writes, timeout_ms / 1000)
+
+    def _copier_from(self, partition: Partition, log: Log, node_id: int) -> RangeCopier:
+        channel = partial(self._channel_if_up, node_id)
+        return RangeCopier(partition, log, {node_id: channel}, self.writes, (TIMEOUT_MS + LAST_PAUSE_MS) / 1000)
 
     def _channel_if_up(self, node_id: int) -> grpc.aio.Channel | None:
         node = self._image().nodes.get(node_id)

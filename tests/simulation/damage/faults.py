@@ -83,7 +83,8 @@ class DamageFaults(Faults):
         partition = broker and broker.replicas.find(key)
         if partition is None:
             return False
-        return partition.shell.blocked_cut is not None or key in broker.parts.partitions.repairer._leader_checks
+        checks = broker.parts.partitions.repairer.leader_checks
+        return partition.shell.blocked_cut is not None or key in checks._checks
 
     def _offset(self, key, rng):
         end = self._world.checks.truth(key).end

@@ -80,6 +80,7 @@ class TestNode:
             registrar=unused,
             tiers=None,
             repairer=unused,
+            is_leader_whole=unused,
         )
         self.replicas = ReplicaManager(
             ("c", self.id), self.store, self.writer.submit, self.cluster.options, dependencies
