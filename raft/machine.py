@@ -75,6 +75,8 @@ DEFINITE = frozenset(
 the outcome is unknown."""
 
 NEVER = float("-inf")
+ROUND_END = float("inf")
+"""Stands for a time that is set at the end of the round, when its duration is known."""
 REOPEN_S = 0.03
 """How long a leader whose connection has closed gets to reopen it. It is short, since a dead leader never will."""
 TURN_S = 0.03
@@ -292,7 +294,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
     _followed: tuple[PeerNode | None, float] = (None, NEVER)  # the last leader, even if lost, and when it was heard
     patience_s = 0.0  # how much longer this node waits for others, because its own rounds are slow
     _patient_until = NEVER
-    _voted_at = NEVER  # when this node voted, for itself or another, in an election whose winner it does not know yet
+    _winner_due_at = NEVER  # after its vote on a slow disk, this node waits until then to hear who has won
     outdated_voters: frozenset[int] = frozenset()  # voters that last told this leader of an old journal
 
     def __init__(
@@ -387,11 +389,14 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
         Nodes with fast disks grant nothing, and so replace a leader that alone is slow (rule 117).
         """
         low, high = self._settings.election_timeout_s
+        has_voted = self._winner_due_at == ROUND_END
+        if has_voted:
+            self._winner_due_at = NEVER
         if now - began >= SLOW_ROUND_SHARE * low:
             self.patience_s = min(PATIENCE_ROUNDS * (now - began), MOST_PATIENCE * high)
             self._patient_until = now + PATIENCE_LASTS * high
-            if self._voted_at >= began:
-                self._voted_at = now  # the vote has only just been sent
+            if has_voted:
+                self._winner_due_at = now + self.patience_s
             if now >= self._hurries_until and not self.__transferInProgress:
                 self._postpone_election(now)
         elif self.patience_s and now >= self._patient_until:
@@ -582,7 +587,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
             self._new_term()
         self.__raftCurrentTerm = term
         self.__votedForNodeId = votedForNodeId
-        self._voted_at = NEVER if votedForNodeId is None else clock()
+        self._winner_due_at = NEVER if votedForNodeId is None else ROUND_END
         self.__raftLog.setCurrentTerm(term, votedForNodeId)
 
     def _new_term(self) -> None:
@@ -670,7 +675,8 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
         leader_lives = self.__raftState == LEADER or (
             clock() - self._leader_heard_at < self._settings.election_timeout_s[0]
         )
-        awaits_winner = clock() - self._voted_at < self.patience_s  # a further candidate would undo the election
+        # A further candidate would undo an election that is still under way on slow disks.
+        awaits_winner = self.patience_s > 0 and clock() < self._winner_due_at
         granted = (
             self._may_vote(message["journal_id"])
             and not leader_lives
@@ -935,7 +941,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
             self.__raftState = FOLLOWER
         self._leader_heard_at = clock()
         self._followed = (node, self._leader_heard_at)
-        self._voted_at = NEVER
+        self._winner_due_at = NEVER
         self._may_campaign = False
         self._pre_votes = frozenset()
         self._hurries_until = NEVER

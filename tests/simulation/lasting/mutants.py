@@ -271,7 +271,7 @@ MUTANTS = [
         "117 a slow election is undone",
         ANY_DEMAND,
         "a node that has just voted on a slow disk grants a pre-vote to a further candidate",
-        ((machine.RaftMachine, "_voted_at", property(lambda _: machine.NEVER, lambda *_: None)),),
+        ((machine.RaftMachine, "_winner_due_at", property(lambda _: machine.NEVER, lambda *_: None)),),
         worlds=election_on_slow_disks,
         budget=1,
         shows=("L1-", "L2-controllers"),
