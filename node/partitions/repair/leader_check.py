@@ -71,17 +71,19 @@ class LeaderChecks:
         if core is None or log is None or core.follower is None:
             return False
         leader, first, has_waited = core.follower.leader, start, False
+        met_damage = False  # in this pass; after a mere failed call the pass goes on, or a long one might never end
         with contextlib.suppress(grpc.aio.UsageError):  # the channel was closed
             while True:
                 copier = self._new_copier(partition, log, leader)
                 if await copier.is_whole(leader, start, core.log.log_end_offset):
-                    if start == first:
+                    if not met_damage:
                         return True
-                    start = first  # what was read before the wait may have been damaged since
+                    start, met_damage = first, False  # what was read before the wait may have been damaged since
                     continue
                 if (why := copier.silent.get(leader)) == OUTDATED:
                     return True
                 start = max(start, copier.whole_below)
+                met_damage |= why is None
                 if why is None and not has_waited:
                     has_waited = True
                     text = "partition %s: keeps its log until node %d can read offset %d, and is then copied anew"

@@ -47,10 +47,11 @@ async def test_rule_75_a_replica_keeps_its_log_until_its_leader_can_read_all_of_
 
         async def waits_for(offset):
             async def is_reported():
-                texts = (one.message for one in (await admin.health()).problems)
+                texts = [one.message for one in (await admin.health()).problems]
+                assert not any("node 3 has no intact copy" in text for text in texts), "it has dropped its log"
                 return any(f"offsets {offset} to" in text and "node 3 has values" in text for text in texts)
 
-            await poll_until(is_reported, every_s=0.3)
+            await poll_until(is_reported, timeout_s=60, every_s=0.3)
 
         await admin.create_topic("t", assignments=[[1, 3]], config=COMPACTED)
         for offset in range(RECORDS):

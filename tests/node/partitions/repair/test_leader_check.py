@@ -1,0 +1,61 @@
+"""Where a follower's check of its leader goes on after a fault. `test_last_copy` has real nodes."""
+
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+
+from penstock.node.partitions.repair import copier, leader_check
+from penstock.node.partitions.repair.copier import RangeCopier
+from penstock.node.partitions.repair.leader_check import LeaderChecks
+from tests.waiting import poll_until
+
+KEY, LEADER, END = (b"t" * 16, 0), 2, 4
+
+
+class Leader:
+    """Reads one offset for each call. `faults` has the numbers of the calls that go wrong, and how."""
+
+    def __init__(self, faults):
+        self.faults, self.asked = faults, []
+
+    async def answer(self, asking, node, start, _end, **_):
+        fault = self.faults.get(len(self.asked))
+        self.asked.append(start)
+        if fault in (None, "damage"):
+            return SimpleNamespace(end=0 if fault else start + 1)
+        asking.silent[node] = fault
+        return None
+
+    def new_copier(self, partition, log, _node):
+        asking = RangeCopier(partition, log, {}, None, 1.0)
+        asking._ask = partial(self.answer, asking)
+        return asking
+
+
+@pytest.mark.parametrize(
+    ("faults", "asked"),
+    [
+        ({}, [0, 1, 2, 3]),
+        ({2: "does not answer"}, [0, 1, 2, 2, 3]),
+        ({2: "damage"}, [0, 1, 2, 2, 3, 0, 1, 2, 3]),
+        ({2: "damage", 6: "does not answer"}, [0, 1, 2, 2, 3, 0, 1, 1, 2, 3]),
+        ({0: copier.OUTDATED}, [0]),
+    ],
+)
+async def test_rule_75_a_leader_reads_its_log_again_after_damage_but_not_after_a_failed_call(
+    monkeypatch, faults, asked
+):
+    """A large log on an unsteady link would never be read to its end if each failed call began the check anew."""
+    monkeypatch.setattr(leader_check, "PAUSE_MS", 0)
+    follower = SimpleNamespace(leader=LEADER, leader_epoch=1, is_replicating=False)
+    core = SimpleNamespace(follower=follower, log=SimpleNamespace(log_end_offset=END))
+    partition = SimpleNamespace(name="t-0", leader_epoch=1, shell=SimpleNamespace(core=core, log=object()))
+    leader = Leader(faults)
+    checks = LeaderChecks(SimpleNamespace(find={KEY: partition}.get), leader.new_copier)
+
+    async def is_whole():
+        return checks.is_whole(KEY, 0)
+
+    await poll_until(is_whole)
+    assert leader.asked == asked
