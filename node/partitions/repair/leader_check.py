@@ -66,24 +66,28 @@ class LeaderChecks:
             del self._checks[key]
 
     async def _check(self, partition: Partition, start: int) -> bool:
-        """Let the leader read its log, and wait while it repairs what is damaged. Too old a version repairs nothing."""
+        """Let the leader read its log, and wait while it repairs what is damaged. Too old a version repairs nothing.
+
+        What was read before a wait may have been damaged since, so a pass with a wait is followed by another. Failed
+        calls cause that only once, or a large log on an unsteady link would never be done.
+        """
         core, log = partition.shell.core, partition.shell.log
         if core is None or log is None or core.follower is None:
             return False
         leader, first, has_waited = core.follower.leader, start, False
-        met_damage = False  # in this pass; after a mere failed call the pass goes on, or a long one might never end
+        is_first_pass, must_repeat = True, False
         with contextlib.suppress(grpc.aio.UsageError):  # the channel was closed
             while True:
                 copier = self._new_copier(partition, log, leader)
                 if await copier.is_whole(leader, start, core.log.log_end_offset):
-                    if not met_damage:
+                    if not must_repeat:
                         return True
-                    start, met_damage = first, False  # what was read before the wait may have been damaged since
+                    start, is_first_pass, must_repeat = first, False, False
                     continue
                 if (why := copier.silent.get(leader)) == OUTDATED:
                     return True
                 start = max(start, copier.whole_below)
-                met_damage |= why is None
+                must_repeat |= start > first and (why is None or is_first_pass)
                 if why is None and not has_waited:
                     has_waited = True
                     text = "partition %s: keeps its log until node %d can read offset %d, and is then copied anew"

@@ -37,13 +37,16 @@ class Leader:
     ("faults", "asked"),
     [
         ({}, [0, 1, 2, 3]),
-        ({2: "does not answer"}, [0, 1, 2, 2, 3]),
+        ({0: "does not answer"}, [0, 0, 1, 2, 3]),
+        ({2: "does not answer"}, [0, 1, 2, 2, 3, 0, 1, 2, 3]),
+        ({2: "does not answer", 6: "does not answer"}, [0, 1, 2, 2, 3, 0, 1, 1, 2, 3]),
         ({2: "damage"}, [0, 1, 2, 2, 3, 0, 1, 2, 3]),
         ({2: "damage", 6: "does not answer"}, [0, 1, 2, 2, 3, 0, 1, 1, 2, 3]),
+        ({2: "damage", 6: "damage"}, [0, 1, 2, 2, 3, 0, 1, 1, 2, 3, 0, 1, 2, 3]),
         ({0: copier.OUTDATED}, [0]),
     ],
 )
-async def test_rule_75_a_leader_reads_its_log_again_after_damage_but_not_after_a_failed_call(
+async def test_rule_75_a_leader_reads_its_log_again_after_each_damage_and_once_after_failed_calls(
     monkeypatch, faults, asked
 ):
     """A large log on an unsteady link would never be read to its end if each failed call began the check anew."""
