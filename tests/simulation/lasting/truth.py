@@ -95,14 +95,14 @@ class Truth:
         return any(one.due_at < time and self._is_demanded(one) for one in self._going_on())
 
     @property
-    def bound_s(self):
-        """How long an activity may stand still."""
+    def judged_from(self):
+        """From when the time counts for which an activity stands still."""
         commit_s = min(machine.journal_commit_s for machine in self._world.nodes.values())
-        return BOUND_S + (HEALING_COMMITS * commit_s if self.is_healing else 0.0)
+        return self.onset + (HEALING_COMMITS * commit_s if self.is_healing and self.stopped is None else 0.0)
 
     def _stalled(self):
-        bound_s = self.bound_s
-        return [one for one in self._going_on() if self._now - max(one.due_at, self.onset) >= bound_s]
+        since = self.judged_from
+        return [one for one in self._going_on() if self._now - max(one.due_at, since) >= BOUND_S]
 
     def _stall(self, activity):
         image = self._world.checks.image

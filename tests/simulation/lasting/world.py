@@ -148,7 +148,9 @@ class LastingWorld(World):
         if [action.kind for action in self.plan] == [ALL_DISKS_SLOW]:  # after usual faults, leaderships still return
             self.calm.judge_all_slow(self.truth.onset)
         ended = self.scheduler.now  # a client that waits now is watched until it can be judged, and health with it
-        self._wait(lambda: self.truth.waits_since(ended - 2.0), self.truth.bound_s + LOOK_S)
+        self._wait(
+            lambda: self.truth.waits_since(ended - 2.0), max(0.0, self.truth.judged_from - ended) + BOUND_S + LOOK_S
+        )
 
     def _operate(self, work):
         """Let the operator do something, and give its result."""
