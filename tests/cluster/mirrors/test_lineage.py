@@ -22,9 +22,11 @@ from penstock.client.mirror.topics import TopicSelection
 from penstock.v1.producer_service_pb2 import PublishRequest
 from penstock.v1.producer_service_pb2_grpc import ProducerServiceStub
 from tests.client.tables.samples import send
-from tests.client.tables.test_lake import catch_up, stored, write_without_ranges
 from tests.cluster.conftest import CALM
 from tests.waiting import poll_until, wait_until
+
+pytest.importorskip("deltalake")
+from tests.client.tables.test_lake import catch_up, stored, write_without_ranges
 
 pytestmark = pytest.mark.long
 
