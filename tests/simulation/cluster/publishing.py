@@ -63,18 +63,24 @@ class PublishingClient(ClientProcess):
         self._stubs: Sequence[producer_service_pb2_grpc.ProducerServiceAsyncStub] = ()
 
     async def work(self) -> None:
-        dial = self.dependencies().dial
-        channels = [dial(address, None, ()) for address in self.site.bootstrap.split(",")]
-        self._stubs = [producer_service_pb2_grpc.ProducerServiceStub(channel) for channel in channels]
+        channels = self._connect()
         calls = []  # none waits for another: most calls during a fault would never be made
         while await self.pause(1 / self._per_s) and self._count < self._limit:
             node = self.rng.randrange(len(channels))
             calls += [asyncio.create_task(self._publish(request, node)) for request in self._requests()]
         await asyncio.gather(*calls)
         await self.stopping.wait()
+        channels += self._connect()  # without keepalive, a channel stays with an address that its node has left
         await asyncio.gather(*map(self._reuse_id, self._acknowledged[:REUSED_IDS]))
         for channel in channels:
             await channel.close()
+
+    def _connect(self) -> list[Any]:
+        """Make further calls on new channels, and return those."""
+        dial = self.dependencies().dial
+        channels = [dial(address, None, ()) for address in self.site.bootstrap.split(",")]
+        self._stubs = [producer_service_pb2_grpc.ProducerServiceStub(channel) for channel in channels]
+        return channels
 
     def _requests(self) -> Iterator[pb.PublishRequest]:
         """Draw what is asked at once."""
