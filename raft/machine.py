@@ -1075,6 +1075,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
         for index in sorted(skipped):
             for _, callback in self.__commandsWaitingCommit.pop(index):
                 callback(None, FAIL_REASON.UNKNOWN_OUTCOME)
+        self._discard_waiting_before(frame.term)
 
     def _admit_if_named(self, voter: Any) -> None:
         """Allow this node to vote if a committed configuration names its journal (rule 27)."""
@@ -1171,7 +1172,23 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
                     callback((entry.index, result), FAIL_REASON.SUCCESS)
                 else:
                     callback(None, FAIL_REASON.DISCARDED)
+            if entry.command == NO_OP:  # each leader's first entry
+                self._discard_waiting_before(entry.term)
         return False
+
+    def _discard_waiting_before(self, term: int) -> None:
+        """Refuse the commands of earlier terms that wait behind a committed entry of this one. Terms never fall there.
+
+        Library bug: they wait until the log reaches their index, which an idle cluster's never does. Test:
+        test_machine_waits.
+        """
+        for index, waiting in sorted(self.__commandsWaitingCommit.items()):
+            lost = [callback for appended_in, callback in waiting if appended_in < term]
+            waiting[:] = [one for one in waiting if one[0] >= term]
+            if not waiting:
+                del self.__commandsWaitingCommit[index]
+            for callback in lost:
+                callback(None, FAIL_REASON.DISCARDED)
 
     def _apply(self, entry: RaftLogEntry) -> bytes:
         kind = entry.command[:1]

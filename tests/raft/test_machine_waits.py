@@ -1,13 +1,22 @@
-"""How long a voter waits for the winner of an election. The worlds of `lasting` have whole clusters on slow disks."""
+"""How long one machine waits: for the winner of an election, and for the outcome of a command."""
 
 import random
 from types import SimpleNamespace
 
 import pytest
+from pysyncobj import FAIL_REASON
 from pysyncobj import syncobj as library
 
 from penstock.raft.journal import RaftJournal
-from penstock.raft.machine import PeerConnected, RaftMachine, RaftMachineSettings, ReceivedRaftMessage
+from penstock.raft.journal_records import NO_OP, RaftLogEntry
+from penstock.raft.machine import (
+    COMMAND,
+    CommandSubmission,
+    PeerConnected,
+    RaftMachine,
+    RaftMachineSettings,
+    ReceivedRaftMessage,
+)
 from penstock.raft.membership import VoterSet
 from penstock.raft.outbox import RaftOutbox
 from tests.simulation.consensus.disk import MemoryDisk
@@ -38,6 +47,12 @@ class Voter:
         self.machine.round([ReceivedRaftMessage(peer, request)])
         return self.sent[0][1]
 
+    def follow(self, leader, term, *, committed):
+        """Take the first entry of a leader, whose predecessors have each appended only theirs."""
+        entry = RaftLogEntry(command=NO_OP, index=term + 1, term=term)
+        request = {"type": "append_entries", "term": term, "commit_index": committed, "entries": [entry]}
+        self.machine.round([ReceivedRaftMessage(leader, request | {"prevLogIdx": term, "prevLogTerm": term - 1})])
+
 
 @pytest.mark.parametrize(
     ("sync_s", "later_s", "is_granted"), [(3.0, 0.0, False), (3.0, 5.9, False), (3.0, 6.1, True), (0.0, 0.0, True)]
@@ -50,3 +65,16 @@ def test_rule_117_only_a_slow_vote_makes_a_voter_refuse_pre_votes(monkeypatch, s
         assert voter.answer(2, "request_vote", term)["type"] == "response_vote"
     voter.now += later_s
     assert voter.answer(3, "request_pre_vote", 2)["granted"] is is_granted
+
+
+def test_a_command_that_a_new_leader_lacks_is_refused_although_the_log_never_reaches_its_index(monkeypatch):
+    voter, reasons = Voter(monkeypatch), []
+    voter.follow(2, term=1, committed=2)
+    voter.machine.round([CommandSubmission(COMMAND + b"x", lambda _, reason: reasons.append(reason))])
+    (forwarded,) = (message for _, message in voter.sent if message["type"] == "apply_command")
+    place = {"type": "apply_command_response", "request_id": forwarded["request_id"], "log_idx": 9, "log_term": 1}
+    voter.machine.round([ReceivedRaftMessage(2, place)])
+    voter.follow(3, term=2, committed=2)
+    assert reasons == [], "the former leader may still be elected again, and commit it"
+    voter.follow(3, term=2, committed=3)
+    assert reasons == [FAIL_REASON.DISCARDED]
