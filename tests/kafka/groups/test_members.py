@@ -1,6 +1,5 @@
 """Groups whose members are real clients of every kind, on real nodes."""
 
-import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
 from typing import Any
@@ -9,14 +8,14 @@ import pytest
 
 from penstock.client import Admin, TopicPartition
 from penstock.client.local.cluster import DevCluster
-from tests.cluster.reading import POLL_S, create_topic
+from tests.cluster.reading import create_topic
 from tests.garbage import LEAVES_SOCKETS_OPEN
 from tests.kafka.groups.members import KINDS, KafkaPython, Librdkafka, Member, SelfAssigning, Share, confluent_kafka
 from tests.kafka.groups.members import kafka as kafka_python
-from tests.waiting import poll_until
+from tests.waiting import poll_until, wait_until
 
 PARTITIONS = 8
-MOVING = {"NOT_COORDINATOR", "COORDINATOR_NOT_AVAILABLE", "COORDINATOR_LOAD_IN_PROGRESS"}
+NOT_READY = {"COORDINATOR_NOT_AVAILABLE", "COORDINATOR_LOAD_IN_PROGRESS"}
 
 pytestmark = [
     LEAVES_SOCKETS_OPEN,
@@ -24,16 +23,18 @@ pytestmark = [
 ]
 
 
-async def answer_of(ask: Callable[[], Any]) -> Any:
-    """Return an administrator's result or error. Asks again while the coordinator moves."""
-    while True:
+def answer_of(ask: Callable[[], Any]) -> Any:
+    """Return an administrator's result or error. Asks again while the coordinator is not ready."""
+
+    def once() -> Any:
         (found,) = ask().values()
         error = found.exception()
-        if error is None:
-            return found.result()
-        if error.args[0].name() not in MOVING:
-            return error.args[0]
-        await asyncio.sleep(POLL_S)
+        return found.result() if error is None else error.args[0]
+
+    def is_final(answer: Any) -> bool:
+        return not isinstance(answer, confluent_kafka.KafkaError) or answer.name() not in NOT_READY
+
+    return wait_until(once, is_final, what="a coordinator that is ready")
 
 
 async def shared(cluster: DevCluster, topic: str) -> Share:
@@ -190,37 +191,41 @@ async def test_offsets_may_be_set_beyond_the_end_and_consumers_then_begin_as_the
 
 
 @pytest.fixture
-def confluent_admin(kafka: DevCluster, capfd: pytest.CaptureFixture[str]) -> Iterator[Any]:
-    """Closed in this thread. Nothing is captured, so that the reason shows if the library ends the process."""
-    settings = {"bootstrap.servers": kafka.bootstrap, "log_level": 0}
+def confluent_admin(kafka_of_its_own: DevCluster, capfd: pytest.CaptureFixture[str]) -> Iterator[Any]:
+    """Closed in this thread. Nothing is captured, so that the reason shows if the library ends the process.
+
+    Its cluster has seen no restart, after which leaders move back. librdkafka's administrator keeps asking a
+    node that is no longer the coordinator, and crashes if it asks that node for offsets.
+    """
+    settings = {"bootstrap.servers": kafka_of_its_own.bootstrap, "log_level": 0}
     with capfd.disabled(), confluent_kafka.admin.AdminClient(settings) as admin:
         yield admin
 
 
 async def test_kafkas_administrators_list_describe_move_and_delete_groups(
-    kafka: DevCluster, confluent_admin: Any
+    kafka_of_its_own: DevCluster, confluent_admin: Any
 ) -> None:
+    kafka, admin = kafka_of_its_own, confluent_admin
     share = await shared(kafka, "listed")
     produce(kafka, "listed", range(80))
-    admin = confluent_admin
     one, other = (KINDS[kind](kind[0], "g-listed", share, kafka.bootstrap) for kind in ("penstock", "newer"))
     with one, other:
         share.settles(one, other)
-        described = await answer_of(lambda: admin.describe_consumer_groups(["g-listed"]))
+        described = answer_of(lambda: admin.describe_consumer_groups(["g-listed"]))
         members = {
             member.client_id: {partition.partition for partition in member.assignment.topic_partitions}
             for member in described.members
         }
         assert members == {"p": share.of("p"), "n": share.of("n")}
-        refused = await answer_of(lambda: admin.delete_consumer_groups(["g-listed"]))
+        refused = answer_of(lambda: admin.delete_consumer_groups(["g-listed"]))
         assert refused.code() == confluent_kafka.KafkaError.NON_EMPTY_GROUP
     assert "g-listed" in {group.group_id for group in admin.list_consumer_groups().result().valid}
     moved = confluent_kafka.ConsumerGroupTopicPartitions("g-listed", [confluent_kafka.TopicPartition("listed", 0, 3)])
-    await answer_of(lambda: admin.alter_consumer_group_offsets([moved]))
+    answer_of(lambda: admin.alter_consumer_group_offsets([moved]))
     every = confluent_kafka.ConsumerGroupTopicPartitions("g-listed")
-    found = await answer_of(lambda: admin.list_consumer_group_offsets([every]))
+    found = answer_of(lambda: admin.list_consumer_group_offsets([every]))
     assert {one.partition: one.offset for one in found.topic_partitions}[0] == 3
-    assert await answer_of(lambda: admin.delete_consumer_groups(["g-listed"])) is None
+    assert answer_of(lambda: admin.delete_consumer_groups(["g-listed"])) is None
     assert "g-listed" not in {group.group_id for group in admin.list_consumer_groups().result().valid}
 
 
