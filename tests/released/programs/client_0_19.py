@@ -6,22 +6,27 @@ import json
 import subprocess
 from decimal import Decimal
 
+import grpc
 from cases import BOOTSTRAP, deliver, eventually, has, new_topic, raises, run, take
 from jobs import fail, new_queue, summary, worker
 
 from penstock.client import (
     Admin,
     Consumer,
+    Deduplicator,
     InvalidRequestError,
     OffsetOutOfRangeError,
     Producer,
     Skip,
+    TopicPartition,
     UnknownTopicError,
     blocking,
     read_pieces,
     read_table,
 )
 from penstock.testing import LocalBroker
+from penstock.v1.producer_service_pb2 import PublishRecord, PublishRequest
+from penstock.v1.producer_service_pb2_grpc import ProducerServiceStub
 
 
 def backup(*arguments, code=0):
@@ -73,6 +78,38 @@ async def case_a_restore_with_conflicting_schema_ids_is_refused(name):
     await asyncio.to_thread(work)
 
 
+async def case_a_restore_brings_a_deleted_user_back_only_on_request(name):
+    def work():
+        with LocalBroker() as broker, blocking.Admin(broker.bootstrap) as admin:
+            admin.create_topic(name)
+            admin.alter_user("leaver", password="a long password")
+            made = backup("create", name, "--bootstrap-server", broker.bootstrap)
+            assert (made["restore_point"], made["inexact"]) == (True, []), made
+            admin.delete_user("leaver")
+            restore = ("restore", name, "--skip-existing", "--bootstrap-server", broker.bootstrap)
+            assert backup(*restore)["left_out"]
+            assert [user.name for user in admin.list_users()] == []
+            backup(*restore, "--metadata")
+            assert [user.name for user in admin.list_users()] == ["leaver"]
+
+    await asyncio.to_thread(work)
+
+
+async def case_a_topic_that_gets_three_replicas_needs_two_in_sync(name):
+    async def minimum(topic):
+        return (await admin.describe_topic(topic)).config.min_insync_replicas
+
+    async with Admin(BOOTSTRAP) as admin:
+        topic = await admin.create_topic(name, 1, 1)
+        await eventually(lambda: is_known_everywhere(topic), expected=True)
+        assert await minimum(name) == 1
+        await asyncio.to_thread(backup, "create", name, "--topics", name)
+        await asyncio.to_thread(backup, "restore", name, "--rename", f"{name}={name}-copy", "--replication-factor", "3")
+        await eventually(lambda: minimum(f"{name}-copy"), 2)
+        await admin.reassign_partitions({TopicPartition(name, 0): [1, 2, 3]})
+        await eventually(lambda: minimum(name), 2)
+
+
 async def case_a_request_id_writes_a_record_once(name):
     def repeat():
         with blocking.Producer(BOOTSTRAP) as producer:
@@ -106,10 +143,37 @@ async def case_wrong_uses_of_a_request_id(name):
         async with Producer(BOOTSTRAP, **settings) as producer:
             with raises(InvalidRequestError):
                 await deliver(producer, name, b"", request_id=request_id)
+    async with Producer(BOOTSTRAP, transactional_id=name) as producer:
+        with raises(InvalidRequestError):
+            async with producer.transaction():
+                await deliver(producer, name, b"", request_id="id")
+
+
+async def case_publish_refuses_a_repeat_with_more_records(name):
+    async def publish(count):
+        request = PublishRequest(topic=name, request_id="id", records=[PublishRecord(value=b"tea")] * count)
+        return [(each.offset, each.duplicate) for each in (await stub.Publish(request)).records]
+
+    async with Admin(BOOTSTRAP) as admin, grpc.aio.insecure_channel(BOOTSTRAP.split(",")[0]) as channel:
+        topic, stub = await admin.create_topic(name, 1), ProducerServiceStub(channel)
+        await eventually(lambda: is_known_everywhere(topic), expected=True)
+        assert await publish(1) == [(0, False)]
+        with raises(grpc.RpcError) as caught:
+            await publish(2)
+        assert caught[0].code() == grpc.StatusCode.INVALID_ARGUMENT
+        assert await publish(1) == [(0, True)]
+        assert await offsets(admin, name) == [1]
+
+
+async def case_a_new_producer_waits_for_metadata_from_128_kib_on(name):
+    await new_topic(name)
+    async with Producer(BOOTSTRAP) as producer:
+        for must_wait in (False, True):
+            producer.send_nowait(name, bytes(100 * 1024))
+            assert producer.must_wait() is must_wait
 
 
 async def case_the_errors_of_a_first_burst_come_by_the_futures(name):
-    """The producer waits for the topic's metadata from 128 KiB on."""
     async with Producer(BOOTSTRAP) as producer:
         futures = [await producer.send(name, bytes(1024)) for _ in range(300)]
         await producer.flush()
@@ -138,11 +202,12 @@ async def case_a_skipped_job_counts_as_done(name):
     has((await summary(name)).counts, open=0, dying=0, given_up=0)
 
 
-async def case_a_dead_letter_topic_cannot_become_compacted(name):
+async def case_a_dead_letter_topic_cannot_become_compacted_or_validated(name):
     await new_queue(name, has_dead_letters=True)
     async with Admin(BOOTSTRAP) as admin:
-        with raises(InvalidRequestError):
-            await admin.alter_topic(f"{name}-dead", {"cleanup_policy": "compact"})
+        for change in ({"cleanup_policy": "compact"}, {"value_schema_validation": True}):
+            with raises(InvalidRequestError):
+                await admin.alter_topic(f"{name}-dead", change)
 
 
 async def case_a_declared_column_has_its_type(name):
@@ -169,10 +234,29 @@ async def case_saved_offsets_hold_in_a_restored_topic(name):
     saved = json.loads(json.dumps((await last_piece(name)).offsets))
     async with Producer(BOOTSTRAP) as producer:
         await deliver(producer, name, b'{"n": 1}')
-    made = await asyncio.to_thread(backup, "create", name, "--topics", name)
-    assert made["restore_point"] == (not made["inexact"]), made  # A busy cluster may give none.
+    await asyncio.to_thread(backup, "create", name, "--topics", name)
     await asyncio.to_thread(backup, "restore", name, "--rename", f"{name}={name}-copy")
     assert (await table(f"{name}-copy", since=saved))["n"] == [1]
+
+
+async def case_marks_hold_in_a_restored_topic(name):
+    async def handled(topic, count):
+        values = []
+
+        async def handler(record):
+            values.append(record.value)
+
+        async with Consumer(BOOTSTRAP, topics=[topic]) as consumer:
+            with Deduplicator(f"{name}.db", topic_id=consumer.topic_id) as once:
+                for record in await take(consumer, count):
+                    await once.wrap(handler)(record)
+        return values
+
+    await new_topic(name, b"first", b"second")
+    assert await handled(name, 1) == [b"first"]
+    await asyncio.to_thread(backup, "create", name, "--topics", name)
+    await asyncio.to_thread(backup, "restore", name, "--rename", f"{name}={name}-copy")
+    assert await handled(f"{name}-copy", 2) == [b"second"]
 
 
 async def case_a_topic_that_was_created_anew_is_not_taken_for_the_former(name):
