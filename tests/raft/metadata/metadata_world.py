@@ -62,6 +62,9 @@ class World:
         if self.index % self.commands_a_round_trip == 0:
             assert decode_image(encode_image(self.image)) == self.image
         check_step(old, self.image)
+        if schema_checks.repeats(self.image.schemas) > schema_checks.repeats(old.schemas):
+            # A restore adds versions by their numbers, and only then deletes those that were deleted.
+            assert pb.MetadataCommand.FromString(data).register_schema.version, "a subject has a schema twice"
         return result
 
     def do(self, **kind: object) -> pb.MetadataResult:

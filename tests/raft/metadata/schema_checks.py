@@ -13,8 +13,6 @@ def check_registry(registry: SchemaRegistryImage) -> None:
         assert max(numbers, default=0) <= subject.last_version
         assert subject.versions or subject.compatibility or subject.mode
         assert subject.copied <= set(numbers)
-        live = [version.schema_id for version in subject.live]
-        assert len(set(live)) == len(live), f"{name} has a schema twice"
         for version in subject.versions:
             places.setdefault(version.schema_id, []).append(SubjectAndVersion(name, version.version))
     assert {schema_id: list(schema.places) for schema_id, schema in registry.schemas.items()} == places
@@ -27,6 +25,11 @@ def check_registry(registry: SchemaRegistryImage) -> None:
             version = registry.subjects[ref.subject].version(ref.version)
             assert version is not None
             assert version.schema_id == ref.schema_id
+
+
+def repeats(registry: SchemaRegistryImage) -> int:
+    """Count the live versions whose schema an earlier live version of their subject has too."""
+    return sum(len(one.live) - len({each.schema_id for each in one.live}) for one in registry.subjects.values())
 
 
 def check_step(old: SchemaRegistryImage, new: SchemaRegistryImage) -> None:

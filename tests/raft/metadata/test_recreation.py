@@ -1,7 +1,7 @@
 """Users, ACLs, limits and schemas of one cluster in another one, by the commands that a backup has."""
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from penstock.internal.v1 import metadata_pb2 as pb
@@ -11,6 +11,7 @@ from penstock.raft.metadata.recreation import commands_of, fitted
 from tests.raft.metadata.access_world import ACCESS, acl, acls, user, users
 from tests.raft.metadata.metadata_world import World
 from tests.raft.metadata.quota_world import QUOTAS, quota, quotas
+from tests.raft.metadata.schema_checks import repeats
 from tests.raft.metadata.schema_world import SCHEMAS, configure, delete, register
 
 ACTS = {**ACCESS, **QUOTAS, **SCHEMAS}
@@ -27,6 +28,7 @@ def recreate(source: MetadataImage, target: World) -> tuple[str, ...]:
         if fit.command is not None:
             result = target.apply(encode(fit.command))
             assert result.refusal == pb.REFUSAL_UNSPECIFIED, result
+    assert not repeats(target.image.schemas)
     return tuple(kept)
 
 
@@ -39,6 +41,7 @@ def content(image: MetadataImage) -> object:
 
 
 @given(STEPS)
+@example([("register schema", 1, []), ("delete versions", 1, []), ("register schema", 1, [])])
 def test_another_cluster_gets_the_same_and_repeating_it_changes_nothing(steps) -> None:
     source, target = World.with_nodes(), World.with_nodes()
     for name, node, subset in steps:

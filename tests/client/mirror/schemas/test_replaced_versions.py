@@ -15,7 +15,7 @@ from tests.client.mirror.schemas.foreign_registry import DIALECTS, ForeignRegist
 from tests.client.mirror.schemas.registries import CONTEXT, Registry, fixed, user_of
 from tests.client.mirror.schemas.test_from_penstock import assert_locked
 from tests.client.mirror.schemas.test_from_registry import Copier, reference
-from tests.raft.metadata.schema_checks import check_registry
+from tests.raft.metadata.schema_checks import check_registry, repeats
 
 
 class Sites:
@@ -29,6 +29,7 @@ class Sites:
     async def copy(self):
         await self.copier.copy()
         check_registry(self.target.image)
+        assert not repeats(self.target.image)
         assert decode_image(encode_image(self.target.world.image)).schemas == self.target.image
 
     async def register_again(self, subject, text):
