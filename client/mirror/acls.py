@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from penstock.client.admin import Admin
 from penstock.client.admin.access import CLUSTER_NAME, OPERATIONS, RESOURCE_TYPES, Acl
-from penstock.client.backup.acl_text import ANONYMOUS, ANYONE, acl_text
+from penstock.client.backup.plans.acl_text import ANONYMOUS, ANYONE, acl_text
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.source import MirrorSource
 from penstock.protocol.limits import MAX_ACLS, MAX_USER_NAME

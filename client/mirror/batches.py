@@ -6,7 +6,7 @@ A mirror keeps the source's offsets. So offsets that have no batch at the source
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from penstock.client.backup.backup_format import OffsetGap, empty_batches
+from penstock.client.backup.formats.backup_format import OffsetGap, empty_batches
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.protocol.batch import header_of, read, seal
 from penstock.protocol.empty_batch import EMPTY_PAYLOAD

@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
 from penstock.client.admin.topic_config import config_of
-from penstock.client.backup import state_kinds as kinds
 from penstock.client.backup.concurrency import for_each
+from penstock.client.backup.plans import state_kinds as kinds
 from penstock.client.errors import error_of
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.groups import TargetOffsets, not_followed, raise_to_starts

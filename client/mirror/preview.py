@@ -11,9 +11,9 @@ from typing import Protocol, TypeVar
 from penstock.client.admin.descriptions import BrokerDescription, BrokerUsage, TopicConfig
 from penstock.client.admin.topic_config import config_of as settings_of
 from penstock.client.admin.topic_config import names_of_none
-from penstock.client.backup import state_kinds as kinds
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.queue_restore import queue_names
+from penstock.client.backup.plans import state_kinds as kinds
+from penstock.client.backup.restore.queue_restore import queue_names
 from penstock.client.mirror.acls import copy_acls
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.groups import COPIED_GROUPS, fitting, named_like_queues

@@ -14,9 +14,9 @@ from functools import partial
 from typing import NamedTuple, Protocol
 
 from penstock.client.admin.topic_config import config_of
-from penstock.client.backup import state_kinds as kinds
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.queue_restore import queue_names
+from penstock.client.backup.plans import state_kinds as kinds
+from penstock.client.backup.restore.queue_restore import queue_names
 from penstock.client.mirror.check import PartitionCheck, PartitionPair, check_partitions
 from penstock.client.mirror.copier import CopyOptions, HeldPartition, RecordCopier
 from penstock.client.mirror.ends import (

@@ -14,9 +14,9 @@ from dataclasses import asdict, replace
 from itertools import pairwise
 
 from penstock.client.admin.queues import QueueSummary
-from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.queue_plan import LOG_START, PAGE_JOBS, pages_of
+from penstock.client.backup.plans.queue_plan import LOG_START, PAGE_JOBS, pages_of
 from penstock.client.errors import UnknownQueueError
 from penstock.client.mirror.ends import OutputBarrier
 from penstock.client.mirror.errors import MirrorError

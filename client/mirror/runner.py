@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from itertools import count
 
 from penstock.client.admin.topic_config import names_of_none
-from penstock.client.backup import state_kinds as kinds
 from penstock.client.backup.concurrency import for_each
+from penstock.client.backup.plans import state_kinds as kinds
 from penstock.client.errors import is_retriable, is_unknown
 from penstock.client.mirror.acls import copy_acls
 from penstock.client.mirror.copier import CopyOptions, HeldTopic, RecordCopier

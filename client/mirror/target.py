@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import Any, Literal
 
 from penstock.client.admin.calls import PAGE_SIZE
-from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.clock import Clock
 from penstock.client.errors import UnknownGroupError, is_unknown
 from penstock.client.mirror.partition import STATE_TIMEOUT_MS

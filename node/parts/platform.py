@@ -19,7 +19,7 @@ from typing import Protocol, TypeVar
 import grpc
 
 from penstock._build import commit
-from penstock.client.backup.object_store import ObjectStore, open_store
+from penstock.client.backup.locations.object_store import ObjectStore, open_store
 from penstock.node.cluster.peers import channel_to, refuses
 from penstock.node.network.http2.library import MissingLibraryError, load_nghttp2
 from penstock.node.partitions.cleanup.log_compactor import CompactionPlanner, CompactionProcess

@@ -10,9 +10,9 @@ from google.protobuf.message import Message
 from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection_pb2
 
-from penstock.client.backup.backup_format import BackupSegmentBuilder
-from penstock.client.backup.tier_format import TierObjectName, with_table
-from penstock.client.backup.tier_job import index_object
+from penstock.client.backup.formats.backup_format import BackupSegmentBuilder
+from penstock.client.backup.formats.tier_format import TierObjectName, with_table
+from penstock.client.backup.tiers.tier_job import index_object
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.protocol.batch import NewRecord, build

@@ -12,7 +12,7 @@ import grpc
 import pytest
 
 from penstock.client import Acl, Admin
-from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.certificates.folder import CertificateFolder, CertificateLifetimes
 from penstock.client.cli import run
 from penstock.client.local.cluster import DevCluster

@@ -12,15 +12,15 @@ from unittest import mock
 import pytest
 
 from penstock.client import Admin, Consumer, NewRecord, Producer, TopicPartition
-from penstock.client.backup import cluster
-from penstock.client.backup.backup_format import batches_in
-from penstock.client.backup.backup_job import RESTORE_POINTS, BackupJob
-from penstock.client.backup.backup_plan import StoredObjectInfo
+from penstock.client.backup.calls import cluster
+from penstock.client.backup.create.backup_job import RESTORE_POINTS, BackupJob
+from penstock.client.backup.create.log_saver import LogSaver
+from penstock.client.backup.create.restore_point import RestorePointFinder
 from penstock.client.backup.errors import DamagedObjectError
-from penstock.client.backup.log_saver import LogSaver
+from penstock.client.backup.formats.backup_format import batches_in
+from penstock.client.backup.locations.repository import BackupRepository
+from penstock.client.backup.plans.backup_plan import StoredObjectInfo
 from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.repository import BackupRepository
-from penstock.client.backup.restore_point import RestorePointFinder
 from penstock.client.cli.records import consume
 from penstock.client.consumer import end_offsets
 from penstock.client.consumer.compaction_progress import CompactionProgress

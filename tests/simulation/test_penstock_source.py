@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from penstock.client import TopicPartition
-from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.mirror.errors import SourceUnavailableError
 from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.source import SourceFaultKind, SourcePosition

@@ -10,7 +10,7 @@ import typer
 
 from penstock.client import Acl, AclFilter, Admin
 from penstock.client.admin.access import CLUSTER_NAME, Operation, ResourceType
-from penstock.client.backup.acl_text import ANONYMOUS, ANYONE, wildcard_warning
+from penstock.client.backup.plans.acl_text import ANONYMOUS, ANYONE, wildcard_warning
 from penstock.client.cli.common.acl_text import (
     AclResourcePattern,
     acl_text,

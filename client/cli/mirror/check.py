@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 import typer
 
-from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.cli.common.arguments import Names
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, OutputTable, printable, say, show
 from penstock.client.cli.common.terminal import ProgressBar

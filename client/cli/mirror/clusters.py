@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, cast
 
-from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.cli.common.output import say
 from penstock.client.cli.mirror.source_options import PREFIX, SourceOptions
 from penstock.client.cli.settings import Settings, address_mapping

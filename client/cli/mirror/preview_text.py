@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from typing import Any
 
-from penstock.client.backup.state_kinds import RECORDS, TOPICS
+from penstock.client.backup.plans.state_kinds import RECORDS, TOPICS
 from penstock.client.cli.common.output import Cell, OutputTable, printable, say, show
 from penstock.client.cli.mirror.source_options import SourceOptions
 from penstock.client.cli.settings import Format, Settings

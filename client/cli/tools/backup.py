@@ -14,19 +14,19 @@ from typing import Annotated, Any
 
 import typer
 
-from penstock.client.backup import prune_job
-from penstock.client.backup.backup_format import BackupManifest, LostOffsets
-from penstock.client.backup.backup_job import BackupJob, BackupProgress
-from penstock.client.backup.backup_run import PruneError, back_up
-from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.calls.cluster import BackupAdmin
+from penstock.client.backup.create import prune_job
+from penstock.client.backup.create.backup_job import BackupJob, BackupProgress
+from penstock.client.backup.create.backup_run import PruneError, back_up
+from penstock.client.backup.create.prune_job import KeptBackups
 from penstock.client.backup.errors import BackupError
-from penstock.client.backup.prune_job import KeptBackups
+from penstock.client.backup.formats.backup_format import BackupManifest, LostOffsets
+from penstock.client.backup.locations.repository import BackupRepository
+from penstock.client.backup.plans.state_kinds import STATE_KINDS
 from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.repository import BackupRepository
-from penstock.client.backup.restore_job import RestoreJob, RestoreOptions, RestoreProgress
-from penstock.client.backup.state_kinds import STATE_KINDS
-from penstock.client.backup.tier_location import report
-from penstock.client.backup.verify_job import Damage, VerifyJob
+from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions, RestoreProgress
+from penstock.client.backup.restore.verify_job import Damage, VerifyJob
+from penstock.client.backup.tiers.tier_location import report
 from penstock.client.cli.common.arguments import bytes_option
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, EXIT_UNHEALTHY, Cell, OutputTable, say, show
 from penstock.client.cli.common.terminal import ProgressBar

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequ
 from contextlib import asynccontextmanager
 
 from penstock.client.admin.access import Acl
-from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.errors import AccessDeniedError, TlsError, is_retriable, is_unknown
 from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.client.mirror.penstock_source.epochs import DivergenceChecker

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.errors import is_retriable, is_unknown
 from penstock.client.mirror.errors import MirrorError, OtherClusterError, SourceUnavailableError
 from penstock.client.mirror.schemas.contents import RegistryContents

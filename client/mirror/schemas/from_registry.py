@@ -14,7 +14,7 @@ import contextlib
 import time
 from collections.abc import Callable
 
-from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.client.mirror.schemas.contents import RegistryContents, key_of
 from penstock.client.mirror.schemas.registry_answers import MAX_NUMBER

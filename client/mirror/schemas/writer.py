@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, 
 from dataclasses import dataclass, field
 from itertools import islice
 
-from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.mirror.errors import MirrorError, SchemaConflictError
 from penstock.client.mirror.schemas.contents import (
     PORTION_VERSIONS,

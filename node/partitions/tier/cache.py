@@ -18,7 +18,7 @@ from itertools import chain
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from penstock.client.backup.errors import BackupError, DamagedObjectError
-from penstock.client.backup.object_store import ObjectStore
+from penstock.client.backup.locations.object_store import ObjectStore
 from penstock.node.process.clock import loop_s
 
 WINDOW = 8

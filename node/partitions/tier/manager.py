@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from itertools import islice, takewhile
 
 from penstock.client.backup.errors import BackupError
-from penstock.client.backup.tier_format import (
+from penstock.client.backup.formats.tier_format import (
     MAX_INDEX_BYTES,
     SEGMENT_MS,
     IndexEntry,

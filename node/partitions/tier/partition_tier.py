@@ -17,11 +17,11 @@ from functools import partial
 from itertools import islice, takewhile
 from typing import NamedTuple, TypeVar
 
-from penstock.client.backup import tier_format
 from penstock.client.backup.errors import BackupError
-from penstock.client.backup.log_end import LogId
-from penstock.client.backup.tier_catalog import StoredIndexes
-from penstock.client.backup.tier_format import (
+from penstock.client.backup.formats import tier_format
+from penstock.client.backup.formats.log_end import LogId
+from penstock.client.backup.formats.tier_catalog import StoredIndexes
+from penstock.client.backup.formats.tier_format import (
     Block,
     IndexEntry,
     TierIndex,

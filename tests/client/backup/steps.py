@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from penstock.client.backup.errors import DamagedObjectError
-from penstock.client.backup.object_store import ObjectStore
+from penstock.client.backup.locations.object_store import ObjectStore
 
 
 async def keeps_objects(store: ObjectStore) -> None:

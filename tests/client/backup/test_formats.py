@@ -8,7 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.backup.backup_format import (
+from penstock.client.backup.errors import BackupError, DamagedObjectError
+from penstock.client.backup.formats.backup_format import (
     MAX_SPAN,
     BackupManifest,
     BackupSegment,
@@ -21,9 +22,8 @@ from penstock.client.backup.backup_format import (
     encode_manifest,
     name_at,
 )
-from penstock.client.backup.errors import BackupError, DamagedObjectError
-from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.restore_plan import (
+from penstock.client.backup.locations.s3_store import check_credentials
+from penstock.client.backup.plans.restore_plan import (
     MAX_REQUEST_BYTES,
     config_of,
     fillers,
@@ -32,7 +32,7 @@ from penstock.client.backup.restore_plan import (
     requests,
     targets,
 )
-from penstock.client.backup.s3_store import check_credentials
+from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.batch import NewRecord, ProducerStamp, build, header_of, read, seal
 from penstock.protocol.empty_batch import EMPTY_PAYLOAD

@@ -3,8 +3,8 @@
 import pytest
 
 from penstock.client import Producer, TopicPartition
-from penstock.client.backup.backup_plan import ResumePosition
-from penstock.client.backup.cluster import BackupLogReader, LogChangedError
+from penstock.client.backup.calls.cluster import BackupLogReader, LogChangedError
+from penstock.client.backup.plans.backup_plan import ResumePosition
 from penstock.client.consumer.stored_stream import StoredBatchStream
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.session import ClientSession

@@ -4,10 +4,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.backup import backup_format
-from penstock.client.backup.backup_format import BackupSegment, GroupOffsetBackup, PartitionBackup, TopicBackup
-from penstock.client.backup.backup_job import _clamped
-from penstock.client.backup.backup_plan import KEPT_MS, ResumePosition, chosen, former_partitions, pruning, takeover
+from penstock.client.backup.create.backup_job import _clamped
+from penstock.client.backup.formats import backup_format
+from penstock.client.backup.formats.backup_format import BackupSegment, GroupOffsetBackup, PartitionBackup, TopicBackup
+from penstock.client.backup.plans.backup_plan import (
+    KEPT_MS,
+    ResumePosition,
+    chosen,
+    former_partitions,
+    pruning,
+    takeover,
+)
 from tests.client.backup.world import CONFIG, Log, backup, content_of, stored
 
 APPENDS = st.lists(st.tuples(st.integers(1, 20), st.integers(1, 3000)), max_size=8)
@@ -18,7 +25,7 @@ STEPS = st.lists(st.tuples(APPENDS, st.floats(0, 1), st.integers(0, 3)), min_siz
 def small_segments():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(backup_format, "MIN_SEGMENT_BYTES", 2000)
-        patch.setattr("penstock.client.backup.backup_plan.MIN_SEGMENT_BYTES", 2000)
+        patch.setattr("penstock.client.backup.plans.backup_plan.MIN_SEGMENT_BYTES", 2000)
         patch.setattr(backup_format, "MEAN_SEGMENT_BYTES", 3000)
         patch.setattr(backup_format, "MAX_SEGMENT_BYTES", 8000)
         yield

@@ -5,10 +5,10 @@ from dataclasses import replace
 
 import pytest
 
-from penstock.client.backup.backup_format import BackupManifest, decode_manifest, encode_manifest, name_of
+from penstock.client.backup.create.positions import earlier_state
 from penstock.client.backup.errors import DamagedObjectError
-from penstock.client.backup.positions import earlier_state
-from penstock.client.backup.queue_plan import LOG_START
+from penstock.client.backup.formats.backup_format import BackupManifest, decode_manifest, encode_manifest, name_of
+from penstock.client.backup.plans.queue_plan import LOG_START
 from penstock.v1.queue_service_pb2 import QueueStatePage
 
 MANIFEST = BackupManifest("name", 0, "c", "m", (), (), inexact=())

@@ -10,13 +10,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from penstock.client.backup.backup_format import METADATA, SEGMENTS, LostOffsets, SegmentWithContent, path_of
-from penstock.client.backup.backup_job import BackupJob
+from penstock.client.backup.create.backup_job import BackupJob
 from penstock.client.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError, DiskReadError
-from penstock.client.backup.folder_store import FolderObjectStore
+from penstock.client.backup.formats.backup_format import METADATA, SEGMENTS, LostOffsets, SegmentWithContent, path_of
+from penstock.client.backup.locations.folder_store import FolderObjectStore
+from penstock.client.backup.locations.repository import BackupRepository
 from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.repository import BackupRepository
-from penstock.client.backup.restore_job import RestoreJob, RestoreOptions, RestoreProgress
+from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions, RestoreProgress
 from penstock.client.cli import run
 from penstock.client.records import TopicPartition
 from penstock.internal.v1 import data_pb2

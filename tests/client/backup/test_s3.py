@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from penstock.client.backup.errors import BackupError
-from penstock.client.backup.object_store import open_store
+from penstock.client.backup.locations.object_store import open_store
 from tests.client.backup.seaweed import BUCKET, needs_seaweed, seaweed
 from tests.client.backup.steps import creates, keeps_objects, reads_ranges, scans
 

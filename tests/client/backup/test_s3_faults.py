@@ -14,14 +14,14 @@ from pathlib import Path
 import pytest
 import trustme
 
-from penstock.client.backup.backup_format import SEGMENTS
-from penstock.client.backup.backup_job import BackupJob
-from penstock.client.backup.backup_plan import MIN_ARCHIVED_BYTES, StoredObjectInfo, first_to_be_archived
+from penstock.client.backup.create.backup_job import BackupJob
 from penstock.client.backup.errors import BackupError, DamagedObjectError
+from penstock.client.backup.formats.backup_format import SEGMENTS
+from penstock.client.backup.locations.repository import BackupRepository, damaged_objects
+from penstock.client.backup.locations.s3_store import LONGEST_PAUSE_S, MAX_SHOWN, S3ObjectStore
+from penstock.client.backup.plans.backup_plan import MIN_ARCHIVED_BYTES, StoredObjectInfo, first_to_be_archived
 from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.repository import BackupRepository, damaged_objects
-from penstock.client.backup.restore_job import RestoreOptions
-from penstock.client.backup.s3_store import LONGEST_PAUSE_S, MAX_SHOWN, S3ObjectStore
+from penstock.client.backup.restore.restore_job import RestoreOptions
 from penstock.client.cli import run
 from penstock.client.local.ports import free_ports
 from tests.client.backup.bucket import Answer, Bucket, Fault, Request, error, serving
@@ -135,7 +135,7 @@ async def test_a_proxy_that_has_no_route_for_deleting_in_bulk(bucket: Bucket, cl
 async def test_a_request_that_hangs_for_more_than_the_minute_is_repeated(
     bucket: Bucket, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("penstock.client.backup.s3_store.SILENCE_TIMEOUT", timedelta(seconds=0.5))
+    monkeypatch.setattr("penstock.client.backup.locations.s3_store.SILENCE_TIMEOUT", timedelta(seconds=0.5))
     bucket.fail("hang")
     writing = asyncio.create_task(clock.store().write("a", b"x"))
     await asyncio.sleep(0)  # the first request is under way, and may time out before the store sees it
@@ -148,7 +148,7 @@ async def test_a_request_that_hangs_for_more_than_the_minute_is_repeated(
 async def test_a_silent_request_is_repeated(
     bucket: Bucket, clock: Clock, monkeypatch: pytest.MonkeyPatch, fault: Fault
 ) -> None:
-    monkeypatch.setattr("penstock.client.backup.s3_store.SILENCE_TIMEOUT", timedelta(seconds=0.2))
+    monkeypatch.setattr("penstock.client.backup.locations.s3_store.SILENCE_TIMEOUT", timedelta(seconds=0.2))
     bucket.objects, store = {"p/d/a": b"x"}, clock.store()
     bucket.fail(fault)
     assert await store.read("d/a") == b"x"
@@ -164,7 +164,7 @@ async def test_a_silent_request_is_repeated(
 async def test_a_large_object_passes_a_slow_connection(
     bucket: Bucket, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("penstock.client.backup.s3_store.SILENCE_TIMEOUT", timedelta(seconds=0.5))
+    monkeypatch.setattr("penstock.client.backup.locations.s3_store.SILENCE_TIMEOUT", timedelta(seconds=0.5))
     content, store = bytes(300_000), clock.store()
     bucket.pace = lambda: time.sleep(0.12)  # the library's timers follow only the real clock
     await store.write("a", content)

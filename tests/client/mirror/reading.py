@@ -4,7 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager
 
 from penstock.client import Producer, TopicPartition
-from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.source import SourceFaultKind, SourcePosition
 from penstock.protocol.batch import read

@@ -7,7 +7,7 @@ import grpc
 import pytest
 
 from penstock.client import Acl, Admin, TopicPartition
-from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.client.mirror.errors import MirrorError, SourceUnavailableError

@@ -6,8 +6,8 @@ import pytest
 
 from penstock.client import InvalidRequestError
 from penstock.client.admin.topic_config import config_message
-from penstock.client.backup import restore_plan
-from penstock.client.backup.backup_format import TopicBackup
+from penstock.client.backup.formats.backup_format import TopicBackup
+from penstock.client.backup.plans import restore_plan
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.source import SourceCluster, SourceTopic
 from penstock.client.mirror.topics import (

@@ -6,15 +6,15 @@ from itertools import count
 import pytest
 
 from penstock.client import Consumer, Producer, TopicPartition
-from penstock.client.backup import backup_job, restore_point
-from penstock.client.backup.backup_job import RESTORE_POINTS, BackupJob
-from penstock.client.backup.cluster import BackupAdmin
-from penstock.client.backup.leaders import BackupLeaders
-from penstock.client.backup.log_saver import LogSaver
+from penstock.client.backup.calls.cluster import BackupAdmin
+from penstock.client.backup.calls.leaders import BackupLeaders
+from penstock.client.backup.create import backup_job, restore_point
+from penstock.client.backup.create.backup_job import RESTORE_POINTS, BackupJob
+from penstock.client.backup.create.log_saver import LogSaver
+from penstock.client.backup.create.restore_point import RestorePointFinder
+from penstock.client.backup.locations.repository import BackupRepository
 from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.repository import BackupRepository
-from penstock.client.backup.restore_job import RestoreJob, RestoreOptions
-from penstock.client.backup.restore_point import RestorePointFinder
+from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions
 from penstock.client.network.failures import UnknownCallError
 from penstock.protocol.reasons import Reason
 from tests.cluster.backups.test_tiered_topics import TIERED, read, tiered_cluster

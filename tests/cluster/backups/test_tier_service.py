@@ -9,13 +9,13 @@ from contextlib import asynccontextmanager
 import pytest
 
 from penstock.client import Admin, Producer, TopicPartition
-from penstock.client.backup.backup_job import BackupJob
-from penstock.client.backup.backup_run import PruneError, back_up
-from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.calls.cluster import BackupAdmin
+from penstock.client.backup.create.backup_job import BackupJob
+from penstock.client.backup.create.backup_run import PruneError, back_up
+from penstock.client.backup.create.prune_job import KeptBackups
 from penstock.client.backup.errors import BackupError
-from penstock.client.backup.prune_job import KeptBackups
+from penstock.client.backup.locations.repository import BackupRepository
 from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.repository import BackupRepository
 from penstock.client.errors import RequestTimeoutError, UnavailableError
 from penstock.protocol.reasons import Reason
 from tests.cluster.backups.test_tiered_topics import (

@@ -8,9 +8,9 @@ import grpc
 import pytest
 
 from penstock.client import Deduplicator, OffsetOutOfRangeError, TopicPartition, read_pieces, read_table
-from penstock.client.backup import restore_point
-from penstock.client.backup.cluster import BackupAdmin
-from penstock.client.backup.leaders import BackupLeaders
+from penstock.client.backup.calls.cluster import BackupAdmin
+from penstock.client.backup.calls.leaders import BackupLeaders
+from penstock.client.backup.create import restore_point
 from penstock.client.blocking import Admin, Consumer, Producer
 from penstock.client.cli import run
 from penstock.client.mirror.failover import ForcedPromotionJob

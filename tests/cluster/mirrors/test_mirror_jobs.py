@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from penstock.client import Consumer, NewRecord, PenstockError, Producer, TopicPartition
-from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.cli.mirror.loss_text import loss_statement
 from penstock.client.errors import is_retriable
 from penstock.client.mirror import runner as runners

@@ -9,7 +9,7 @@ import pytest
 import typer
 
 from penstock.client import Admin, TopicPartition, blocking
-from penstock.client.backup.restore_job import RestoreJob
+from penstock.client.backup.restore.restore_job import RestoreJob
 from penstock.client.cli.topics import deletions
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports

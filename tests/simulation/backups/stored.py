@@ -5,10 +5,10 @@
 
 from functools import lru_cache
 
-from penstock.client.backup.backup_format import batches_in
-from penstock.client.backup.log_end import LogId
-from penstock.client.backup.tier_catalog import StoredIndexes
-from penstock.client.backup.tier_format import spare_of
+from penstock.client.backup.formats.backup_format import batches_in
+from penstock.client.backup.formats.log_end import LogId
+from penstock.client.backup.formats.tier_catalog import StoredIndexes
+from penstock.client.backup.formats.tier_format import spare_of
 
 _decoded = lru_cache(maxsize=256)(StoredIndexes)
 

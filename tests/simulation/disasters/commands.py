@@ -4,11 +4,11 @@ import asyncio
 import contextlib
 
 from penstock.client import Acl, AclFilter, Consumer, Producer, TopicExistsError, TopicPartition, UnknownTopicError
-from penstock.client.backup.backup_job import BackupJob
-from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.calls.cluster import BackupAdmin
+from penstock.client.backup.create.backup_job import BackupJob
 from penstock.client.backup.errors import BackupError
 from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.restore_job import RestoreJob, RestoreOptions
+from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions
 from penstock.client.errors import InvalidRequestError
 from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.client.mirror.failover import ForcedPromotionJob

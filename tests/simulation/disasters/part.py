@@ -3,8 +3,9 @@
 import contextlib
 from dataclasses import replace
 
-from penstock.client.backup import leaders, queue_plan
-from penstock.client.backup.backup_format import METADATA, backup_at
+from penstock.client.backup.calls import leaders
+from penstock.client.backup.formats.backup_format import METADATA, backup_at
+from penstock.client.backup.plans import queue_plan
 from penstock.node.coordinators.queue import operations
 from penstock.node.partitions import compaction_bounds, replicas
 from tests.mutation import applied

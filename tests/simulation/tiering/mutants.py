@@ -2,14 +2,14 @@
 
 import inspect
 
-from penstock.client.backup import backup_reader
-from penstock.client.backup.backup_job import BackupJob
-from penstock.client.backup.backup_reader import BackupReader
-from penstock.client.backup.catalog_writer import CatalogWriter
-from penstock.client.backup.inspection import TierInspection
-from penstock.client.backup.prune_job import PruneJob
-from penstock.client.backup.segment_writer import SegmentWriter
-from penstock.client.backup.verify_job import VerifyJob
+from penstock.client.backup.create.backup_job import BackupJob
+from penstock.client.backup.create.prune_job import PruneJob
+from penstock.client.backup.restore import backup_reader
+from penstock.client.backup.restore.backup_reader import BackupReader
+from penstock.client.backup.restore.verify_job import VerifyJob
+from penstock.client.backup.tiers.catalog_writer import CatalogWriter
+from penstock.client.backup.tiers.inspection import TierInspection
+from penstock.client.backup.tiers.segment_writer import SegmentWriter
 from penstock.node.partitions.tier.manager import TierManager
 from penstock.node.services.health import tier_health
 from penstock.raft.metadata import apply_tiers

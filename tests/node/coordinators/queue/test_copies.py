@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from penstock.client.backup.queue_plan import PAGE_JOBS, pages_of
+from penstock.client.backup.plans.queue_plan import PAGE_JOBS, pages_of
 from penstock.client.mirror.queues import copy_pages, cut_short, first_jobs, first_page, held_back
 from penstock.client.records import TopicPartition
 from penstock.node.coordinators.queue import operations

@@ -4,11 +4,11 @@ from collections import Counter
 
 import pytest
 
-from penstock.client.backup import prune_job
-from penstock.client.backup.backup_plan import DAY_MS
+from penstock.client.backup.create import prune_job
+from penstock.client.backup.create.prune_job import KeptBackups, prune_part
 from penstock.client.backup.errors import BackupError
-from penstock.client.backup.prune_job import KeptBackups, prune_part
-from penstock.client.backup.tier_format import INDEX_SUFFIX, TierObjectName, spare_of
+from penstock.client.backup.formats.tier_format import INDEX_SUFFIX, TierObjectName, spare_of
+from penstock.client.backup.plans.backup_plan import DAY_MS
 from tests.node.partitions.tier.world import LOG, World
 
 pytestmark = pytest.mark.long

@@ -4,9 +4,9 @@ import itertools
 
 import pytest
 
-from penstock.client.backup.backup_reader import BackupReader
-from penstock.client.backup.repository import BackupRepository
-from penstock.client.backup.verify_job import VerifyJob
+from penstock.client.backup.locations.repository import BackupRepository
+from penstock.client.backup.restore.backup_reader import BackupReader
+from penstock.client.backup.restore.verify_job import VerifyJob
 from tests.node.partitions.tier.test_catalogs import aged, in_small, read_backup, run_with  # noqa: F401  a fixture
 
 pytestmark = pytest.mark.long

@@ -9,15 +9,15 @@ from unittest import mock
 
 import pytest
 
-from penstock.client.backup import backup_format
-from penstock.client.backup.backup_format import METADATA, QueueBackup, name_of
-from penstock.client.backup.backup_reader import BackupReader
-from penstock.client.backup.carried_logs import NOTHING, carried
 from penstock.client.backup.errors import BackupError, DamagedObjectError
-from penstock.client.backup.queue_plan import LOG_START
-from penstock.client.backup.restore_plan import logs_of, targets
-from penstock.client.backup.tier_format import spare_of
-from penstock.client.backup.tier_recovery import save_later_records
+from penstock.client.backup.formats import backup_format
+from penstock.client.backup.formats.backup_format import METADATA, QueueBackup, name_of
+from penstock.client.backup.formats.tier_format import spare_of
+from penstock.client.backup.plans.queue_plan import LOG_START
+from penstock.client.backup.plans.restore_plan import logs_of, targets
+from penstock.client.backup.restore.backup_reader import BackupReader
+from penstock.client.backup.tiers.carried_logs import NOTHING, carried
+from penstock.client.backup.tiers.tier_recovery import save_later_records
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1.queue_service_pb2 import QueueStatePage

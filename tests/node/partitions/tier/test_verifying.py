@@ -1,6 +1,6 @@
 """The service reads all that it has saved within its stated time."""
 
-from penstock.client.backup import inspection
+from penstock.client.backup.tiers import inspection
 from tests.node.partitions.tier.world import World
 
 

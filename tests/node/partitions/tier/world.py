@@ -5,8 +5,11 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 from penstock.client import TopicPartition
-from penstock.client.backup import pack_plan
-from penstock.client.backup.backup_format import (
+from penstock.client.backup.calls.cluster import LogChangedError
+from penstock.client.backup.create.backup_job import BackupJob
+from penstock.client.backup.create.prune_job import KeptBackups, prune
+from penstock.client.backup.errors import ArchivedObjectError, BackupError, DiskReadError
+from penstock.client.backup.formats.backup_format import (
     METADATA,
     BackupManifest,
     BackupSegmentBuilder,
@@ -17,17 +20,14 @@ from penstock.client.backup.backup_format import (
     name_of,
     path_of,
 )
-from penstock.client.backup.backup_job import BackupJob
-from penstock.client.backup.backup_plan import ResumePosition
-from penstock.client.backup.cluster import LogChangedError
-from penstock.client.backup.errors import ArchivedObjectError, BackupError, DiskReadError
-from penstock.client.backup.index_tree import IndexReader
-from penstock.client.backup.log_end import LogId
-from penstock.client.backup.prune_job import KeptBackups, prune
+from penstock.client.backup.formats.log_end import LogId
+from penstock.client.backup.formats.tier_format import TierObjectName, with_table
+from penstock.client.backup.locations.index_tree import IndexReader
+from penstock.client.backup.locations.repository import BackupRepository
+from penstock.client.backup.plans import pack_plan
+from penstock.client.backup.plans.backup_plan import ResumePosition
 from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.repository import BackupRepository
-from penstock.client.backup.tier_format import TierObjectName, with_table
-from penstock.client.backup.tier_job import TierWriter, index_object
+from penstock.client.backup.tiers.tier_job import TierWriter, index_object
 from penstock.internal.v1 import controller_pb2, metadata_pb2
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.node.partitions import PartitionReadRequest

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.mirror.check import CheckVerdict, check_partitions, pairs_of
 from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.client.mirror.failover import ForcedPromotionJob

@@ -1,0 +1,1 @@
+"""The calls that backups and restores make to a cluster."""

@@ -1,0 +1,240 @@
+"""Deletes old backups, and the objects that neither a backup nor the cluster needs.
+
+Nodes may read old records from these objects, as tiered storage ("tiers"). The order of the steps makes pruning safe
+(rule 100 in docs/replication-rules/tiers.md): it lists the objects, deletes the old manifests, asks the cluster which
+objects its tiers need, and only then deletes objects. It has one manifest in memory at a time, and a part of the tiers.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from penstock.client.backup.calls.cluster import BackupAdmin
+from penstock.client.backup.concurrency import for_each
+from penstock.client.backup.errors import BackupError, DamagedObjectError
+from penstock.client.backup.formats.backup_format import METADATA, SEGMENTS, BackupManifest, path_of
+from penstock.client.backup.formats.log_end import LogId
+from penstock.client.backup.formats.tier_catalog import StoredIndexes
+from penstock.client.backup.formats.tier_format import SHARED, IndexEntry, parse_name, spare_of
+from penstock.client.backup.locations.index_tree import IndexReader
+from penstock.client.backup.locations.repository import OBJECTS_AT_ONCE, BackupRepository
+from penstock.client.backup.locations.tier_listing import TierListing, list_part, list_prefixes, with_spares
+from penstock.client.backup.plans.backup_plan import DAY_MS, StoredObjectInfo, day_of, pruning, unneeded_in_tiers
+from penstock.v1.backup_service_pb2 import ListTiersResponse
+
+KEPT_CATALOG_BYTES = 16 * 1024 * 1024
+"""The memory for catalogs between two rounds. That is 250 of them for 1,000 slow partitions."""
+
+
+class KeptBackups(NamedTuple):
+    """The backups to keep: the `last` newest ones, and each day's last one for the latest `days` days with a backup."""
+
+    last: int
+    days: int = 0
+
+
+async def prune(
+    repository: BackupRepository, cluster: BackupAdmin | None, kept: KeptBackups, now_ms: int, *, validate_only: bool
+) -> tuple[list[str], int]:
+    """Return the names of the deleted backups, and the number of other deleted objects. Raises BackupError.
+
+    `cluster` is None if the location has no tiers. Without it, no object of a tier is deleted.
+    """
+    names, count, cursor = dict[str, None](), 0, ""
+    while True:
+        listing = await list_part(repository.store, cursor)
+        job = PruneJob(repository, cluster, kept, IndexReader(repository), validate_only=validate_only)
+        deleted, objects = await job.run(now_ms, await with_spares(repository.store, listing), with_others=not cursor)
+        names, count, cursor = names | dict.fromkeys(deleted), count + objects, listing.end
+        if not cursor:
+            return [*names], count
+
+
+async def prune_part(
+    repository: BackupRepository,
+    cluster: BackupAdmin,
+    kept: KeptBackups,
+    now_ms: int,
+    listing: TierListing | None,
+    indexes: IndexReader,
+) -> bool:
+    """Like `prune`, but of the partitions' objects only those in a listing that was made before.
+
+    `indexes` is the run's reader, which has just read the indexes of those partitions. Return False if a restore or
+    another run has kept the objects of tiers from being deleted.
+    """
+    job = PruneJob(repository, cluster, kept, indexes, validate_only=False)
+    of_tiers = {} if listing is None else await with_spares(repository.store, listing)
+    await job.run(now_ms, of_tiers, with_others=True)
+    return not job.is_held_up
+
+
+class PruneJob:
+    """One round of pruning."""
+
+    def __init__(
+        self,
+        repository: BackupRepository,
+        cluster: BackupAdmin | None,
+        kept: KeptBackups,
+        indexes: IndexReader,
+        *,
+        validate_only: bool,
+    ) -> None:
+        self._repository = repository
+        self._cluster = cluster
+        self._kept = kept
+        self._validate_only = validate_only
+        self._indexes = indexes
+        self._catalogs: dict[str, bytes] = {}
+        """The catalogs that this round leaves to the next."""
+        self._unneeded: dict[str, StoredObjectInfo] = {}
+        """The listed objects that nothing is known to need so far."""
+        self._listed: dict[LogId, list[str]] = defaultdict(list)
+        """The listed objects of tiers, by the partition in their names."""
+        self._walked: set[str] = set()
+        """The indexes and catalogs whose objects are no longer among the unneeded ones."""
+        self._unreadable: DamagedObjectError | None = None
+        self.is_held_up = False
+
+    async def run(
+        self, now_ms: int, of_tiers: Mapping[str, StoredObjectInfo], *, with_others: bool
+    ) -> tuple[list[str], int]:
+        """Delete old backups, and what is unneeded `of_tiers`. `with_others` adds all objects of no one partition."""
+        repository, cluster = self._repository, self._cluster
+        owner, self._unneeded = await repository.owner(), dict(of_tiers)
+        if with_others:
+            self._unneeded |= await repository.objects(SEGMENTS, METADATA)
+            self._unneeded |= await list_prefixes(repository.store, [SHARED] if owner is not None else [])
+        for path, name in ((path, parse_name(path)) for path in of_tiers):
+            if name is not None:
+                self._listed[LogId(*name[:2])].append(path)
+        held = await repository.held()  # before the cluster is asked, since a restore ends its hold last
+        tiers = None if cluster is None or owner is None else await cluster.list_tiers()
+        if tiers is not None:
+            repository.check_owner(owner, tiers.cluster_uuid)
+        expired, catalog = await self._read_backups(held, tiers)
+        repository.kept_catalogs = self._catalogs
+        if not self._validate_only:
+            await repository.store.delete([path_of(name) for name in expired])
+        objects = list(pruning((), 1, self._unneeded, now_ms).objects)
+        if cluster is not None and tiers is not None:
+            objects += await self._unneeded_in_tiers(await cluster.list_tiers(is_latest=True), catalog)
+        if not self._validate_only:
+            indexes = [path for path in objects if (name := parse_name(path)) is not None and name.is_index]
+            await repository.store.delete([*map(spare_of, indexes)])
+            await repository.store.delete(objects)
+        if self._unreadable is not None:
+            raise BackupError(f"{self._unreadable}. So nobody knows which objects it needs, and those may not go")
+        return expired, len(objects)
+
+    # ---- backups
+
+    async def _read_backups(self, held: Iterable[str], tiers: ListTiersResponse | None) -> tuple[list[str], str]:
+        """Spare what the kept backups need. Return the names of the others, and the catalog of the newest one."""
+        for copy in (await self._repository.copies()).values():  # a manifest under another name is never deleted
+            await self._spare_backup(copy)
+        names, held = await self._repository.names(), {*held}
+        expired, days, catalog, has_complete, keeps_all = list[str](), set[tuple[int, bool]](), "", False, False
+        own_days = set[tuple[int, bool]]()
+        for newer, name in enumerate(reversed(names)):
+            try:
+                manifest = await self._repository.manifest(name)
+            except DamagedObjectError as error:  # a damaged manifest does not say which objects its backup needs
+                raise BackupError(f"{error}. Delete this manifest first if the backup is lost") from error
+            if not newer:
+                catalog, keeps_all = manifest.catalog, await self._lacks_tiers(manifest, tiers)
+            is_daily = False
+            # After a wrong clock, either the names or the manifests' own times have the true days.
+            for known, day in ((days, day_of(manifest)), (own_days, (manifest.created_ms // DAY_MS, False))):
+                if day not in known and len(known) < self._kept.days:
+                    known.add(day)
+                    is_daily = True
+            is_last_complete = not has_complete and (has_complete := not manifest.is_incomplete)
+            if keeps_all or newer < self._kept.last or is_daily or is_last_complete or name in held:
+                await self._spare_backup(manifest)
+            else:
+                expired.append(name)
+        return expired[::-1], catalog
+
+    async def _lacks_tiers(self, newest: BackupManifest, tiers: ListTiersResponse | None) -> bool:
+        """Return whether a topic was restored since the newest backup began, so that only an older one has it."""
+        if self._cluster is None or tiers is None:
+            return False
+        lacking = {one.topic_id for one in tiers.tiers if one.index} - {
+            bytes.fromhex(one.topic_id) for one in newest.topics
+        }
+        topics = await self._cluster.list_topics() if lacking else ()
+        return any(one.topic_id in lacking and not one.config.restoring for one in topics)
+
+    async def _spare_backup(self, manifest: BackupManifest) -> None:
+        listed = self._unneeded.get(manifest.catalog)
+        self._spare(manifest.objects)
+        self._walked.update(manifest.indexes)  # a manifest lists all segments of an index of format 1
+        if manifest.catalog:
+            try:
+                catalog = await self._catalog(manifest.catalog, listed)
+            except DamagedObjectError as error:
+                raise BackupError(f"{error}. Delete {path_of(manifest.name)} first if that backup is lost") from error
+            self._spare(catalog.packs)
+            await self._spare_rows(catalog, catalog.logs)
+
+    async def _catalog(self, path: str, listed: StoredObjectInfo | None) -> StoredIndexes:
+        """Read a catalog, unless the last round has, and the listing still shows it. Its name has its checksum."""
+        content = self._repository.kept_catalogs.get(path)
+        if content is None or listed is None or listed.size != len(content):
+            content = await self._indexes.content(path)
+        if sum(map(len, self._catalogs.values())) + len(content) <= KEPT_CATALOG_BYTES:
+            self._catalogs[path] = content
+        return StoredIndexes(path, content)
+
+    # ---- tiers
+
+    async def _unneeded_in_tiers(self, tiers: ListTiersResponse, catalog: str) -> list[str]:
+        self._repository.check_owner(await self._repository.owner(), tiers.cluster_uuid)
+        self.is_held_up = tiers.is_attaching or tiers.state.catalog != catalog
+        if tiers.state.catalog != catalog:  # a run is between its commit and its manifest, or was killed there
+            return []
+        by_index = defaultdict[str, list[LogId]](list)
+        for tier in tiers.tiers:
+            if tier.index and tier.index not in self._walked:
+                by_index[tier.index].append(LogId(tier.topic_id, tier.partition))
+        for path, logs in by_index.items():
+            try:
+                stored = await self._indexes.read(path)
+            except DamagedObjectError as error:
+                raise BackupError(f"{error}. So nobody knows what the cluster needs: run `backup create`") from error
+            self._spare([path, *(one.path(0) for log in logs for one in stored.row(log).entries if one.is_packed)])
+            await self._spare_rows(stored, logs)
+        return unneeded_in_tiers(self._unneeded, (), tiers)
+
+    async def _spare_rows(self, stored: StoredIndexes, logs: Iterable[LogId]) -> None:
+        """Spare the listed objects that these rows need."""
+
+        async def spare(log: LogId) -> None:
+            def enters(entry: IndexEntry) -> bool:
+                path = entry.path(log.partition)
+                is_new = path not in self._walked
+                self._walked.add(path)
+                self._spare([path])
+                return is_new
+
+            async for entry in self._indexes.walk(stored.row(log).entries, log.partition, 0, enters):
+                self._spare([entry.path(log.partition)])
+                if entry.height:
+                    self._unreadable = DamagedObjectError(
+                        entry.path(log.partition), "neither of its copies can be read"
+                    )
+                    self._spare(path for owner in stored.owners(log) for path in self._listed.get(owner, ()))
+
+        listed = []
+        for log in logs:
+            if any(owner in self._listed for owner in stored.owners(log)):
+                listed.append(log)
+            elif (path := stored.only_index(log)) is not None:
+                self._walked.add(path)  # a pointer may name it
+        await for_each(listed, spare, OBJECTS_AT_ONCE)
+
+    def _spare(self, paths: Iterable[str]) -> None:
+        for path in paths:
+            self._unneeded.pop(path, None)

@@ -1,0 +1,1 @@
+"""What a location's objects contain: manifests, segments, catalogs and indexes. Pure."""

@@ -1,0 +1,1 @@
+"""The decisions of backups, restores and pruning, made from what was read before. Pure."""

@@ -1,0 +1,1 @@
+"""The steps of `penstock backup restore` and `verify`."""

@@ -1,0 +1,524 @@
+"""Restores a backup. It never changes what the cluster has already, and may be repeated after an interruption.
+
+Each kind of state (see `state_kinds`) is first compared with the cluster, and then all are written. Until that is
+done, a topic has the setting `restoring`, with which it refuses producers and delivers no jobs to queues. The
+setting's value is the "mark": the backup's name, and after a space the options with which the restore began.
+
+A "tier" is a partition's segments in tiered storage. A restore can "attach" it instead of copying its records: the
+cluster then reads them from the backup's location. Rules are numbered as in docs/replication-rules/tiers.md.
+"""
+
+import asyncio
+import contextlib
+import copy
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import NamedTuple
+
+from penstock.client.admin.descriptions import TopicDescription
+from penstock.client.backup.calls.cluster import BackupAdmin, RestoreLogWriter
+from penstock.client.backup.concurrency import for_each
+from penstock.client.backup.errors import NAMED as NAMED
+from penstock.client.backup.errors import BackupError, ObjectError, may_be_intact, some
+from penstock.client.backup.formats.backup_format import (
+    BackupManifest,
+    GroupOffsetBackup,
+    LostOffsets,
+    OffsetGap,
+    TopicBackup,
+    empty_batches,
+)
+from penstock.client.backup.locations.object_store import DryRunStore, is_same_location
+from penstock.client.backup.locations.repository import BackupRepository
+from penstock.client.backup.plans import state_kinds as kinds
+from penstock.client.backup.plans.backup_plan import chosen
+from penstock.client.backup.plans.metadata_plan import MetadataEntries
+from penstock.client.backup.plans.restore_options import RestoreOptions as RestoreOptions
+from penstock.client.backup.plans.restore_options import RestoreProgress as RestoreProgress
+from penstock.client.backup.plans.restore_plan import (
+    PartitionToRestore,
+    TopicToRestore,
+    at_risk,
+    config_of,
+    has_tier,
+    lineage_config,
+    logs_of,
+    mark_of,
+    offsets_for,
+    requests,
+    targets,
+    with_damage,
+)
+from penstock.client.backup.rate_limiter import ByteRateLimiter
+from penstock.client.backup.restore.backup_reader import PARTITIONS_AT_ONCE as PARTITIONS_AT_ONCE
+from penstock.client.backup.restore.backup_reader import BackupReader as BackupReader
+from penstock.client.backup.restore.metadata_restore import MetadataRestore
+from penstock.client.backup.restore.queue_restore import QueueRestore, queue_names
+from penstock.client.backup.restore.restore_room import RestoreRoom
+from penstock.client.backup.tiers.tier_job import attach_restored, row_of_format_1
+from penstock.client.backup.tiers.tier_recovery import save_later_records
+from penstock.client.errors import UnknownGroupError
+from penstock.client.records import CommitPoint, TopicPartition
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.health_advice import ATTACHING, SKIPPING
+from penstock.protocol.reasons import Reason
+from penstock.protocol.topology import ClusterTopology
+
+GROUPS_AT_ONCE = 16
+
+
+class _Step(NamedTuple):
+    """What a restore does for one kind of state."""
+
+    plan: Callable[[], Awaitable[list[str]]]
+    """Changes nothing. Raises an error at a conflict, and returns the names of what will be added."""
+    write: Callable[[], Awaitable[None]]
+
+
+@dataclass(slots=True)
+class _Restore:
+    """What the steps of one restore share."""
+
+    manifest: BackupManifest
+    options: RestoreOptions
+    present: Mapping[str, TopicDescription]
+    topics: Sequence[TopicToRestore]
+    reader: BackupReader
+    queues: QueueRestore
+    holder: str = ""
+
+    def mark(self, topic: TopicBackup) -> str:
+        """Return a topic's mark. A tiered one that must be copied lacks --attach, so it can leave the disks."""
+        attaches = self.options.attaches and (has_tier(topic) or not self.is_tiered(topic))
+        return mark_of(self.manifest.name, skips_damaged=self.options.skips_damaged, attaches=attaches)
+
+    def is_tiered(self, topic: TopicBackup) -> bool:
+        """Return whether a topic gets remote_storage."""
+        changed = self.options.config.get("remote_storage", self.options.config.get("remote.storage.enable"))
+        return bool(topic.config.get("remote_storage")) if changed is None else changed.lower() == "true"
+
+
+class RestoreJob:
+    """The job that restores one backup."""
+
+    def __init__(
+        self, cluster: BackupAdmin, place: BackupRepository, pace: ByteRateLimiter, now_ms: Callable[[], float]
+    ) -> None:
+        """`place` has the backups, `pace` limits how fast logs are written, and `now_ms` returns monotonic time."""
+        self.result = RestoreProgress()
+        self.say: Callable[[str], None] = self.result.notes.append
+        """It is called with what the operator should hear before the restore ends."""
+        self._cluster = cluster
+        self._repository = place
+        self._limiter = pace
+        self._now_ms = now_ms
+
+    async def find_backup(self, name: str | None, wishes: RestoreOptions, *, validate_only: bool) -> BackupManifest:
+        """Return the backup to restore, by the beginning of its name if there is one. Raises BackupError."""
+        if wishes.takes_over or wishes.attaches:
+            cluster_uuid = await self._check_location(wishes)
+            topic_ids = {topic.topic_id for topic in await self._cluster.list_topics()}
+            if validate_only:  # the dry run plans with the backup that has the later records
+                self._repository = copy.copy(self._repository)
+                self._repository.store = DryRunStore(self._repository.store, self._cluster.now_ms())
+            now_ms = self._cluster.now_ms()
+            self.result.notes += await save_later_records(self._repository, cluster_uuid, now_ms, topic_ids)
+        return await (self._repository.find(name) if name else self._default_backup(wishes))
+
+    async def _default_backup(self, options: RestoreOptions) -> BackupManifest:
+        """Return the backup from which an interrupted restore of these topics has begun, or else the latest one."""
+        begun, names = await self._begun(), await self._repository.names()
+        for name in sorted(set(begun.values()).intersection(names), reverse=True):
+            with contextlib.suppress(BackupError):
+                manifest = await self._repository.manifest(name)
+                if any(begun.get(one.name) == name for one in targets(manifest, options.topics, options.renames)):
+                    return manifest
+        latest = await self._repository.find(None)
+        try:
+            # `targets` raises if a backup lacks the topics. Then the error names the newest backup that has them.
+            targets(latest, options.topics, options.renames)
+        except BackupError as error:
+            for name in reversed(names[:-1]):
+                with contextlib.suppress(BackupError):
+                    targets(await self._repository.manifest(name), options.topics, options.renames)
+                    break
+            else:
+                raise
+            raise BackupError(f"{error}. Restore an earlier one: --backup {name}") from None
+        return latest
+
+    async def _begun(self) -> dict[str, str]:
+        """Return the topics that are being restored, each with the name of its backup."""
+        topics = await self._cluster.list_topics()
+        return {one.name: one.config.restoring.partition(" ")[0] for one in topics if one.config.restoring}
+
+    async def run(self, manifest: BackupManifest, wishes: RestoreOptions, *, validate_only: bool) -> None:
+        """Restore a backup. Raises BackupError and PenstockError."""
+        await self._cluster.check_own_addresses()
+        present = {topic.name: topic for topic in await self._cluster.list_topics()}
+        to_restore = _targets(manifest, wishes, present)
+        reader = BackupReader(self._repository, manifest, skips_damaged=wishes.skips_damaged)
+        await reader.open()
+        queues = QueueRestore(self._cluster, reader.queue_state, self.result.notes, wishes, self._repository.address)
+        restore = _Restore(manifest, wishes, present, to_restore, reader, queues)
+        steps = kinds.walk(kinds.CopyTool.BACKUP, await self._steps(restore))
+        for kind, step in reversed(steps):  # what a kind needs is known before the kinds that it refers to are planned
+            self.result.added = {kind.key: await step.plan(), **self.result.added}
+        if not validate_only:
+            await reader.before_skipping_intact(partial(self._hold_skipped, manifest.name))
+            for _, step in steps:
+                await step.write()
+            for target in to_restore:
+                await self._open(target, restore)
+            if restore.holder and manifest.name not in (await self._begun()).values():
+                await self._repository.release(manifest.name, restore.holder)
+        self.result.lost, self.result.lost_queues = reader.lost, list(reader.lost_queues)
+
+    async def _hold_skipped(self, name: str, skipped: str) -> None:
+        """Keep a backup from being pruned, since it may have the only copy of an object that is left out."""
+        try:
+            self.say(await self._repository.hold(name, f"a restore has skipped {skipped}", "skipped"))
+        except BackupError as error:
+            self.say(f"{skipped} may be intact, and may be pruned with backup {name}: {error}")
+
+    async def _open(self, target: TopicToRestore, restore: _Restore) -> None:
+        """Open a complete topic to producers, with its final lineage."""
+        lost = [one for one in restore.reader.lost if one.topic == target.name]
+        if (begun := restore.present.get(target.name)) is not None:  # what that run skipped may be mended by now
+            lost += at_risk(target, skips_damaged=SKIPPING in begun.config.restoring)
+        await self._cluster.alter_topic(
+            target.name, with_damage(lineage_config(target.topic), lost), reset=["restoring"]
+        )
+
+    async def _steps(self, restore: _Restore) -> dict[kinds.StateKind, _Step]:
+        metadata = await self._load_metadata(restore)
+        return {
+            **{kind: _Step(partial(metadata.plan, kind), partial(metadata.write, kind)) for kind in kinds.IN_ENTRIES},
+            kinds.TOPICS: self._topic_step(restore),
+            kinds.RECORDS: self._record_step(restore),
+            kinds.GROUP_OFFSETS: self._group_step(restore),
+            kinds.QUEUES: _Step(partial(self._plan_queues, restore), restore.queues.run),
+        }
+
+    async def _load_metadata(self, restore: _Restore) -> MetadataRestore:
+        reader, options = restore.reader, restore.options
+        checked = () if options.ignores_schema_ids else restore.topics
+        entries = await (reader.metadata() if options.with_metadata else reader.metadata_if_whole(checked))
+        self.result.lacks_metadata = reader.lacks_metadata
+        if entries is None or reader.lacks_metadata:
+            self.result.notes.append("the backup has lost its schemas, so schema ids in the records are not checked")
+        metadata = MetadataRestore(self._cluster, options, self.result, partial(_schema_ids, restore))
+        await metadata.load(entries or (), restore.manifest.topics, restore.topics, restore.present.values())
+        return metadata
+
+    def _topic_step(self, restore: _Restore) -> _Step:
+        options = restore.options
+        new = [target for target in restore.topics if target.name not in restore.present]
+
+        async def plan() -> list[str]:
+            await self._create(new, restore.mark, options, validate_only=True)
+            await self._alter_begun(restore, validate_only=True)
+            self.result.topics = [target.name for target in restore.topics]
+            return [*self.result.topics, *restore.queues.missing_topics]
+
+        async def write() -> None:
+            await self._create(new, restore.mark, options, validate_only=False)
+            restore.holder = await self._hold(restore.manifest.name)
+            await self._alter_begun(restore, validate_only=False)
+
+        return _Step(plan, write)
+
+    async def _alter_begun(self, restore: _Restore, *, validate_only: bool) -> None:
+        """Give the topics of an interrupted restore the options of this run."""
+        options, present = restore.options, restore.present
+        for target in restore.topics:
+            mark = restore.mark(target.topic)
+            if target.name in present and (options.config or present[target.name].config.restoring != mark):
+                risk = at_risk(target, skips_damaged=options.skips_damaged)
+                config = with_damage(lineage_config(target.topic), risk) | {**options.config, "restoring": mark}
+                await self._cluster.alter_topic(target.name, config, validate_only=validate_only)
+
+    def _record_step(self, restore: _Restore) -> _Step:
+        options, cluster_uuid = restore.options, ""
+
+        async def plan() -> list[str]:
+            nonlocal cluster_uuid
+            counts = {name: sum(one.end - one.log_start for one in topic.partitions) for topic, name in restore.topics}
+            self.result.total_records = sum(counts.values())
+            await restore.reader.check(logs_of(restore.topics))
+            cluster_uuid = await self._check_location(options) if options.attaches else ""
+            older = [log for log in logs_of(restore.topics) if log.saved.index and options.attaches]
+            await for_each(older, partial(self._check_index, restore), PARTITIONS_AT_ONCE)
+            for topic, name in restore.topics:
+                if options.attaches and restore.is_tiered(topic) and not has_tier(topic):
+                    self.say(f"topic {name} is copied: this location has a second copy of it, not its tier")
+            return [f"up to {count:,} in {name}" for name, count in counts.items() if count]
+
+        async def write() -> None:
+            if options.attaches:
+                self.result.notes += await self._repository.claim(cluster_uuid, takes_over=options.takes_over)
+                # Rule 100: no tier is pruned while a topic has the mark. This raises if the backup was pruned before.
+                await self._repository.find(restore.manifest.name)
+            await self._fill(restore)
+
+        return _Step(plan, write)
+
+    async def _check_index(self, restore: _Restore, log: PartitionToRestore) -> None:
+        """Raise BackupError if a tier of format 1 cannot be attached."""
+        saved, skips = log.saved.stable, False
+        while True:
+            try:
+                await row_of_format_1(self._repository, log.partition, saved, skips=skips)
+            except ObjectError as error:
+                if skips or may_be_intact(error) or not restore.options.skips_damaged:
+                    text = f"the tier of topic {log.topic} lacks its index, and {error}. Nothing was changed"
+                    advice = "" if may_be_intact(error) else "--skip-damaged restores the rest. "
+                    others = "To restore other topics first, give --topics and --metadata, which keeps its schemas"
+                    raise BackupError(f"{text}. {advice}{others}") from error
+            else:
+                return
+            for segment in saved.segments:  # this notes what is lost
+                await restore.reader.batches(log, segment, segment.start)
+            skips = True
+
+    def _group_step(self, restore: _Restore) -> _Step:
+        groups: dict[str, list[GroupOffsetBackup]] = {}
+
+        async def plan() -> list[str]:
+            saved = offsets_for(restore.manifest.offsets, restore.topics)
+            groups.update(await self._plan_groups(saved, restore.options.skipped_groups))
+            self.result.groups = len(groups)
+            return list(groups)
+
+        async def write() -> None:
+            for group, offsets in groups.items():
+                await self._commit(group, offsets)
+
+        return _Step(plan, write)
+
+    async def _plan_queues(self, restore: _Restore) -> list[str]:
+        manifest, options = restore.manifest, restore.options
+        if options.with_queues and manifest.queues:
+            every = not (options.topics or options.renames)
+            self.result.queues = await restore.queues.plan(manifest, restore.topics, restore.present, every=every)
+        return self.result.queues
+
+    async def _hold(self, name: str) -> str:
+        """Protect a backup from the backup service of a location with tiers, which prunes every few minutes.
+
+        Return the name under which the backup is held, or "" if it is not held.
+        """
+        if await self._repository.owner() is None:
+            return ""
+        holder = f"restore-{(await self._cluster.list_tiers()).cluster_uuid}"
+        try:
+            await self._repository.hold(name, "a restore from it is not complete", holder)
+        except BackupError as error:
+            self.say(f"backup {name} may be pruned meanwhile, and then an interrupted restore cannot go on: {error}")
+            return ""
+        return holder
+
+    async def _check_location(self, options: RestoreOptions) -> str:
+        """Return the cluster's UUID. Raises BackupError unless it can have its tiers in the repository."""
+        tiers, address = await self._cluster.list_tiers(), self._repository.address
+        if not is_same_location(address, tiers.location):
+            text = f"--attach needs nodes with tier.location = {address!r}, and they have {tiers.location or 'none'}"
+            raise BackupError(f"{text}. Without --attach the records are copied")
+        if not options.takes_over:
+            self._repository.check_owner(await self._repository.owner(), tiers.cluster_uuid)
+        return tiers.cluster_uuid
+
+    async def _create(
+        self,
+        to_restore: Sequence[TopicToRestore],
+        mark: Callable[[TopicBackup], str],
+        options: RestoreOptions,
+        *,
+        validate_only: bool,
+    ) -> None:
+        brokers = await self._cluster.list_brokers()
+        machines = ClusterTopology.of(brokers).machine_count(broker.node_id for broker in brokers)
+        for topic, name in to_restore:
+            factor = options.replication_factor or min(topic.replication_factor, machines)
+            if validate_only and factor < topic.replication_factor and options.replication_factor is None:
+                self.result.notes.append(f"topic {name} gets {factor} replicas instead of {topic.replication_factor}")
+            risk = at_risk(TopicToRestore(topic, name), skips_damaged=options.skips_damaged)
+            config = with_damage(config_of(topic, factor, options.config, mark(topic)), risk)
+            if options.attaches and has_tier(topic):
+                config["remote_storage"] = True
+            await self._cluster.create_topic(name, len(topic.partitions), factor, config, validate_only=validate_only)
+
+    # ---- records
+
+    async def _fill(self, restore: _Restore) -> None:
+        """Write or attach the records of all partitions. Then trim each log to the start that it has in the backup."""
+        ids = {topic.name: topic.topic_id for topic in await self._cluster.list_topics()}
+        topics, reader = {name: topic for topic, name in restore.topics}, restore.reader
+        is_paced = any(map(restore.is_tiered, topics.values())) and bool((await self._cluster.list_tiers()).location)
+        room = RestoreRoom(self._cluster, self._now_ms, self.say)
+
+        async def fill(log: PartitionToRestore) -> None:
+            topic, partition = topics[log.topic], TopicPartition(log.topic, log.partition)
+            writer = self._cluster.writer(partition, ids[log.topic], restore.mark(topic))
+            if restore.options.attaches and (log.saved.index or (topic.is_tier and reader.row(log).entries)):
+                await self._attach(writer, log, ids[log.topic], restore)
+                if log.saved.stable_end is not None:  # rule 109: these records are not in the tier
+                    await self._fill_partition(writer, log, restore, None, start=log.saved.stable.end)
+                return
+            await self._fill_partition(writer, log, restore, room if is_paced and restore.is_tiered(topic) else None)
+
+        # What no catalog has comes first, since no later backup can stand in for it if this one is pruned.
+        logs = sorted(logs_of(restore.topics), key=lambda log: bool(reader.row(log).entries))
+        try:
+            await for_each(logs, fill, PARTITIONS_AT_ONCE)
+        except PenstockError as error:
+            if Reason.STORE_FULL.name in str(error) and any(map(restore.is_tiered, topics.values())):
+                self.say(_LARGER_THAN_DISKS)
+            raise
+        await self._trim(restore)
+
+    async def _attach(
+        self, writer: RestoreLogWriter, log: PartitionToRestore, topic_id: bytes, restore: _Restore
+    ) -> None:
+        """Give a partition its tier. That has the records, so the log gets only empty batches."""
+        partition, saved, reader = TopicPartition(log.topic, log.partition), log.saved.stable, restore.reader
+        for filler in empty_batches(OffsetGap(log_end := await writer.write([]), saved.end)):
+            await writer.write([filler])
+        lost = [one for one in reader.lost if one[:2] == partition and one.first_offset < saved.end]
+        missing_end = max((min(one.last_offset + 1, saved.end) for one in lost), default=0)
+        if log_end <= saved.end:  # a longer log has its tier from an interrupted restore
+            row = reader.row(log)
+            if saved.index:
+                row = await row_of_format_1(self._repository, log.partition, saved, skips=restore.options.skips_damaged)
+                missing_end = max([missing_end, *(entry.end for entry in row.entries if not entry.size_bytes)])
+            await attach_restored(self._cluster, self._repository, (partition, topic_id), saved, missing_end, row)
+        if missing_end:
+            text = f"topic {log.topic}: readers of partition {log.partition} wait where its tier has lost records"
+            self.result.notes.append(f"{text}, until you run `penstock backup create` with --skip-missing")
+        self.result.records += saved.end - saved.log_start
+
+    async def _fill_partition(
+        self,
+        writer: RestoreLogWriter,
+        log: PartitionToRestore,
+        restore: _Restore,
+        room: RestoreRoom | None,
+        start: int = 0,
+    ) -> None:
+        """Append what the log does not have yet. A tier has the records below `start`."""
+        reader, first = restore.reader, max(start, log.saved.log_start)
+        end = await writer.write([])
+        # Empty batches up to the first segment keep the records at their offsets. They are trimmed in the end.
+        for filler in empty_batches(OffsetGap(end, reader.first_offset(log))):
+            end = await writer.write([filler])
+        self.result.records += max(0, end - first)
+        reads_from = start if restore.options.skips_damaged else end
+        async with contextlib.aclosing(reader.log_batches(log, end, reads_from)) as segments:
+            async for batches in segments:
+                for portion in requests(batches, end):
+                    size, before = sum(len(batch.kafka_batch or batch.batch) for batch in portion), max(end, first)
+                    if room is not None:
+                        await room.take(size)
+                    end = await writer.write(portion)
+                    self.result.records += max(0, end - before)
+                    if wait_ms := self._limiter.wait_ms(size, self._now_ms()):
+                        await asyncio.sleep(wait_ms / 1000)
+        if end != log.saved.end:
+            raise BackupError(f"a log ends at {end} instead of {log.saved.end}: delete the topic, and restore it again")
+
+    async def _trim(self, restore: _Restore) -> None:
+        for topic, name in restore.topics:
+            starts = {at: one.log_start for at, one in enumerate(topic.partitions) if one.log_start}
+            for (_, at), start in (one for one in sorted(restore.reader.deleted.items()) if one[0][0] == name):
+                deleted = LostOffsets(name, at, starts.get(at, 0), start - 1)
+                self.result.notes.append(f"topic {deleted}: deleted from the location while the restore ran")
+                starts[at] = start
+            for one in await self._cluster.trim_topic(name, starts) if starts else ():
+                if one.error:
+                    raise one.error
+
+    # ---- groups
+
+    async def _plan_groups(
+        self, groups: dict[str, list[GroupOffsetBackup]], skipped: Sequence[str]
+    ) -> dict[str, list[GroupOffsetBackup]]:
+        """Return the groups whose offsets are restored.
+
+        Raises BackupError if a group cannot get its offsets, because it would then read the topics again.
+        """
+        for group in chosen(groups, skipped) if skipped else ():
+            del groups[group]
+            self.result.notes.append(f"group {group!r} is left out: it gets no offsets in the restored topics")
+        if not groups:
+            return groups
+        queues = await queue_names(self._cluster) or set()
+        problems = [f"{name!r} is the name of a queue" for name in queues & groups.keys()]
+
+        async def check(group: str) -> None:
+            with contextlib.suppress(UnknownGroupError):
+                if (await self._cluster.describe_group(group, lag=False)).members:
+                    problems.append(f"group {group!r} has members")
+
+        present = {one.group_id for one in await self._cluster.list_groups()}
+        await for_each(sorted(present & groups.keys()), check, GROUPS_AT_ONCE)
+        if problems:
+            text = f"offsets cannot be restored: {some(sorted(problems))}"
+            raise BackupError(f"{text}. Nothing was changed. {_WAYS_OUT}")
+        return groups
+
+    async def _commit(self, group: str, offsets: Sequence[GroupOffsetBackup]) -> None:
+        points = {
+            TopicPartition(one.topic, one.partition): CommitPoint(one.offset, metadata=one.metadata) for one in offsets
+        }
+        try:
+            errors = [one.error for one in await self._cluster.alter_offsets(group, points) if one.error is not None]
+        except PenstockError as error:
+            errors = [error]
+        if errors:
+            text = f"the offsets of group {group!r} are not restored: {errors[0].message}"
+            raise BackupError(f"{text}. The topics have their records, and stay closed to producers. {_WAYS_OUT}")
+
+
+_LARGER_THAN_DISKS = (
+    "a tiered topic leaves the disks during its restore if the nodes have a tier.location and its backup service runs: "
+    "start that, and run this again"
+)
+_WAYS_OUT = "Stop the consumers and run this again, or leave groups out with --skip-groups"
+
+
+async def _schema_ids(restore: _Restore, saved: MetadataEntries, wanted: Collection[int]) -> dict[int, str]:
+    """Return the ids that the records name, each with a topic that has it.
+
+    A segment that an attached tier lacks may come back. It may name any schema of its topic's subjects, or any at all
+    if the topic has no subject although its other records name schemas.
+    """
+    used, unread = await restore.reader.schema_ids(restore.topics, saved, wanted), dict[int, str]()
+    lacking = {one.topic for one in restore.reader.lost if restore.options.attaches}
+    for topic in (topic for topic, name in restore.topics if name in lacking and has_tier(topic)):
+        subjects = f"{topic.name}-key", f"{topic.name}-value"
+        own = {one for (subject, _), one in saved.versions.items() if subject in subjects}
+        unread |= {one: topic.name for one in wanted if one in own or (not own and topic.name in used.values())}
+    return unread | used
+
+
+def _targets(
+    manifest: BackupManifest, options: RestoreOptions, present: Mapping[str, TopicDescription]
+) -> list[TopicToRestore]:
+    """Return the topics to be restored. Those of an interrupted restore of this backup are among them."""
+    selected = targets(manifest, options.topics, options.renames)
+    marks = {name: topic.config.restoring for name, topic in present.items()}
+    existing = [name for _, name in selected if name in marks and marks[name].partition(" ")[0] != manifest.name]
+    if existing and not options.skips_existing:
+        text = f"nothing is overwritten, but these topics exist: {some(existing)}"
+        if left := [name for name in existing if marks[name]]:
+            text += f". The restore of {left[0]} from {marks[left[0]].partition(' ')[0]} is not complete: delete it"
+        raise BackupError(f"{text}. Choose others (--topics), other names (--rename), or --skip-existing")
+    to_restore = [target for target in selected if target.name not in existing]
+    for topic, name in to_restore:
+        for option, is_given in ((SKIPPING, options.skips_damaged), (ATTACHING, options.attaches)):
+            if option in marks.get(name, "") and not is_given:
+                raise BackupError(f"the restore of topic {name} was begun with{option}: use that again")
+        if name in present and len(present[name].partitions) != len(topic.partitions):
+            raise BackupError(f"topic {name} has another number of partitions than in the backup: delete it")
+    return to_restore
