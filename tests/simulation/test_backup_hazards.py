@@ -15,7 +15,9 @@ from penstock.client import Admin, Consumer, NewRecord, Producer, TopicPartition
 from penstock.client.backup.calls import cluster
 from penstock.client.backup.create.backup_job import RESTORE_POINTS, BackupJob
 from penstock.client.backup.create.log_saver import LogSaver
+from penstock.client.backup.create.progress import PacedLogReader
 from penstock.client.backup.create.restore_point import RestorePointFinder
+from penstock.client.backup.create.topic_saver import TopicSaver
 from penstock.client.backup.errors import DamagedObjectError
 from penstock.client.backup.formats.backup_format import batches_in
 from penstock.client.backup.locations.repository import BackupRepository
@@ -147,7 +149,7 @@ class Stage:
 
     def after_the_first_batch(self, action):
         """Stall a backup once, when it has the first batch of a log."""
-        paced, actions = BackupJob.paced, [action]
+        paced, actions = PacedLogReader.paced, [action]
 
         async def stalling(job, batches):
             async with contextlib.aclosing(paced(job, batches)) as read:
@@ -157,7 +159,7 @@ class Stage:
                         await actions.pop()()
 
         self.patch(cluster, "WINDOW_BYTES", WINDOW_BYTES)
-        self.patch(BackupJob, "paced", stalling)
+        self.patch(PacedLogReader, "paced", stalling)
 
     # ---- the backup
 
@@ -258,7 +260,7 @@ async def unclean_elections_replace_records(s, times):
     await s.open_accounts(min_insync_replicas=1, unclean_leader_election=True)
     keys = (b"transfer-%d" % number for number in range(times))
     s.before(RestorePointFinder, "find", partial(write_two_debits_to_the_leader_alone, s), times)
-    s.before(BackupJob, "_save", lambda: replace_them_by_a_transfer(s, next(keys)), times)
+    s.before(TopicSaver, "save", lambda: replace_them_by_a_transfer(s, next(keys)), times)
     return await s.back_up(DEBITS, CREDITS)
 
 

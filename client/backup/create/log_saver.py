@@ -13,6 +13,7 @@ from typing import Protocol
 from penstock.client.admin.descriptions import TopicDescription
 from penstock.client.backup.calls.cluster import LogChangedError, LogStartMovedError
 from penstock.client.backup.calls.leaders import BackupLeaders, has_retention, is_compacted
+from penstock.client.backup.create.progress import PacedLogReader
 from penstock.client.backup.create.restore_point import OLDER_NODES
 from penstock.client.backup.errors import UnsavedLogError
 from penstock.client.backup.formats.backup_format import (
@@ -68,16 +69,17 @@ class LogRun(TierRun, Protocol):
     present: dict[str, int]
     """The sizes of the objects that manifests may list, as far as they can be reused."""
 
+    @property
+    def reader(self) -> PacedLogReader:
+        """The reader of the backup's logs."""
+        ...
+
     def is_tier(self, topic: TopicDescription) -> bool:
         """Return whether the nodes read a topic's old records from this location."""
         ...
 
     async def write(self, path: str, content: bytes) -> None:
         """Write an object, unless the location has it."""
-        ...
-
-    def paced(self, batches: AsyncGenerator[StoredBatch]) -> AsyncGenerator[StoredBatch]:
-        """Yield batches at the pace of the backup."""
         ...
 
     async def save_tier(self, partition: TopicPartition, topic_id: bytes, end: int | None) -> PartitionBackup:
@@ -218,7 +220,7 @@ class LogSaver:
         position = ResumePosition(saved.end, self._last_epoch(extent, saved))
         reader = self._run.cluster.reader(extent.named, extent.topic.topic_id)
         tail = await self._write_segments(
-            self._run.paced(reader.read(position, at.end, takes_undecided=True)), at.as_then
+            self._run.reader.paced(reader.read(position, at.end, takes_undecided=True)), at.as_then
         )
         return replace(saved, end=tail[-1].end, segments=(*saved.segments, *tail), stable_end=saved.end)
 

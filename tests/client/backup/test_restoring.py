@@ -226,13 +226,13 @@ async def test_a_file_that_the_disk_has_lost_is_damage(tmp_path: Path, monkeypat
 async def test_a_damaged_manifest_does_not_prevent_new_backups(place: BackupRepository) -> None:
     creation = BackupJob(MemoryCluster(), place, ByteRateLimiter(None), lambda: 0.0)  # type: ignore[arg-type]  a part of one
     await place.store.write(path_of(NEW), b"")
-    former = await creation._former("c")
+    former = await creation.destination._former("c")
     assert former is not None
     assert former.name == OLD
     assert creation.progress.notes[0].startswith(f"backup {NEW} cannot be read")
     await place.store.write(path_of(OLD), b"")
     with pytest.raises(BackupError, match="No other can be read"):
-        await creation._former("c")
+        await creation.destination._former("c")
 
 
 @pytest.mark.parametrize("interrupted", [None, RestoreOptions(), DAMAGED], ids=["never", "plain", "skipping"])

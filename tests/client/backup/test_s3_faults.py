@@ -339,11 +339,11 @@ async def test_archived_objects_are_named_and_never_taken_over(bucket: Bucket) -
     cold, warm = sorted(SEGMENTS + cut.segment.name for cut in (FIRST, SECOND))
     creation = BackupJob(None, place, ByteRateLimiter(None), float)  # type: ignore[arg-type]  # the cluster is not asked
     bucket.requests.clear()
-    assert {cold, warm} <= (await creation._readable(manifest)).keys()
+    assert {cold, warm} <= (await creation.destination.reusable(manifest)).keys()
     assert sum(bool(request.key) for request in bucket.requests) == 1
 
     bucket.fault = lambda request: error(403, "InvalidObjectState") if "/segments/" in request.key else None
-    assert not {cold, warm} & (await creation._readable(manifest)).keys()
+    assert not {cold, warm} & (await creation.destination.reusable(manifest)).keys()
     assert "has archived 2 of the objects" in creation.progress.notes[0]
     damaged = await damaged_objects(place, [manifest], lambda _: None)
     assert [(one.name, "InvalidObjectState" in one.problem) for one in damaged] == [(cold, True), (warm, True)]

@@ -8,10 +8,11 @@ import pytest
 from penstock.client import Consumer, Producer, TopicPartition
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.backup.calls.leaders import BackupLeaders
-from penstock.client.backup.create import backup_job, restore_point
+from penstock.client.backup.create import restore_point, topic_saver
 from penstock.client.backup.create.backup_job import RESTORE_POINTS, BackupJob
 from penstock.client.backup.create.log_saver import LogSaver
 from penstock.client.backup.create.restore_point import RestorePointFinder
+from penstock.client.backup.create.topic_saver import TopicSaver
 from penstock.client.backup.locations.repository import BackupRepository
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions
@@ -98,7 +99,7 @@ class Site:
 async def test_rule_107_a_commit_just_before_the_pause_has_its_offset(site):
     await site.process("a")
     site.before(RestorePointFinder, "_attempt", lambda _: site.process("b"))
-    site.before(BackupJob, "_save", lambda _: site.process("c"))
+    site.before(TopicSaver, "save", lambda _: site.process("c"))
     manifest = await site.back_up()
     assert (manifest.inexact, await site.restored(manifest)) == ((), (["a", "b"], 2))
 
@@ -116,7 +117,7 @@ async def test_rule_108_an_open_transaction_hides_nothing_and_stays_out(site):
         async with site.transaction("aborted") as tx:
             await tx.abort()
         await site.process("a")
-        site.before(BackupJob, "_save", lambda _: open_one.aclose())
+        site.before(TopicSaver, "save", lambda _: open_one.aclose())
         manifest = await site.back_up()
     assert (manifest.inexact, await site.restored(manifest)) == ((), (["a"], 1))
 
@@ -143,9 +144,9 @@ async def test_rule_110_a_key_that_is_written_during_the_backup_keeps_a_value(si
     async def log():
         return (await site.admin.list_logs(topics=["out"]))[0].logs[0]
 
-    async def overwrite(job):
+    async def overwrite(saver):
         if lost_leases:
-            await job._leaders.ask([*job._leaders._leased], ends_lease=True)
+            await saver._leaders.ask([*saver._leaders._leased], ends_lease=True)
         await site.admin.alter_topic("out", {"min_compaction_lag_ms": 3_600_000})
         await site.send("out", "new", "new", size=800_000)
         end = (await site.admin.list_offsets("out", "latest"))[0].offset
@@ -157,7 +158,7 @@ async def test_rule_110_a_key_that_is_written_during_the_backup_keeps_a_value(si
         await site.admin.alter_topic("out", {"min_compaction_lag_ms": 0})
         await until(lambda: has("cleaned_offset", end if lost_leases else 2))
 
-    site.before(BackupJob, "_save", overwrite, times=max(1, lost_leases))
+    site.before(TopicSaver, "save", overwrite, times=max(1, lost_leases))
     manifest = await site.back_up()
     assert manifest.is_restore_point == (lost_leases < RESTORE_POINTS)
     assert await site.restored(manifest) == (["new" if lost_leases else "old"], None)
@@ -201,7 +202,7 @@ async def test_a_log_that_is_trimmed_beyond_its_end_begins_where_its_group_is(si
         await site.admin.trim_topic("in", 2)
 
     await site.process("a")
-    site.before(BackupJob, "_save", process_and_trim)
+    site.before(TopicSaver, "save", process_and_trim)
     assert await site.restored(await site.back_up()) == (["a"], 1)
     assert (await site.admin.list_offsets("in", "earliest"))[0].offset == 1
 
@@ -217,13 +218,13 @@ async def test_a_topic_that_is_compacted_only_for_a_while_keeps_its_keys(site):
         await site.admin.alter_topic("out", {"cleanup_policy": "delete"})
 
     await site.send("out", "old", "older")
-    site.before(BackupJob, "_save", clean_up)
+    site.before(TopicSaver, "save", clean_up)
     assert (await site.restored(await site.back_up()))[0][-1:] == ["new"]
 
 
 @pytest.mark.parametrize(
     ("step", "has_offset"),
-    [((BackupJob, "_save"), True), ((BackupJob, "_save"), False), ((RestorePointFinder, "find"), True)],
+    [((TopicSaver, "save"), True), ((TopicSaver, "save"), False), ((RestorePointFinder, "find"), True)],
 )
 async def test_inputs_that_are_deleted_once_they_are_processed_keep_their_outputs(site, step, has_offset):
     await site.send("in", "a")
@@ -248,7 +249,7 @@ async def test_a_topic_that_is_deleted_meanwhile_is_left_out(site, is_recreated)
             await site.admin.create_topic("in", 1, 1)
 
     await site.process("a")
-    site.before(BackupJob, "_save", delete)
+    site.before(TopicSaver, "save", delete)
     manifest = await site.back_up()
     assert site.job.progress.notes == ["topic in was deleted while the backup ran: its former records are left out"]
     assert site.job.progress.is_overtaken
@@ -294,6 +295,6 @@ async def test_one_lost_attempt_shows_all_logs_that_deletion_overtakes(site, mon
                 await site.admin.trim_topic(topic, position)
         return await save(logs, extent, lose)
 
-    monkeypatch.setattr(backup_job, "PARTITIONS_AT_ONCE", 1)
+    monkeypatch.setattr(topic_saver, "PARTITIONS_AT_ONCE", 1)
     monkeypatch.setattr(LogSaver, "save", slowly)
     assert ((await site.back_up()).inexact, next(positions)) == ((), 3)

@@ -12,7 +12,9 @@ from penstock.client import Admin, Producer, TopicPartition
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.backup.create.backup_job import BackupJob
 from penstock.client.backup.create.backup_run import PruneError, back_up
+from penstock.client.backup.create.destination import BackupDestination
 from penstock.client.backup.create.prune_job import KeptBackups
+from penstock.client.backup.create.topic_saver import TopicSaver
 from penstock.client.backup.errors import BackupError
 from penstock.client.backup.locations.repository import BackupRepository
 from penstock.client.backup.rate_limiter import ByteRateLimiter
@@ -151,25 +153,23 @@ async def test_rule_115_a_log_that_fails_while_it_is_read_keeps_what_it_had(tmp_
                 await admin.delete_topic(place.name)
 
 
-async def test_records_that_expire_during_a_run_stop_no_pruning_and_health_tells_what_does(tmp_path):
+async def test_records_that_expire_during_a_run_stop_no_pruning_and_health_tells_what_does(tmp_path, monkeypatch):
     place = tmp_path / "location"
     with tiered_cluster(tmp_path / "nodes", place) as cluster:
         async with Admin(cluster.bootstrap) as admin:
             await admin.create_topic("t", 1, 1, TIERED)
             await admin.create_topic("status", 1, 1, {"retention_bytes": 10**9})
 
-            def overtaken(job):
-                save = job._save
+            async def after_deletion(saver, found):
+                await admin.trim_topic("status", {0: None})
+                return await save(saver, found)
 
-                async def after_deletion(found):
-                    await admin.trim_topic("status", {0: None})
-                    return await save(found)
-
-                job._save = after_deletion
-
+            save = TopicSaver.save
+            monkeypatch.setattr(TopicSaver, "save", after_deletion)
             for _ in range(3):
                 await send(cluster, "status", "ab")
-                assert "deleted while the backup ran" in str((await run(cluster, place, 1, overtaken)).progress.notes)
+                assert "deleted while the backup ran" in str((await run(cluster, place)).progress.notes)
+            monkeypatch.undo()
             assert (len(manifests(place)), await warnings(admin)) == (1, set())
 
             def refusing(job):
@@ -249,23 +249,21 @@ async def test_the_service_writes_a_damaged_object_again_if_the_cluster_has_its_
             assert (await backup(cluster, "verify", place))["damaged"] == []
 
 
-async def test_rule_93_what_follows_a_restore_stays_on_the_disks_until_a_backup_has_it(tmp_path):
+async def test_rule_93_what_follows_a_restore_stays_on_the_disks_until_a_backup_has_it(tmp_path, monkeypatch):
     place = tmp_path / "location"
     with tiered_cluster(tmp_path / "nodes", place) as cluster:
         async with BackupAdmin(cluster.bootstrap) as admin:
             await admin.create_topic("t", 1, 1, TIERED | {"restoring": "a-backup"})
 
-            def ending_the_restore(job):
-                save_tier = job.save_tier
+            async def after_the_end(*arguments):
+                await admin.alter_topic("t", {}, reset=["restoring"])
+                await send(cluster, "t", "ab")
+                return await save_tier(*arguments)
 
-                async def after_the_end(*arguments):
-                    await admin.alter_topic("t", {}, reset=["restoring"])
-                    await send(cluster, "t", "ab")
-                    return await save_tier(*arguments)
-
-                job.save_tier = after_the_end
-
-            assert (await run(cluster, place, 1, ending_the_restore)).manifest.topics == ()
+            save_tier = BackupDestination.save_tier
+            monkeypatch.setattr(BackupDestination, "save_tier", after_the_end)
+            assert (await run(cluster, place)).manifest.topics == ()
+            monkeypatch.undo()
             assert not [one for one in (await admin.list_tiers()).tiers if one.index]
             await run(cluster, place)
             await local_start_reaches(admin, "t", 1)

@@ -73,7 +73,7 @@ MUTANTS = [
         107,
         "ends before offsets",
         "a plain program's offset is saved without its outputs",
-        Edit(BackupJob, "_save_topics", "(found, attempt.offsets,", "(found, await self._committed(),"),
+        Edit(BackupJob, "_save_topics", "(found, attempt.offsets,", "(found, await saver.committed(),"),
         "plain programs",
         SKIPS,
     ),
@@ -185,7 +185,7 @@ MUTANTS = [
         Edit(
             BackupJob,
             "_save_all",
-            *("await self._save_topics(before)", "await queues(); await self._save_topics(before)"),
+            *("await self._save_topics(before, saver)", "await queues(); await self._save_topics(before, saver)"),
         ),
         "dead letters",
         SKIPS,

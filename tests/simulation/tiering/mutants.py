@@ -4,6 +4,7 @@ import inspect
 
 from penstock.client.backup.create.backup_job import BackupJob
 from penstock.client.backup.create.prune_job import PruneJob
+from penstock.client.backup.create.topic_saver import TopicSaver
 from penstock.client.backup.restore import backup_reader
 from penstock.client.backup.restore.backup_reader import BackupReader
 from penstock.client.backup.restore.verify_job import VerifyJob
@@ -48,8 +49,8 @@ MUTANTS = [
         Edit(
             BackupJob,
             "_make",
-            "await self._check_complete(manifest)",
-            "self._location and await self._location.attach(self._leader_of)",
+            "await destination.check_complete(manifest)",
+            "destination.tiers and await destination.tiers.attach(lambda log: leader_of(self._leaders, log))",
         ),
     ),
     _in_scene(
@@ -99,7 +100,7 @@ MUTANTS = [
         "no record leaves any disk while one partition has no replica",
         "no_replica",
         "liveness: one partition holds",
-        Edit(BackupJob, "_carry", "attempt.miss(self._leaders.name_of(log), error)", "raise error"),
+        Edit(TopicSaver, "carry", "attempt.miss(self._leaders.name_of(log), error)", "raise error"),
     ),
     _in_scene(
         115,
@@ -107,7 +108,7 @@ MUTANTS = [
         "the newest backup loses records that have left the disks",
         "no_replica",
         "NoGaps",
-        Edit(BackupJob, "_carry", "await carried(self._location, log, saved)", "NOTHING"),
+        Edit(TopicSaver, "carry", "await carried(self._destination.tiers, log, saved)", "NOTHING"),
     ),
     _in_scene(
         115,

@@ -9,6 +9,7 @@ from unittest import mock
 
 import pytest
 
+from penstock.client.backup.create.position_saver import PositionSaver
 from penstock.client.backup.errors import BackupError, DamagedObjectError
 from penstock.client.backup.formats import backup_format
 from penstock.client.backup.formats.backup_format import METADATA, QueueBackup, name_of
@@ -185,9 +186,10 @@ async def test_a_partition_that_the_last_manifest_has_whole_needs_no_index_to_be
 async def test_a_queue_without_a_coordinator_and_a_former_state_skips_no_job(tmp_path, refusal):
     world = await saved(tmp_path, "a")
     job, queue = (await world.begin()).job, QueueBackup("q", {"start": "latest"}, ("t",), (), name_of(b"state"))
-    job._former_manifest = replace(job._former_manifest, queues=(queue,))
+    job.destination.former = replace(job.destination.former, queues=(queue,))
     world.list_queues = mock.AsyncMock(side_effect=PenstockError(Reason.LEADER_NOT_AVAILABLE, "none"))
     refuse(world.repository, (METADATA + queue.state).__eq__, refusal)
-    (kept,) = await job._save_queues([SimpleNamespace(name="t", topic_id=LOG.topic_id, partitions=[0])], every=True)
+    saver = PositionSaver(job.destination, job._leaders, job._attempt)
+    (kept,) = await saver.save_queues([SimpleNamespace(name="t", topic_id=LOG.topic_id, partitions=[0])], every=True)
     (state,) = QueueStatePage.FromString(await world.repository.read(METADATA + kept.state)).partitions
     assert (kept.topics, state.cursor, queue.state in job.progress.notes[0]) == (("t",), LOG_START, True)

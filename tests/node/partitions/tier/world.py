@@ -56,23 +56,26 @@ class Run:
     def __init__(self, world, repository, skips_missing):
         self._world = world
         self.job = BackupJob(world, repository, ByteRateLimiter(None), float)
-        self.job.skips_missing = skips_missing
+        self.destination = self.job.destination
+        self.destination.skips_missing = skips_missing
 
     async def begin(self):
-        job, world = self.job, self._world
-        await job.repository.claim(UUID)
-        job._former_manifest = await job._former("c")
-        await job._open_location(job._former_manifest)
-        job._leaders = SimpleNamespace(topics={})
-        self._writer = TierWriter(job, PLACE, KEY.topic_id, world.describe(), job._previous(PLACE, KEY.topic_id))
+        destination, world = self.destination, self._world
+        await destination.repository.claim(UUID)
+        destination.former = await destination._former("c")
+        await destination._open_location(destination.former)
+        self.job._leaders = SimpleNamespace(topics={})
+        self._writer = TierWriter(
+            destination, PLACE, KEY.topic_id, world.describe(), destination._previous(PLACE, KEY.topic_id)
+        )
         return self
 
     async def commit(self, end=None):
         saved = await self._writer.save(self._world.partition.high_watermark if end is None else end)
-        await self.job.write(METADATA + name_of(b""), b"")
+        await self.destination.write(METADATA + name_of(b""), b"")
         topic = TopicBackup("t", KEY.topic_id.hex(), 1, CONFIG, (saved,), is_tier=True)
         manifest = BackupManifest("", 0, "c", name_of(b""), (topic,), (), inexact=())
-        self.manifest = await self.job._commit(self.job.location, manifest)
+        self.manifest = await self.destination.commit(self.job._leaders, manifest)
 
     async def write_manifest(self):
         await self.job.repository.write_checked(path_of(self.manifest.name), encode_manifest(self.manifest))

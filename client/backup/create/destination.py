@@ -1,0 +1,224 @@
+"""A location as one backup writes to it: the backup that it continues, the objects that it reuses, and its catalog.
+
+If the location is the nodes' `tier.location`, the backup also extends each tiered partition's "tier": its segments in
+tiered storage, which nodes read old records from (see `tier_location`). Only one cluster, the "owner", may write there.
+"""
+
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from penstock.client.admin.descriptions import TopicDescription
+from penstock.client.backup.calls.cluster import BackupAdmin, LogChangedError
+from penstock.client.backup.calls.leaders import BackupLeaders, has_retention
+from penstock.client.backup.create.log_saver import ATTEMPTS
+from penstock.client.backup.create.progress import BackupProgress, PacedLogReader
+from penstock.client.backup.create.restoring_tiers import save_restoring
+from penstock.client.backup.errors import BackupError, DamagedObjectError, UnsavedLogError, may_be_intact
+from penstock.client.backup.formats.backup_format import (
+    METADATA,
+    SEGMENTS,
+    BackupManifest,
+    LostOffsets,
+    PartitionBackup,
+    merged,
+    name_at,
+)
+from penstock.client.backup.formats.log_end import LogId
+from penstock.client.backup.locations.object_store import is_same_location
+from penstock.client.backup.locations.repository import BackupRepository
+from penstock.client.backup.plans.backup_plan import ResumePosition, former_partitions
+from penstock.client.backup.tiers.tier_job import TierWriter
+from penstock.client.backup.tiers.tier_location import TierLocation
+from penstock.client.backup.tiers.tier_recovery import save_later_records
+from penstock.client.records import TopicPartition
+from penstock.internal.v1.data_pb2 import StoredBatch
+
+
+class BackupDestination:
+    """The writer of one backup's objects. All methods raise BackupError and PenstockError."""
+
+    def __init__(
+        self, cluster: BackupAdmin, repository: BackupRepository, progress: BackupProgress, reader: PacedLogReader
+    ) -> None:
+        self.cluster = cluster
+        self.repository = repository
+        self.progress = progress
+        self.reader = reader
+        self.skips_missing = False
+        self.former: BackupManifest | None = None
+        """The backup that this one continues."""
+        self.present: dict[str, int] = {}
+        """Names and sizes of the objects that the repository has, but for those of tiers."""
+        self.has_tiers = False
+        """Whether the repository is the cluster's `tier.location`, and in use as that."""
+        self.tiers: TierLocation | None = None
+        self._lost: list[tuple[LostOffsets, str]] = []
+        """It is told after the commit. Before, another run may have pruned what this one misses."""
+
+    async def open(self, cluster_id: str, topics: Sequence[TopicDescription], *, takes_over: bool) -> None:
+        """Find the former backup, and the tiers to continue. At any other location, all get an ordinary backup."""
+        tiers, address = await self.cluster.list_tiers(), self.repository.address
+        has_tiered = bool(tiers.tiers) or any(one.config.remote_storage for one in topics)
+        is_location = is_same_location(address, tiers.location)
+        self.has_tiers = is_location and has_tiered
+        former = await self._former(cluster_id, takes_over=takes_over)
+        if has_tiered and not is_location:
+            where = f"read their tiers from {tiers.location}" if tiers.location else "have no tier.location"
+            self.progress.note(f"the nodes {where}, so this backup lets no record leave their disks")
+        if (takes_over or self.has_tiers) and not (former and former.catalog):
+            kept, now_ms = {*tiers.topic_ids}, self.cluster.now_ms()
+            if takes_over or await self.repository.owner() == tiers.cluster_uuid:
+                self.progress.notes += await save_later_records(self.repository, tiers.cluster_uuid, now_ms, kept)
+                former = await self._former(cluster_id, takes_over=takes_over)
+        if self.has_tiers or await self.repository.owner() is not None:
+            self.progress.notes += await self.repository.claim(tiers.cluster_uuid, takes_over=takes_over)
+            self.has_tiers = is_location
+        self.former = former
+        if self.has_tiers:
+            await self._open_location(former)
+
+    async def _former(self, cluster_id: str, *, takes_over: bool = False) -> BackupManifest | None:
+        """Return the last backup that can be read. A damaged one must not prevent new ones."""
+        names = await self.repository.names()
+        for name in reversed(names):
+            try:
+                former = await self.repository.manifest(name)
+            except DamagedObjectError as error:
+                if may_be_intact(error) and await self.repository.owner() is not None:
+                    raise  # it may have records that the cluster has lost, which only it would tell (rule 103)
+                self.progress.notes.append(f"backup {name} cannot be read: {error}")
+                continue
+            if former.cluster_id != cluster_id and not takes_over and await self.repository.owner() is None:
+                address = self.repository.address
+                text = f"{address} has backups of cluster {former.cluster_id!r}, and this is {cluster_id!r}"
+                raise BackupError(f"{text}: use another folder or prefix")
+            return former
+        if names and await self.repository.owner() is None:  # a location with tiers must go on receiving them
+            raise BackupError(f"{self.progress.notes[0]}. No other can be read: use another folder or prefix")
+        return None
+
+    async def reusable(self, former: BackupManifest | None) -> dict[str, int]:
+        """Return the sizes of the objects that the new backup can reuse."""
+        present = await self.repository.objects(SEGMENTS, METADATA)
+        archived = set(await self.repository.archived(present if former is None else former.objects, present))
+        if archived:
+            text = f"the store has archived {len(archived):,} of the objects; what this backup needs is written again"
+            self.progress.notes.append(f"{text}. Remove the bucket's rules by age, and use --keep")
+        damaged = set() if self.tiers is None else self.tiers.inspection.damaged
+        return {name: one.size for name, one in present.items() if name not in archived and name not in damaged}
+
+    async def write(self, path: str, content: bytes) -> None:
+        """Write an object, unless the repository has it."""
+        if self.present.get(path) == len(content):
+            return
+        await self._write_counted(path, content)
+        if self.tiers is not None:  # rule 95: records leave the disks only if their schemas are intact too
+            try:
+                await self.repository.read(path)
+            except DamagedObjectError as error:
+                if not may_be_intact(error):
+                    await self.repository.store.delete([path])  # or else the next run would reuse it
+                raise BackupError(f"the location does not return what was written: {error}") from error
+        self.present[path] = len(content)
+
+    async def _write_counted(self, path: str, content: bytes) -> None:
+        await self.repository.store.write(path, content)
+        self.repository.unreadable.pop(path, None)
+        self.progress.written_bytes += len(content)
+        self.progress.written_objects += 1
+
+    async def check_complete(self, manifest: BackupManifest) -> None:
+        """Raise BackupError if objects of the manifest are gone: somebody may have pruned the repository meanwhile."""
+        present = await self.repository.objects(SEGMENTS, METADATA)
+        missing = [name for name in manifest.objects if name not in present and name in self.present]
+        if missing:
+            raise BackupError(f"{len(missing)} objects were deleted meanwhile, as {missing[0]}: run it again")
+
+    async def _open_location(self, former: BackupManifest | None) -> None:
+        tiers = await self.cluster.list_tiers(is_latest=True)
+        location = self.tiers = TierLocation(self.cluster, self.repository, tiers)
+        location.inspection.checks_all = self.skips_missing
+        try:
+            await location.open(former, self._write_counted)
+        finally:
+            self.progress.notes += location.notes
+        if location.has_gone_back:
+            await self.hold_former("the cluster has gone back in time, and with it its tiers")
+        if not location.can_attach:
+            self.progress.note(
+                "a node cannot read this version's tiers, so no record leaves the disks until all are upgraded"
+            )
+
+    def read_log(
+        self, partition: TopicPartition, topic_id: bytes, position: ResumePosition, end: int
+    ) -> AsyncGenerator[StoredBatch]:
+        """Yield committed batches at the pace of the backup."""
+        return self.reader.read_log(partition, topic_id, position, end)
+
+    @property
+    def location(self) -> TierLocation:
+        """The run's work on the location of the tiers."""
+        if self.tiers is None:
+            raise BackupError(f"{self.repository.address} is not the nodes' tier.location")
+        return self.tiers
+
+    def is_tier(self, topic: TopicDescription) -> bool:
+        """Return whether the nodes read a topic's old records from this repository."""
+        if self.tiers is None:
+            return False
+        may_be_tiered = self.tiers.can_attach or not topic.config.mirror
+        return (topic.config.remote_storage and may_be_tiered) or topic.topic_id in self.tiers.topic_ids
+
+    async def commit(self, leaders: BackupLeaders, manifest: BackupManifest) -> BackupManifest:
+        """Write and commit the catalog, and return the manifest that names it."""
+        location = self.location
+        starts = {
+            LogId(bytes.fromhex(topic.topic_id), at): one.log_start
+            for topic in manifest.topics
+            for at, one in enumerate(topic.partitions)
+        }
+        restoring = await save_restoring(self, leaders, starts.keys())
+        topics = leaders.topics.values()
+        retentions = {one.topic_id: one.config.retention_ms for one in topics if has_retention(one)}
+        self.progress.notes += await location.inspection.mend_indexes()
+        state = await location.commit(starts | restoring, retentions)
+        for lost, why in self._lost:
+            self.progress.lost = merged([*self.progress.lost, lost])
+            self.progress.note(f"topic {lost}: {why}")
+        size = sum(row.size_bytes for log, row in location.catalog.rows.items() if log in starts)
+        name = name_at(state.name_ms)
+        return replace(manifest, name=name, created_ms=state.created_ms, catalog=state.catalog, catalog_bytes=size)
+
+    async def save_tier(self, partition: TopicPartition, topic_id: bytes, end: int | None) -> PartitionBackup:
+        """Extend a tier up to `end`, or up to the last stable offset if `end` is None."""
+        previous, attempts, start = self._previous(partition, topic_id), 0, 0
+        while attempts < ATTEMPTS:
+            log = await self.cluster.describe_tier(partition, topic_id)
+            # With a fixed `end`, an attempt is not counted if the log start has advanced (see ATTEMPTS).
+            if end is None or log.start_offset <= start:
+                attempts += 1
+            start = log.start_offset
+            if not is_same_location(self.repository.address, log.location):
+                text = f"the leader of partition {partition.partition} of {partition.topic!r} has another tier.location"
+                raise UnsavedLogError(f"{text} ({log.location or 'none'}): give all nodes the same")
+            with suppress(LogChangedError):
+                writer = TierWriter(self, partition, topic_id, log, previous)
+                return await writer.save(log.last_stable_offset if end is None else min(end, log.last_stable_offset))
+        raise UnsavedLogError(
+            f"partition {partition.partition} of {partition.topic!r} changes faster than it can be read"
+        )
+
+    def _previous(self, partition: TopicPartition, topic_id: bytes) -> PartitionBackup | None:
+        """Return the partition's entry in the former backup, if that has one that can be continued."""
+        saved_partitions = former_partitions(self.former, topic_id.hex(), compacts=False)
+        return saved_partitions[partition.partition].stable if partition.partition < len(saved_partitions) else None
+
+    async def hold_former(self, reason: str) -> None:
+        """Keep the previous backup from being pruned. `reason` is shown to the operator."""
+        if self.former is not None:
+            self.progress.note(await self.repository.hold(self.former.name, reason))
+
+    def note_lost(self, lost: LostOffsets, why: str) -> None:
+        """Tell the operator of records that neither the disks nor the tier have."""
+        self._lost.append((lost, why))
