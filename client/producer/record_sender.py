@@ -2,6 +2,9 @@
 
 They put records into the accumulator's batches, and the dispatcher sends those. A "route" is a topic's partitioner,
 and a "lane" is one partition's queue of batches. The send "window" limits what is buffered for a throttling broker.
+
+A subclass may override these methods with the signatures of an earlier release. So one method passes `request_id` to
+another only if the program has given it.
 """
 
 import asyncio
@@ -78,14 +81,14 @@ class RecordSender(Generic[V, K]):
         dispatcher = self._dispatcher
 
         def take() -> None:
-            self.send_nowait(
+            send = self.send_nowait if request_id is None else partial(self.send_nowait, request_id=request_id)
+            send(
                 topic,
                 value,
                 key=key,
                 headers=headers,
                 timestamp_ms=timestamp_ms,
                 partition=partition,
-                request_id=request_id,
                 on_delivery=future,
             )
 
@@ -122,15 +125,8 @@ class RecordSender(Generic[V, K]):
 
         If the call is cancelled, the record may still be appended.
         """
-        future = await self.send(
-            topic,
-            value,
-            key=key,
-            headers=headers,
-            timestamp_ms=timestamp_ms,
-            partition=partition,
-            request_id=request_id,
-        )
+        send = self.send if request_id is None else partial(self.send, request_id=request_id)
+        future = await send(topic, value, key=key, headers=headers, timestamp_ms=timestamp_ms, partition=partition)
         if not future.done():  # a record that was refused has no batch
             if self._writing is not None:
                 key, _ = self._writing.encode(topic, key, None)
