@@ -228,8 +228,13 @@ class EventLoopThread:
     @classmethod
     def defers(cls, wait: Callable[..., object], /, *arguments: object, **named: object) -> bool:
         """If a log handler wants to wait on the loop's own thread, have another thread do that, and return True."""
+        return cls.is_here() and log_relay.defer(partial(wait, *arguments, **named))
+
+    @classmethod
+    def is_here(cls) -> bool:
+        """Return whether the caller runs on the process's loop thread."""
         shared = cls._shared
-        return shared is not None and shared.is_current() and log_relay.defer(partial(wait, *arguments, **named))
+        return shared is not None and shared.is_current()
 
     @classmethod
     def wait_for_turn(cls) -> None:

@@ -26,7 +26,7 @@ from penstock.client.producer import record_sender
 from penstock.client.producer.deliveries import FutureSetter
 from penstock.client.producer.options import OnDelivery
 from penstock.client.producer.record_sender import ending
-from penstock.client.producer.record_types import check_record, refusal_of
+from penstock.client.producer.record_types import check_record, fixed_fields, refusal_of
 from penstock.client.records import NO_OFFSET, Delivery, Headers, K, V
 from penstock.client.schemas.serdes import NotRegisteredError, RecordSerializer
 from penstock.client.tasks import let_grpc_catch_up, spawn
@@ -41,6 +41,7 @@ HANDOVER_BYTES = 8 * 1024 * 1024
 """The queue takes no more records at this size."""
 RECORDS_A_TURN = 500
 """How many records the background thread takes from the queue before it lets its event loop run."""
+_NO_HEADERS: Headers = ()
 
 QueuedRecord: TypeAlias = tuple[
     str, bytes | None, bytes | None, Headers, int, int | None, str | None, OnDelivery | None
@@ -128,7 +129,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         try:
             self._hand_over(record, wait=True)
         except BufferFullError:
-            if not EventLoopThread.defers(self._hand_over, record, wait=True):
+            if not self._defers(partial(self._hand_over, wait=True), record):
                 raise
         return future
 
@@ -150,9 +151,23 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         stamp = time.time_ns() // 1_000_000 if timestamp_ms is None else timestamp_ms
         waiter = _NoLingerCallback(partial(_settle, self, future))
         record = topic, value, key, headers, stamp, partition, request_id, waiter
-        if EventLoopThread.defers(self._deliver, record, future):
+        if self._defers(self._deliver, record, future):
             return _NOT_AWAITED
         return self._deliver(record, future)
+
+    def _defers(self, send: Callable[..., object], record: UncheckedRecord, *arguments: object) -> bool:
+        """See EventLoopThread.defers. The other thread gets the record as it is now, or raises its error."""
+        if not EventLoopThread.is_here():
+            return False
+        topic, value, key, headers, stamp, partition, request_id, waiter = record
+        try:
+            if self._writing is not None:
+                key, value = self._writing.fixed(topic, key, value)
+            check_record(topic, None, None, headers)
+        except Exception as error:  # noqa: BLE001 - the libraries of the codecs raise anything
+            return EventLoopThread.defers(_raise, error)
+        record = topic, value, key, *fixed_fields(headers, stamp, partition), request_id, waiter
+        return EventLoopThread.defers(send, record, *arguments)
 
     def _deliver(self, record: UncheckedRecord, future: "_DeliveryFuture") -> Delivery:
         EventLoopThread.check_here()
@@ -235,9 +250,9 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         if self._thread is not None and self._inner.must_wait() and not self._thread.is_current():
             self._run(self._inner._wait_as_send_does())  # noqa: SLF001  it is there for this class alone
 
-    def _hand_over(self, record: UncheckedRecord, *, wait: bool) -> None:
-        """Check a record and queue it. If the queue is full, wait if `wait` is set, or else raise BufferFullError."""
-        topic, value, key, headers, _, partition, request_id, _ = record
+    def _hand_over(self, record: UncheckedRecord, *, wait: bool) -> None:  # noqa: C901 - it runs for each record
+        """Check a record and queue a copy. If the queue is full, wait if `wait` is set, or raise BufferFullError."""
+        topic, value, key, headers, stamp, partition, request_id, waiter = record
         if (
             type(value) is not bytes
             or type(topic) is not str
@@ -245,8 +260,11 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
             or (key is not None and type(key) is not bytes)
             or (partition is not None and type(partition) is not int)
             or request_id is not None
+            or type(stamp) is not int
         ):
-            self._check(record)
+            record = self._checked(record)
+        elif headers is not _NO_HEADERS:  # the program may fill an empty list later
+            record = topic, value, key, _NO_HEADERS, stamp, partition, None, waiter
         size = len(value or b"") if key is None else len(value or b"") + len(key)
         if self._thread is None or uwsgi.IS_HOST:
             self._begin()
@@ -275,11 +293,14 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
                 return
         self._hand_over_late(record)
 
-    def _check(self, record: UncheckedRecord) -> None:
-        topic, value, key, headers, _, partition, request_id, _ = record
+    def _checked(self, record: UncheckedRecord) -> QueuedRecord:
+        """Check a record, and return it in a form that the program cannot change."""
+        topic, value, key, headers, stamp, partition, request_id, waiter = record
         check_record(topic, value, key, headers, partition)
         if request_id is not None:
             self._inner._check_request_id(request_id)  # noqa: SLF001  applications have no use for it
+        headers, stamp, partition = fixed_fields(headers, stamp, partition)
+        return topic, value, key, headers, stamp, partition, request_id, waiter
 
     def _hand_over_encoded(self, record: UncheckedRecord, *, wait: bool) -> None:
         """Take a record whose key or value has a schema. The first one of a topic waits until that is registered."""
@@ -510,6 +531,10 @@ def _settle(
         sending._inner._dispatcher.deliveries.watch(future, error)  # noqa: SLF001 - applications must not call it
     future.completer = sending._futures  # noqa: SLF001 - as above
     future.completer.complete(future, delivery, error)
+
+
+def _raise(error: Exception) -> None:
+    raise error
 
 
 def size_of(record: QueuedRecord) -> int:

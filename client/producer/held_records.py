@@ -16,7 +16,7 @@ from penstock.client.network.catalog import CachedTopicMetadata
 from penstock.client.network.metadata import MetadataUpdater
 from penstock.client.producer.accumulator import Waiter
 from penstock.client.producer.partitioner import TopicPartitioner
-from penstock.client.producer.record_types import refusal_of
+from penstock.client.producer.record_types import fixed_fields, refusal_of
 from penstock.client.producer.sequencing import after_failure
 from penstock.client.records import Headers
 from penstock.client.tasks import end_tasks, spawn
@@ -102,7 +102,7 @@ class MetadataWaitQueue:
         return sum(map(len, self._records.values()))
 
     def hold(self, topic: str, record: Held) -> None:
-        """Hold a record. Raises BufferFullError and RecordTooLargeError."""
+        """Hold a copy of a record whose types were checked. Raises BufferFullError and RecordTooLargeError."""
         size = _size(record)
         if size > self._limit_bytes:
             raise RecordTooLargeError(
@@ -114,6 +114,8 @@ class MetadataWaitQueue:
             raise BufferFullError(
                 Reason.OVERLOADED, f"{self.bytes_held} bytes of records wait for the metadata of their topics"
             )
+        value, key, headers, timestamp_ms, partition, request_id, waiter = record
+        record = value, key, *fixed_fields(headers, timestamp_ms, partition), request_id, waiter
         self.bytes_held += size
         self._records.setdefault(topic, deque()).append((record, self._clock.monotonic_ms() + self._timeout_ms))
         if topic not in self._tasks:

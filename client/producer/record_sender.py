@@ -25,7 +25,7 @@ from penstock.client.producer.dispatcher import BatchDispatcher
 from penstock.client.producer.held_records import Held
 from penstock.client.producer.options import OnDelivery
 from penstock.client.producer.partitioner import TopicPartitioner
-from penstock.client.producer.record_types import check_record, wrong_type
+from penstock.client.producer.record_types import check_record, fixed_fields, wrong_type
 from penstock.client.records import Delivery, Headers, K, V
 from penstock.client.schemas.serdes import NotRegisteredError, RecordSerializer
 from penstock.client.tracing import RecordTracer
@@ -96,11 +96,13 @@ class RecordSender(Generic[V, K]):
             try:
                 # If earlier sends wait for the window, this one queues behind them, to keep the order.
                 if dispatcher.waiting_sends or dispatcher.is_window_full():
+                    headers, timestamp_ms, partition = _fixed_for_wait(topic, headers, timestamp_ms, partition)
                     with dispatcher.first_burst:
                         await dispatcher.wait_for_window(take)
                 else:
                     take()
             except BufferFullError:
+                headers, timestamp_ms, partition = _fixed_for_wait(topic, headers, timestamp_ms, partition)
                 await self.wait_for_room()
             else:
                 break
@@ -269,6 +271,15 @@ class RecordSender(Generic[V, K]):
 
     def _refused(self) -> PenstockError:
         return self._refusal or self._dispatcher.fatal or ClientClosedError(Reason.NOT_SERVING, "not open")
+
+
+def _fixed_for_wait(
+    topic: str, headers: Headers, timestamp_ms: int | None, partition: int | None
+) -> tuple[Headers, int | None, int | None]:
+    """Copy the fields of a `send` that waits, while other tasks may change them. `send_nowait` judges invalid ones."""
+    if headers and wrong_type(topic, None, None, headers) is not None:
+        return headers, timestamp_ms, partition
+    return fixed_fields(headers, timestamp_ms, partition)
 
 
 # ---- Sends records within spans: see penstock.client.tracing.

@@ -1,13 +1,20 @@
-"""Checks the types of the fields of a record that a producer is given, and makes errors that say how to fix them."""
+"""Checks the types of the fields of a record that a producer is given, and makes errors that say how to fix them.
+
+A record is fixed when the call that sends it returns. So whoever keeps one for later keeps its `fixed_fields`. Keys and
+values need no copy: only bytes are accepted, and those cannot change.
+"""
 
 from collections.abc import Iterator, Mapping
-from typing import SupportsIndex
+from operator import index
+from typing import Any, SupportsIndex, TypeVar
 
 from penstock.client.errors import InvalidRequestError, WrongTypeError
+from penstock.client.records import Headers
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_REQUEST_ID
 from penstock.protocol.reasons import Reason
 
+Stamp = TypeVar("Stamp", int, int | None)
 _ADVICE: dict[type, str] = {
     str: ": encode it, for example 'text'.encode()",
     bytearray: ": convert it, for example bytes(value)",
@@ -42,8 +49,27 @@ def wrong_type(
     topic: object, value: object, key: object = None, headers: object = (), partition: object = None
 ) -> WrongTypeError | None:
     """Make the error of the first field that has the wrong type, or return None if all types are right."""
+    if _is_plain(topic, value, key, headers, partition):
+        return None
     problem = next(_problems(topic, value, key, headers, partition), None)
     return None if problem is None else WrongTypeError(Reason.INVALID_ARGUMENT, problem)
+
+
+def fixed_fields(headers: Headers, timestamp_ms: Stamp, partition: int | None) -> tuple[Headers, Stamp, int | None]:
+    """Return these fields in a form that the program cannot change. The headers must have passed `check_record`."""
+    return (
+        list(map(tuple, headers)) if headers else (),  # type: ignore[arg-type]  # each tuple is a pair
+        timestamp_ms if type(timestamp_ms) is int else _fixed_number(timestamp_ms),
+        partition if partition is None or type(partition) is int else _fixed_number(partition),
+    )
+
+
+def _fixed_number(number: Any) -> Any:
+    """Return the int that an object stands for, such as an array of NumPy. Anything else is left to be refused."""
+    try:
+        return index(number)
+    except TypeError:
+        return number
 
 
 def refusal_of(error: Exception) -> PenstockError:
@@ -51,6 +77,21 @@ def refusal_of(error: Exception) -> PenstockError:
     if isinstance(error, PenstockError):
         return error
     return InvalidRequestError(Reason.INVALID_ARGUMENT, f"the record cannot be sent: {error!r}")
+
+
+def _is_plain(topic: object, value: object, key: object, headers: object, partition: object) -> bool:
+    """Return whether all fields have their usual types. This is several times as fast as a search for problems."""
+    if type(headers) is not list and type(headers) is not tuple:
+        return False
+    for pair in headers:
+        if type(pair) is not tuple or len(pair) != 2 or type(pair[0]) is not str or type(pair[1]) is not bytes:
+            return False
+    return (
+        type(topic) is str
+        and (value is None or type(value) is bytes)
+        and (key is None or type(key) is bytes)
+        and (partition is None or type(partition) is int)
+    )
 
 
 def _problems(topic: object, value: object, key: object, headers: object, partition: object) -> Iterator[str]:

@@ -54,6 +54,12 @@ class _SchemaRegistrationFailure(NamedTuple):
     until_ms: float
 
 
+class _Serialized(NamedTuple):
+    """A key or value that its codec has serialized, and that still lacks the prefix with its schema's id."""
+
+    data: bytes
+
+
 class RecordSerializer:
     """A producer's serializer of keys and values, which registers their schemas.
 
@@ -94,6 +100,14 @@ class RecordSerializer:
             key = prefixes.key + _encoded(self._key, topic, "key", key)
         if value is not None and prefixes.value is not None:
             value = prefixes.value + _encoded(self._value, topic, "value", value)
+        return key, value
+
+    def fixed(self, topic: str, key: Any, value: Any) -> tuple[Any, Any]:
+        """Return a key and a value that `encode` takes later, as they are now. Needs no ids. Raises EncodingError."""
+        if key is not None and self._key is not None:
+            key = _Serialized(_encoded(self._key, topic, "key", key))
+        if value is not None and self._value is not None:
+            value = _Serialized(_encoded(self._value, topic, "value", value))
         return key, value
 
     def _refuse(self, topic: str) -> None:
@@ -179,7 +193,7 @@ def _encoded(codec: SchemaCodec | None, topic: str, part: str, value: Any) -> by
     if codec is None:
         raise EncodingError(Reason.INVALID_ARGUMENT, f"there is no schema for the {part}")
     try:
-        return codec.encode(value)
+        return value.data if type(value) is _Serialized else codec.encode(value)
     except EncodingError as error:
         raise EncodingError(error.reason, f"the {part} for topic {topic!r} cannot be sent: {error.message}") from error
 
