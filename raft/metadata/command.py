@@ -16,7 +16,7 @@ from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import common_pb2 as common
 
-SUPPORTED_LEVEL = 20
+SUPPORTED_LEVEL = 21
 """Highest feature level that this version supports. A command with a new meaning needs a higher one."""
 
 REASSIGNMENT_LEVEL = 2
@@ -102,6 +102,9 @@ CATALOG_LEVEL = 20
 """First feature level with tiers in catalogs, with the state of their location, and with tiers of mirrored topics and
 of topics that are being restored."""
 
+BACKUP_REPORT_LEVEL = 21
+"""First feature level with a report for each location of backups. Only a backup service raises the level to it."""
+
 _LEVELS = {
     "genesis": 0,
     "reassign_partitions": REASSIGNMENT_LEVEL,
@@ -121,6 +124,7 @@ _LEVELS = {
     "set_copy_throttle": THROTTLE_LEVEL,
     "reserve_restart": RESTART_LEVEL,
     "set_tiers": TIER_LEVEL,
+    "alter_backup_reports": BACKUP_REPORT_LEVEL,
 }
 """The feature level that a kind of command needs, if it is not 1."""
 

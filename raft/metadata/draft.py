@@ -45,6 +45,7 @@ class MetadataImageBuilder:
         self.copy_bytes_per_second = image.copy_bytes_per_second
         self.tiers = image.tiers
         self.tier_location = image.tier_location
+        self.backup_reports = image.backup_reports
         self._partitions: dict[bytes, dict[int, PartitionInfo]] = {}
         self._groups: dict[str, ConsumerGroupMetadata] | None = None
 
@@ -143,4 +144,5 @@ class MetadataImageBuilder:
             copy_bytes_per_second=self.copy_bytes_per_second,
             tiers=self.tiers,
             tier_location=self.tier_location,
+            backup_reports=self.backup_reports,
         )

@@ -22,7 +22,7 @@ from penstock.raft.metadata.queues import QueueInfo
 from penstock.raft.metadata.quotas import QuotaTable
 from penstock.raft.metadata.schemas import EMPTY_REGISTRY, SchemaRegistryImage
 from penstock.raft.metadata.topic_config import TopicConfig
-from penstock.v1.backup_service_pb2 import TierLocationState, TierPointer
+from penstock.v1.backup_service_pb2 import BackupReport, TierLocationState, TierPointer
 
 __all__ = [
     "EMPTY_IMAGE",
@@ -296,6 +296,8 @@ class MetadataImage:
     """The UUIDs of the clusters that this one has taken over from. See `raft.metadata.history`."""
     tier_location: TierLocationState = field(default_factory=TierLocationState)
     """The last catalog that a backup has committed to the location of the tiers, and the report of the last run."""
+    backup_reports: Mapping[str, BackupReport] = field(default_factory=dict)
+    """What runs of backups have reported, by location. The one that has changed last is last."""
 
     @property
     def known_uuid(self) -> str:

@@ -123,6 +123,7 @@ def encode_image(
         has_removed_rights=image.has_removed_rights,
         origins=sorted(image.origins),
         tier_location=image.tier_location if image.tier_location.ByteSize() else None,
+        backup_reports=image.backup_reports.values(),
     )
     # The parts are in the order of their field numbers, so this equals a serialization of the complete message.
     return b"".join(
@@ -181,6 +182,7 @@ def decode_image(data: bytes) -> MetadataImage:
             for topic_id, tiers in groupby(snapshot.tiers, lambda tier: tier.topic_id)
         },
         tier_location=copy(snapshot.tier_location),
+        backup_reports={report.location: copy(report) for report in snapshot.backup_reports},
     )
 
 

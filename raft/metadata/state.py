@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.raft.metadata import (
     apply_access,
+    apply_backup_reports,
     apply_cluster,
     apply_groups,
     apply_nodes,
@@ -58,6 +59,7 @@ _HANDLERS: dict[str, Callable[[MetadataImageBuilder, Any, int], pb.MetadataResul
     "alter_quotas": apply_access.alter_quotas,
     "alter_queue": apply_queues.alter_queue,
     "set_tiers": apply_tiers.set_tiers,
+    "alter_backup_reports": apply_backup_reports.alter_backup_reports,
 }
 
 

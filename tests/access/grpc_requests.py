@@ -179,6 +179,9 @@ REQUESTS: dict[str, Callable[[World], Requests]] = {
     "BackupService/UpdateTierLocation": lambda w: (
         w.has_tier() and backup.UpdateTierLocationRequest(state={"report": {"list_cursor": w.mark}})
     ),
+    "BackupService/ReportBackup": lambda w: backup.ReportBackupRequest(location=w.has_report(), ended={"failure": "f"}),
+    "BackupService/ListBackupReports": lambda w: w.has_report() and backup.ListBackupReportsRequest(),
+    "BackupService/UnregisterBackupLocation": lambda w: backup.UnregisterBackupLocationRequest(location=w.has_report()),
     "MirrorService/CopyBatches": lambda w: mirror.CopyBatchesRequest(
         partitions=[{**w.has_mirror(), "batches": [stored(0)]}]
     ),

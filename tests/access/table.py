@@ -43,6 +43,9 @@ BackupService/ListTiers                   | ALTER cluster             | refused 
 BackupService/DescribeTier                | ALTER cluster             | refused | refused | denied  | answers
 BackupService/AttachTier                  | ALTER cluster, WRITE topic | refused | refused | denied | changes
 BackupService/UpdateTierLocation          | ALTER cluster             | refused | refused | denied  | changes
+BackupService/ReportBackup                | ALTER cluster             | refused | refused | denied  | changes
+BackupService/ListBackupReports           | ALTER cluster             | refused | refused | denied  | answers
+BackupService/UnregisterBackupLocation    | ALTER cluster             | refused | refused | denied  | changes
 MirrorService/CopyBatches                 | ALTER cluster, WRITE new topic | refused | refused | denied | changes
 MirrorService/CopyOffsets            | ALTER cluster, READ group, READ new topic | refused | refused | denied | changes
 MirrorService/UpdateMirrorState           | ALTER cluster, WRITE new topic | refused | refused | denied | changes

@@ -60,6 +60,7 @@ DETAILS: dict[str, Expected] = {
     "RemoveAcls": lambda w: [{"removed_acl": acl(w, "READ")}],
     "RestoreMetadata": lambda w: [{"user": w.user, "created": True, "administrator": True}],
     "RestoreBatches": lambda w: [partition(w, restored=[1, 1])],
+    "UnregisterBackupLocation": lambda w: [{"unregistered": f"/{w.mark}"}],
     "CompactStore": lambda _: [{"node_id": 1}],
     "GiveUpRecords": lambda w: [partition(w, force=False, given_up=[])],
     "RetireBroker": lambda _: [{"node_id": 1, "unregister": False}],
@@ -146,7 +147,7 @@ NOT_LOGGED = {
     *("TxnOffsetCommit", "ConsumerGroupHeartbeat", "ShareGroupHeartbeat", "ShareFetch", "ShareAcknowledge"),
     # What backups, mirrors and checks of the store repeat without end.
     *("PauseCommits", "ResumeCommits", "AttachTier", "UpdateTierLocation", "CopyBatches", "CopyOffsets"),
-    *("UpdateMirrorState", "CopyQueueState", "CheckStore"),
+    *("UpdateMirrorState", "CopyQueueState", "CheckStore", "ReportBackup"),
 }
 LOGGED = DETAILS.keys() | SETTINGS.keys() | NOTHING_HAPPENS
 

@@ -43,6 +43,7 @@ class World:
         self._mirrors = mirror_service_pb2_grpc.MirrorServiceStub(root.channel)
         self._backups = backup_service_pb2_grpc.BackupServiceStub(root.channel)
         self._is_tiered = False
+        self._has_report = False
         self._mirrored: dict[str, Any] | None = None
         self.mark = uuid.uuid4().hex[:12]
         self.topic, self.new_topic, self.group = f"t-{self.mark}", f"new-{self.mark}", f"g-{self.mark}"
@@ -188,6 +189,13 @@ class World:
         describe = backup_service_pb2.DescribeTierRequest(topic_id=self.topic_id)
         return self._root.call(self._backups.DescribeTier, describe)
 
+    def has_report(self) -> str:
+        """A single run has reported a backup to the location that is returned."""
+        request = backup_service_pb2.ReportBackupRequest(location=f"/{self.mark}", ended={"backup": "b"})
+        self._root.call(self._backups.ReportBackup, request)
+        self._has_report = True
+        return request.location
+
     def has_mirror(self) -> dict[str, Any]:
         """The new topic is there, and mirrored. Return what a mirror says to write to its partition."""
         request = topic_service_pb2.CreateTopicRequest(name=self.new_topic, config={"mirror": setting("token")})
@@ -210,7 +218,14 @@ class World:
             "limits": self._limits(),
             "mirror": self._mirror(),
             "tiers": self._tiers(),
+            "reports": self._reports(),
         }
+
+    def _reports(self) -> list[str]:
+        if not self._has_report:
+            return []
+        listed = self._root.call(self._backups.ListBackupReports, backup_service_pb2.ListBackupReportsRequest())
+        return [str(report) for report in listed.reports if self.mark in report.location]
 
     def _tiers(self) -> list[str]:
         if not self._is_tiered:

@@ -29,7 +29,7 @@ from penstock.node.process.clock import loop_s
 from penstock.node.settings.topic_defaults import TopicDefaults
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import CATALOG_LEVEL, RESTART_LEVEL, THROTTLE_LEVEL
+from penstock.raft.metadata.command import BACKUP_REPORT_LEVEL, CATALOG_LEVEL, RESTART_LEVEL, THROTTLE_LEVEL
 from penstock.v1 import topic_service_pb2 as v1
 from penstock.v1.backup_service_pb2 import UpdateTierLocationRequest
 
@@ -144,6 +144,9 @@ class ControllerClient:
     """As with groups, STALE may have been caused by an earlier attempt of this same change."""
     change_tiers = ControllerRpc(Controller.change_tiers, Effect.IDEMPOTENT)
     """Here too, STALE may have been caused by an earlier attempt."""
+    change_backup_reports = ControllerRpc(
+        Controller.change_backup_reports, Effect.IDEMPOTENT, level=BACKUP_REPORT_LEVEL
+    )
 
     _ensure_internal_topic = ControllerRpc(Controller.ensure_internal_topic, Effect.NONE)
     _create_topic = ControllerRpc(Controller.create_topic, Effect.IDEMPOTENT)  # its request_id makes it idempotent

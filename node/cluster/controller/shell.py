@@ -46,7 +46,7 @@ from penstock.node.cluster.controller.voter_reconciler import RaftMembershipClie
 from penstock.node.cluster.downtime_checks import NO_FAULTS, KnownFaults
 from penstock.node.cluster.links.table import LinkTable
 from penstock.node.network.api_messages import topic_message
-from penstock.node.process.clock import monotonic_ms, wait_with_timeout
+from penstock.node.process.clock import monotonic_ms, wait_with_timeout, wall_ms
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.connecting import Outage
 from penstock.protocol.errors import PenstockError
@@ -58,6 +58,7 @@ from penstock.raft.machine import MAX_COMMAND_BYTES
 from penstock.raft.metadata.apply_cluster import MAX_BLOCK
 from penstock.raft.metadata.command import (
     ACCESS_LEVEL,
+    BACKUP_REPORT_LEVEL,
     GROUP_LEVEL,
     QUEUE_LEVEL,
     REASSIGNMENT_LEVEL,
@@ -805,6 +806,21 @@ class Controller:
             raise PenstockError(Reason.EXPECTED_OFFSET_MISMATCH, outcome.result.detail)
         raise_refusal(outcome)
         return pb.ChangeTiersResponse(result=outcome.result, metadata_version=outcome.index)
+
+    async def change_backup_reports(
+        self, request: pb.ChangeBackupReportsRequest, timeout_s: float
+    ) -> pb.ChangeBackupReportsResponse:
+        """Change the report of a location of backups. Only a service's report raises the feature level."""
+        self.active_core()
+        if request.change.report.every_ms:
+            await self._reach_level(BACKUP_REPORT_LEVEL, timeout_s)
+        command = metadata.MetadataCommand(alter_backup_reports=request.change)
+        command.alter_backup_reports.time_ms = wall_ms()
+        outcome = await self.submit(command, timeout_s)
+        if outcome.result.refusal == metadata.REFUSAL_LIMIT:
+            raise PenstockError(Reason.INVALID_ARGUMENT, outcome.result.detail)
+        raise_refusal(outcome)
+        return pb.ChangeBackupReportsResponse(metadata_version=outcome.index)
 
     # ---- calls: topics
 

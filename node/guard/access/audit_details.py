@@ -255,6 +255,7 @@ DESCRIPTIONS: dict[type[Message], Describe] = {
     controller.ElectPreferredLeadersRequest: _elected,
     controller.ReserveRestartRequest: _reserved,
     controller.ReleaseRestartRequest: _released,
+    controller.ChangeBackupReportsRequest: lambda wrapped, *_: [{"unregistered": wrapped.change.unregister}],
     cluster.RetireBrokerRequest: _asked("node_id", "unregister"),
     cluster.ChangeVotersRequest: _asked("node_id", "voter"),
     cluster.UndrainBrokerRequest: _asked("node_id"),

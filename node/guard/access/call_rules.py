@@ -233,6 +233,9 @@ _SERVICES: dict[str, dict[str, MethodAccessRule]] = {
         "DescribeTier": MethodAccessRule(_cluster(ALTER)),
         "AttachTier": MethodAccessRule(_restored),  # the audit log would get each partition every few minutes
         "UpdateTierLocation": MethodAccessRule(_cluster(ALTER)),  # each backup calls it, every few minutes
+        "ReportBackup": MethodAccessRule(_cluster(ALTER)),  # this one too
+        "ListBackupReports": MethodAccessRule(_cluster(ALTER)),
+        "UnregisterBackupLocation": MethodAccessRule(_cluster(ALTER), is_change=True),
     },
     "penstock.v1.RestorePointService": {
         "PauseCommits": MethodAccessRule(_cluster(ALTER)),

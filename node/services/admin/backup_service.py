@@ -2,18 +2,23 @@
 
 They read and restore users, ACLs, quotas and schemas, append records at their original offsets, and manage tiers. A
 tier is a partition's records in remote storage, which backups write. Its pointer in the metadata names its index.
+Runs of backups also report here how they are going.
 
 Restored batches are appended, replicated and synced as those of producers are.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+import re
+from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
+from pathlib import PureWindowsPath
 
 import grpc
 from google.protobuf.message import Message
 
 from penstock.internal.v1 import data_pb2 as twin
+from penstock.internal.v1.controller_pb2 import ChangeBackupReportsRequest
+from penstock.internal.v1.metadata_pb2 import AlterBackupReports
 from penstock.node.cluster.controller.calls import ControllerClient
 from penstock.node.cluster.forwarding import after_write
 from penstock.node.cluster.metadata_restore import MetadataRestorer
@@ -25,10 +30,16 @@ from penstock.node.requests.validation import admit_restored
 from penstock.node.services.health.restore_activity import RestoreActivityTracker
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.services.rpc.status import Context
+from penstock.protocol.backup_reports import (
+    MAX_BACKUP_NAME_BYTES,
+    MAX_EVERY_MS,
+    MAX_FAILURE_CHARACTERS,
+    MAX_LOCATION_BYTES,
+)
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import CATALOG_LEVEL, all_support, encode
+from penstock.raft.metadata.command import BACKUP_REPORT_LEVEL, CATALOG_LEVEL, all_support, check_level, encode
 from penstock.raft.metadata.recreation import commands_of
 from penstock.storage import LogBatch
 from penstock.v1 import backup_service_pb2 as pb
@@ -148,6 +159,43 @@ class BackupService:
         await self._reader.shows(version, context)
         return pb.UpdateTierLocationResponse()
 
+    async def report_backup(self, request: pb.ReportBackupRequest, context: Context) -> pb.ReportBackupResponse:
+        """Store what a run reports. Raises UNSUPPORTED, without asking the controller, if the level forbids that."""
+        request.DiscardUnknownFields()  # no limit would apply to them
+        _check_report(request)
+        image = await self._reader.at_least(0, context)
+        check_level(image, BACKUP_REPORT_LEVEL)
+        if image.feature_level < BACKUP_REPORT_LEVEL and not request.every_ms:
+            text = f"this needs feature level {BACKUP_REPORT_LEVEL}, and only a backup service raises the level to it"
+            raise PenstockError(Reason.UNSUPPORTED, text)
+        await self._change_reports(AlterBackupReports(report=request), context)
+        return pb.ReportBackupResponse()
+
+    async def list_backup_reports(
+        self, request: pb.ListBackupReportsRequest, context: Context
+    ) -> pb.ListBackupReportsResponse:
+        """Return the reports of all locations."""
+        del request
+        await self._reader.at_least(0, context)
+        return pb.ListBackupReportsResponse(reports=(await self._reader.latest(context)).backup_reports.values())
+
+    async def unregister_backup_location(
+        self, request: pb.UnregisterBackupLocationRequest, context: Context
+    ) -> pb.UnregisterBackupLocationResponse:
+        """Remove the report of a location. This never raises the feature level: below it there are no reports."""
+        _check_location(request.location)
+        image = await self._reader.at_least(0, context)
+        if image.feature_level < BACKUP_REPORT_LEVEL:
+            image = await self._reader.latest(context)
+        if image.feature_level >= BACKUP_REPORT_LEVEL:
+            await self._change_reports(AlterBackupReports(unregister=request.location), context)
+        return pb.UnregisterBackupLocationResponse()
+
+    async def _change_reports(self, change: AlterBackupReports, context: Context) -> None:
+        request = ChangeBackupReportsRequest(change=change)
+        answer = await self._controller.change_backup_reports(request, _timeout(context))
+        await self._reader.shows(answer.metadata_version, context)
+
     def handler(self) -> grpc.GenericRpcHandler:
         """Return the service for a server. RestoreBatches uses `twin`: the public messages, with batches as bytes."""
         respond: Callable[[Message], bytes] = lambda message: message.SerializeToString()  # noqa: E731
@@ -163,6 +211,11 @@ class BackupService:
                 "AttachTier": unary(self.attach_tier, pb.AttachTierRequest.FromString, respond),
                 "UpdateTierLocation": unary(
                     self.update_tier_location, pb.UpdateTierLocationRequest.FromString, respond
+                ),
+                "ReportBackup": unary(self.report_backup, pb.ReportBackupRequest.FromString, respond),
+                "ListBackupReports": unary(self.list_backup_reports, pb.ListBackupReportsRequest.FromString, respond),
+                "UnregisterBackupLocation": unary(
+                    self.unregister_backup_location, pb.UnregisterBackupLocationRequest.FromString, respond
                 ),
             },
         )
@@ -185,6 +238,32 @@ def _check_sizes(request: pb.UpdateTierLocationRequest) -> None:
             for one in report.damaged[:MAX_DAMAGED_NAMES]
         ),
     )
+    _check_limits(sizes)
+
+
+def _check_location(location: str) -> None:
+    """Raise INVALID_ARGUMENT unless it is a location. One with a user is not, since health would show its keys."""
+    _check_limits([("the size of location", len(location.encode()), MAX_LOCATION_BYTES)])
+    if not (re.match(r"/|s3://[^/:@]+(/|\Z)", location) or PureWindowsPath(location).is_absolute()):
+        raise PenstockError(Reason.INVALID_ARGUMENT, "location is neither an absolute path nor s3://BUCKET/PREFIX")
+
+
+def _check_report(request: pb.ReportBackupRequest) -> None:
+    """Raise INVALID_ARGUMENT if a part is missing, or above its limit."""
+    _check_location(request.location)
+    if request.WhichOneof("event") is None:
+        raise PenstockError(Reason.INVALID_ARGUMENT, "the report has no event")
+    if request.every_ms < 0:
+        raise PenstockError(Reason.INVALID_ARGUMENT, f"every_ms is {request.every_ms}, and must not be negative")
+    sizes = (
+        ("every_ms", request.every_ms, MAX_EVERY_MS),
+        ("the size of backup", len(request.ended.backup.encode()), MAX_BACKUP_NAME_BYTES),
+        ("the length of failure", len(request.ended.failure or request.pruned.failure), MAX_FAILURE_CHARACTERS),
+    )
+    _check_limits(sizes)
+
+
+def _check_limits(sizes: Iterable[tuple[str, int, int]]) -> None:
     for what, size, limit in sizes:
         if size > limit:
             raise PenstockError(Reason.INVALID_ARGUMENT, f"{what} is {size}, the limit is {limit}")

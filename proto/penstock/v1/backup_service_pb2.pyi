@@ -632,3 +632,311 @@ class AttachTierResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___AttachTierResponse: _TypeAlias = AttachTierResponse  # noqa: Y015
+
+@_typing.final
+class BackupReport(_message.Message):
+    """What the cluster remembers of the runs to one location. Times are in ms since the Unix epoch, by the clock of the
+    controller; 0 means never.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LOCATION_FIELD_NUMBER: _builtins.int
+    REPORTED_MS_FIELD_NUMBER: _builtins.int
+    COMPLETED_MS_FIELD_NUMBER: _builtins.int
+    BACKUP_FIELD_NUMBER: _builtins.int
+    FAILURE_FIELD_NUMBER: _builtins.int
+    PRUNE_FAILURE_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    location: _builtins.str
+    reported_ms: _builtins.int
+    """the time of the last report"""
+    completed_ms: _builtins.int
+    """when the last complete backup was reported"""
+    backup: _builtins.str
+    """its name"""
+    failure: _builtins.str
+    """why the last run has made no complete backup; empty: it has"""
+    prune_failure: _builtins.str
+    """why the last pruning has failed; empty: it has not"""
+    @_builtins.property
+    def service(self) -> Global___BackupServiceReport:
+        """absent: only single runs have reported"""
+
+    def __init__(
+        self,
+        *,
+        location: _builtins.str = ...,
+        reported_ms: _builtins.int = ...,
+        completed_ms: _builtins.int = ...,
+        backup: _builtins.str = ...,
+        failure: _builtins.str = ...,
+        prune_failure: _builtins.str = ...,
+        service: Global___BackupServiceReport | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["service", b"service"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "completed_ms", b"completed_ms", "failure", b"failure", "location", b"location", "prune_failure", b"prune_failure", "reported_ms", b"reported_ms", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupReport: _TypeAlias = BackupReport  # noqa: Y015
+
+@_typing.final
+class BackupServiceReport(_message.Message):
+    """The part of a location's report that only the runs of `penstock backup create --every` change."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EVERY_MS_FIELD_NUMBER: _builtins.int
+    REPORTED_MS_FIELD_NUMBER: _builtins.int
+    FAILURE_FIELD_NUMBER: _builtins.int
+    PRUNE_FAILURE_FIELD_NUMBER: _builtins.int
+    BACKUP_FIELD_NUMBER: _builtins.int
+    HAS_PRUNED_FIELD_NUMBER: _builtins.int
+    RUN_ID_FIELD_NUMBER: _builtins.int
+    UNENDED_RUNS_FIELD_NUMBER: _builtins.int
+    every_ms: _builtins.int
+    reported_ms: _builtins.int
+    """its last sign of life"""
+    failure: _builtins.str
+    """of its last run that has ended"""
+    prune_failure: _builtins.str
+    """of its last pruning; emptied by the second complete backup in a row without pruning"""
+    backup: _builtins.str
+    """the name of its last complete backup"""
+    has_pruned: _builtins.bool
+    """it has reported a pruning since that backup"""
+    run_id: _builtins.int
+    """of the last run that has started"""
+    unended_runs: _builtins.int
+    """the runs that have started since one has ended; progress lowers it to 1"""
+    def __init__(
+        self,
+        *,
+        every_ms: _builtins.int = ...,
+        reported_ms: _builtins.int = ...,
+        failure: _builtins.str = ...,
+        prune_failure: _builtins.str = ...,
+        backup: _builtins.str = ...,
+        has_pruned: _builtins.bool = ...,
+        run_id: _builtins.int = ...,
+        unended_runs: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "every_ms", b"every_ms", "failure", b"failure", "has_pruned", b"has_pruned", "prune_failure", b"prune_failure", "reported_ms", b"reported_ms", "run_id", b"run_id", "unended_runs", b"unended_runs"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupServiceReport: _TypeAlias = BackupServiceReport  # noqa: Y015
+
+@_typing.final
+class ReportBackupRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LOCATION_FIELD_NUMBER: _builtins.int
+    EVERY_MS_FIELD_NUMBER: _builtins.int
+    STARTED_FIELD_NUMBER: _builtins.int
+    PROGRESSED_FIELD_NUMBER: _builtins.int
+    ENDED_FIELD_NUMBER: _builtins.int
+    PRUNED_FIELD_NUMBER: _builtins.int
+    location: _builtins.str
+    """an absolute path, or s3://BUCKET/PREFIX, without a slash at the end"""
+    every_ms: _builtins.int
+    """the interval of the service that reports; 0: it is a single run"""
+    @_builtins.property
+    def started(self) -> Global___BackupRunStarted: ...
+    @_builtins.property
+    def progressed(self) -> Global___BackupRunProgressed: ...
+    @_builtins.property
+    def ended(self) -> Global___BackupRunEnded: ...
+    @_builtins.property
+    def pruned(self) -> Global___BackupRunPruned: ...
+    def __init__(
+        self,
+        *,
+        location: _builtins.str = ...,
+        every_ms: _builtins.int = ...,
+        started: Global___BackupRunStarted | None = ...,
+        progressed: Global___BackupRunProgressed | None = ...,
+        ended: Global___BackupRunEnded | None = ...,
+        pruned: Global___BackupRunPruned | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ended", b"ended", "event", b"event", "progressed", b"progressed", "pruned", b"pruned", "started", b"started"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ended", b"ended", "event", b"event", "every_ms", b"every_ms", "location", b"location", "progressed", b"progressed", "pruned", b"pruned", "started", b"started"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_event: _TypeAlias = _typing.Literal["started", "progressed", "ended", "pruned"]  # noqa: Y015
+    _WhichOneofArgType_event: _TypeAlias = _typing.Literal["event", b"event"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_event) -> _WhichOneofReturnType_event | None: ...
+
+Global___ReportBackupRequest: _TypeAlias = ReportBackupRequest  # noqa: Y015
+
+@_typing.final
+class BackupRunStarted(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RUN_ID_FIELD_NUMBER: _builtins.int
+    run_id: _builtins.int
+    """not 0, and not that of the run before: it tells a new run from a repeated call"""
+    def __init__(
+        self,
+        *,
+        run_id: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["run_id", b"run_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupRunStarted: _TypeAlias = BackupRunStarted  # noqa: Y015
+
+@_typing.final
+class BackupRunProgressed(_message.Message):
+    """A run that takes longer than the interval has made progress since its last report."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupRunProgressed: _TypeAlias = BackupRunProgressed  # noqa: Y015
+
+@_typing.final
+class BackupRunEnded(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BACKUP_FIELD_NUMBER: _builtins.int
+    FAILURE_FIELD_NUMBER: _builtins.int
+    backup: _builtins.str
+    """the name of the backup; empty: none was made"""
+    failure: _builtins.str
+    """empty: the backup is complete"""
+    def __init__(
+        self,
+        *,
+        backup: _builtins.str = ...,
+        failure: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "failure", b"failure"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupRunEnded: _TypeAlias = BackupRunEnded  # noqa: Y015
+
+@_typing.final
+class BackupRunPruned(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FAILURE_FIELD_NUMBER: _builtins.int
+    failure: _builtins.str
+    """empty: nothing has failed"""
+    def __init__(
+        self,
+        *,
+        failure: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failure", b"failure"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupRunPruned: _TypeAlias = BackupRunPruned  # noqa: Y015
+
+@_typing.final
+class ReportBackupResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReportBackupResponse: _TypeAlias = ReportBackupResponse  # noqa: Y015
+
+@_typing.final
+class ListBackupReportsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListBackupReportsRequest: _TypeAlias = ListBackupReportsRequest  # noqa: Y015
+
+@_typing.final
+class ListBackupReportsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REPORTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def reports(self) -> _containers.RepeatedCompositeFieldContainer[Global___BackupReport]:
+        """the one that has changed last is last"""
+
+    def __init__(
+        self,
+        *,
+        reports: _abc.Iterable[Global___BackupReport] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["reports", b"reports"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListBackupReportsResponse: _TypeAlias = ListBackupReportsResponse  # noqa: Y015
+
+@_typing.final
+class UnregisterBackupLocationRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LOCATION_FIELD_NUMBER: _builtins.int
+    location: _builtins.str
+    """exactly as in its report"""
+    def __init__(
+        self,
+        *,
+        location: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["location", b"location"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UnregisterBackupLocationRequest: _TypeAlias = UnregisterBackupLocationRequest  # noqa: Y015
+
+@_typing.final
+class UnregisterBackupLocationResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UnregisterBackupLocationResponse: _TypeAlias = UnregisterBackupLocationResponse  # noqa: Y015

@@ -71,6 +71,21 @@ class BackupServiceStub(object):
                 request_serializer=penstock_dot_v1_dot_backup__service__pb2.UpdateTierLocationRequest.SerializeToString,
                 response_deserializer=penstock_dot_v1_dot_backup__service__pb2.UpdateTierLocationResponse.FromString,
                 _registered_method=True)
+        self.ReportBackup = channel.unary_unary(
+                '/penstock.v1.BackupService/ReportBackup',
+                request_serializer=penstock_dot_v1_dot_backup__service__pb2.ReportBackupRequest.SerializeToString,
+                response_deserializer=penstock_dot_v1_dot_backup__service__pb2.ReportBackupResponse.FromString,
+                _registered_method=True)
+        self.ListBackupReports = channel.unary_unary(
+                '/penstock.v1.BackupService/ListBackupReports',
+                request_serializer=penstock_dot_v1_dot_backup__service__pb2.ListBackupReportsRequest.SerializeToString,
+                response_deserializer=penstock_dot_v1_dot_backup__service__pb2.ListBackupReportsResponse.FromString,
+                _registered_method=True)
+        self.UnregisterBackupLocation = channel.unary_unary(
+                '/penstock.v1.BackupService/UnregisterBackupLocation',
+                request_serializer=penstock_dot_v1_dot_backup__service__pb2.UnregisterBackupLocationRequest.SerializeToString,
+                response_deserializer=penstock_dot_v1_dot_backup__service__pb2.UnregisterBackupLocationResponse.FromString,
+                _registered_method=True)
 
 
 class BackupServiceServicer(object):
@@ -133,6 +148,30 @@ class BackupServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReportBackup(self, request, context):
+        """Tells the cluster how a run of `penstock backup create` is going, for health and metrics. It needs feature level
+        21, which only a service's report raises. Any node answers, which needs a controller. It may be repeated.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListBackupReports(self, request, context):
+        """Returns the reports of all locations, with all that was committed before the call. Any node answers, which needs a
+        controller.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UnregisterBackupLocation(self, request, context):
+        """Removes the report of a location, if it has one. No backup is touched. Any node answers, which needs a controller.
+        It may be repeated.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_BackupServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -170,6 +209,21 @@ def add_BackupServiceServicer_to_server(servicer, server):
                     servicer.UpdateTierLocation,
                     request_deserializer=penstock_dot_v1_dot_backup__service__pb2.UpdateTierLocationRequest.FromString,
                     response_serializer=penstock_dot_v1_dot_backup__service__pb2.UpdateTierLocationResponse.SerializeToString,
+            ),
+            'ReportBackup': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReportBackup,
+                    request_deserializer=penstock_dot_v1_dot_backup__service__pb2.ReportBackupRequest.FromString,
+                    response_serializer=penstock_dot_v1_dot_backup__service__pb2.ReportBackupResponse.SerializeToString,
+            ),
+            'ListBackupReports': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListBackupReports,
+                    request_deserializer=penstock_dot_v1_dot_backup__service__pb2.ListBackupReportsRequest.FromString,
+                    response_serializer=penstock_dot_v1_dot_backup__service__pb2.ListBackupReportsResponse.SerializeToString,
+            ),
+            'UnregisterBackupLocation': grpc.unary_unary_rpc_method_handler(
+                    servicer.UnregisterBackupLocation,
+                    request_deserializer=penstock_dot_v1_dot_backup__service__pb2.UnregisterBackupLocationRequest.FromString,
+                    response_serializer=penstock_dot_v1_dot_backup__service__pb2.UnregisterBackupLocationResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -363,6 +417,87 @@ class BackupService(object):
             '/penstock.v1.BackupService/UpdateTierLocation',
             penstock_dot_v1_dot_backup__service__pb2.UpdateTierLocationRequest.SerializeToString,
             penstock_dot_v1_dot_backup__service__pb2.UpdateTierLocationResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReportBackup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.v1.BackupService/ReportBackup',
+            penstock_dot_v1_dot_backup__service__pb2.ReportBackupRequest.SerializeToString,
+            penstock_dot_v1_dot_backup__service__pb2.ReportBackupResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListBackupReports(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.v1.BackupService/ListBackupReports',
+            penstock_dot_v1_dot_backup__service__pb2.ListBackupReportsRequest.SerializeToString,
+            penstock_dot_v1_dot_backup__service__pb2.ListBackupReportsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UnregisterBackupLocation(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.v1.BackupService/UnregisterBackupLocation',
+            penstock_dot_v1_dot_backup__service__pb2.UnregisterBackupLocationRequest.SerializeToString,
+            penstock_dot_v1_dot_backup__service__pb2.UnregisterBackupLocationResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -60,6 +60,18 @@ class BackupServiceStub:
     """Commits a catalog, or replaces the report. It fails with EXPECTED_OFFSET_MISMATCH if another catalog has been
     committed since `former_sequence`. Any node answers, which needs a controller. It may be repeated.
     """
+    ReportBackup: _grpc.UnaryUnaryMultiCallable[_backup_service_pb2.ReportBackupRequest, _backup_service_pb2.ReportBackupResponse]
+    """Tells the cluster how a run of `penstock backup create` is going, for health and metrics. It needs feature level
+    21, which only a service's report raises. Any node answers, which needs a controller. It may be repeated.
+    """
+    ListBackupReports: _grpc.UnaryUnaryMultiCallable[_backup_service_pb2.ListBackupReportsRequest, _backup_service_pb2.ListBackupReportsResponse]
+    """Returns the reports of all locations, with all that was committed before the call. Any node answers, which needs a
+    controller.
+    """
+    UnregisterBackupLocation: _grpc.UnaryUnaryMultiCallable[_backup_service_pb2.UnregisterBackupLocationRequest, _backup_service_pb2.UnregisterBackupLocationResponse]
+    """Removes the report of a location, if it has one. No backup is touched. Any node answers, which needs a controller.
+    It may be repeated.
+    """
 
 @_typing.type_check_only
 class BackupServiceAsyncStub(BackupServiceStub):
@@ -92,6 +104,18 @@ class BackupServiceAsyncStub(BackupServiceStub):
     UpdateTierLocation: _aio.UnaryUnaryMultiCallable[_backup_service_pb2.UpdateTierLocationRequest, _backup_service_pb2.UpdateTierLocationResponse]  # type: ignore[assignment]
     """Commits a catalog, or replaces the report. It fails with EXPECTED_OFFSET_MISMATCH if another catalog has been
     committed since `former_sequence`. Any node answers, which needs a controller. It may be repeated.
+    """
+    ReportBackup: _aio.UnaryUnaryMultiCallable[_backup_service_pb2.ReportBackupRequest, _backup_service_pb2.ReportBackupResponse]  # type: ignore[assignment]
+    """Tells the cluster how a run of `penstock backup create` is going, for health and metrics. It needs feature level
+    21, which only a service's report raises. Any node answers, which needs a controller. It may be repeated.
+    """
+    ListBackupReports: _aio.UnaryUnaryMultiCallable[_backup_service_pb2.ListBackupReportsRequest, _backup_service_pb2.ListBackupReportsResponse]  # type: ignore[assignment]
+    """Returns the reports of all locations, with all that was committed before the call. Any node answers, which needs a
+    controller.
+    """
+    UnregisterBackupLocation: _aio.UnaryUnaryMultiCallable[_backup_service_pb2.UnregisterBackupLocationRequest, _backup_service_pb2.UnregisterBackupLocationResponse]  # type: ignore[assignment]
+    """Removes the report of a location, if it has one. No backup is touched. Any node answers, which needs a controller.
+    It may be repeated.
     """
 
 class BackupServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -164,6 +188,36 @@ class BackupServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_backup_service_pb2.UpdateTierLocationResponse, _abc.Awaitable[_backup_service_pb2.UpdateTierLocationResponse]]:
         """Commits a catalog, or replaces the report. It fails with EXPECTED_OFFSET_MISMATCH if another catalog has been
         committed since `former_sequence`. Any node answers, which needs a controller. It may be repeated.
+        """
+
+    @_abc_1.abstractmethod
+    def ReportBackup(
+        self,
+        request: _backup_service_pb2.ReportBackupRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_backup_service_pb2.ReportBackupResponse, _abc.Awaitable[_backup_service_pb2.ReportBackupResponse]]:
+        """Tells the cluster how a run of `penstock backup create` is going, for health and metrics. It needs feature level
+        21, which only a service's report raises. Any node answers, which needs a controller. It may be repeated.
+        """
+
+    @_abc_1.abstractmethod
+    def ListBackupReports(
+        self,
+        request: _backup_service_pb2.ListBackupReportsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_backup_service_pb2.ListBackupReportsResponse, _abc.Awaitable[_backup_service_pb2.ListBackupReportsResponse]]:
+        """Returns the reports of all locations, with all that was committed before the call. Any node answers, which needs a
+        controller.
+        """
+
+    @_abc_1.abstractmethod
+    def UnregisterBackupLocation(
+        self,
+        request: _backup_service_pb2.UnregisterBackupLocationRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_backup_service_pb2.UnregisterBackupLocationResponse, _abc.Awaitable[_backup_service_pb2.UnregisterBackupLocationResponse]]:
+        """Removes the report of a location, if it has one. No backup is touched. Any node answers, which needs a controller.
+        It may be repeated.
         """
 
 def add_BackupServiceServicer_to_server(servicer: BackupServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

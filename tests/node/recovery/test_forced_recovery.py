@@ -43,7 +43,7 @@ from penstock.raft.metadata.recreation import commands_of
 from penstock.raft.snapshot import SnapshotFrame
 from penstock.storage import Committer, LogBatch, PartitionKey, Store
 from penstock.storage.writes import Append, CreateLog, Flush
-from penstock.v1.backup_service_pb2 import TierLocationState
+from penstock.v1.backup_service_pb2 import BackupReport, TierLocationState
 from tests.node.test_main import Node
 from tests.storage.support import done, settle
 
@@ -51,6 +51,7 @@ UUID = "c70d2d20-6fa9-4d7e-9cae-933f184b3eb0"
 ORDERS, TRANSACTIONS, LATE = (bytes([number]) * 16 for number in (1, 2, 3))
 LOST = ("--lost", "2", "--lost", "3")
 LOCATION = TierLocationState(catalog="catalog", sequence=7, report={"pruned_ms": 5})
+REPORTS = {"/backups": BackupReport(location="/backups", service={"every_ms": 1_000, "reported_ms": 5})}
 CONFIG = TopicConfig(min_insync_replicas=2)
 STATES = {
     "idle": TransactionMetadata(1, 5),
@@ -80,7 +81,7 @@ def former_image() -> MetadataImage:
     }
     groups = {"g": ConsumerGroupMetadata("g", 7, generation=3, members={"m": GroupMemberInfo("m")})}
     image = MetadataImage(10, "c", command.SUPPORTED_LEVEL, nodes, topics, groups=groups)
-    return replace(image, cluster_uuid=UUID, next_producer_id=1000, tier_location=LOCATION)
+    return replace(image, cluster_uuid=UUID, next_producer_id=1000, tier_location=LOCATION, backup_reports=REPORTS)
 
 
 @pytest.fixture
@@ -128,7 +129,7 @@ def check_recovered(node: Node) -> None:
         image = read_metadata(journal)
         assert journal.cluster_uuid == image.cluster_uuid
         assert not may_be_same(image.cluster_uuid, UUID)
-        assert image.tier_location == LOCATION
+        assert (image.tier_location, image.backup_reports) == (LOCATION, REPORTS)
         assert journal.snapshot is not None
         assert list(SnapshotFrame.decode(journal.snapshot).membership.addresses) == [1]
         assert journal.may_vote

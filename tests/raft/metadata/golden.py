@@ -564,6 +564,44 @@ def history_20() -> World:
     return world
 
 
+def history_21() -> World:
+    """Reports of backups: too early; each event of services and of single runs; removed, displaced and refused."""
+    world = World.with_nodes(3, level=20)
+    report_backup(world, "/early", 1, 1_000, started={"run_id": 1})
+    world.supported_level = 21
+    for node_id in (1, 2, 3):
+        world.register(node_id)
+        world.do(raise_feature_level=pb.RaiseFeatureLevel(feature_level=21))
+    for number in range(64):
+        report_backup(world, f"/{number}", number, 1_000, started={"run_id": 1})
+    report_backup(world, "/refused", 70, 1_000, started={"run_id": 1})
+    for number in (61, 62, 63, 64):
+        world.do(alter_backup_reports=pb.AlterBackupReports(unregister=f"/{number}"))
+    for location in ("/displaced", "/single", "s3://bucket/service", "/last"):
+        report_backup(world, location, 71, ended={"backup": "first"})
+    report_backup(world, "/single", 72, ended={"backup": "second", "failure": "f"})
+    report_backup(world, "/single", 73, pruned={"failure": "p"})
+    report_backup(world, "/only-pruned", 74, pruned={})
+    for location, names in (("s3://bucket/service", "aa"), ("/0", "ab")):
+        report_backup(world, location, 75, 2_000, pruned={"failure": "p"})
+        for name in names:
+            report_backup(world, location, 76, 2_000, ended={"backup": name})
+    report_backup(world, "/1", 77, 3_000, ended={"failure": "f"})
+    report_backup(world, "/1", 78, 3_000, pruned={})
+    for location in ("/2", "/3"):
+        for run_id in (2, 2, 3):
+            report_backup(world, location, 79, 1_000, started={"run_id": run_id})
+    report_backup(world, "/3", 80, 1_000, progressed={})
+    world.do(alter_backup_reports=pb.AlterBackupReports(time_ms=81))
+    return world
+
+
+def report_backup(world: World, location: str, time_ms: int, every_ms: int = 0, **event: object) -> pb.MetadataResult:
+    """Apply what ReportBackup submits."""
+    report = {"location": location, "every_ms": every_ms, **event}
+    return world.do(alter_backup_reports=pb.AlterBackupReports(report=report, time_ms=time_ms))
+
+
 def update_location(world: World, former_sequence: int, state: TierLocationState) -> pb.MetadataResult:
     """Apply what UpdateTierLocation submits."""
     return world.do(set_tiers=pb.SetTiers(location={"former_sequence": former_sequence, "state": state}))
@@ -632,6 +670,7 @@ HISTORIES = {
     18: history_18,
     19: history_19,
     20: history_20,
+    21: history_21,
 }
 
 

@@ -154,6 +154,20 @@ async def update_tier_location(caller):
     return Write(request, caller.ever(lambda image: image.tier_location == request.state))
 
 
+@plays()
+async def report_backup(caller):
+    request = backups.ReportBackupRequest(location=f"/{caller.name()}", ended={"backup": "backup"})
+    return Write(request, caller.ever(lambda image: request.location in image.backup_reports))
+
+
+@plays()
+async def unregister_backup_location(caller):
+    location = f"/{caller.name()}"
+    await caller.insist(backups.ReportBackupRequest(location=location, ended={"backup": "backup"}))
+    request = backups.UnregisterBackupLocationRequest(location=location)
+    return Write(request, caller.ever(lambda image: location not in image.backup_reports))
+
+
 # ---- nodes
 
 

@@ -130,6 +130,48 @@ class ChangeTiersResponse(_message.Message):
 Global___ChangeTiersResponse: _TypeAlias = ChangeTiersResponse  # noqa: Y015
 
 @_typing.final
+class ChangeBackupReportsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CHANGE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def change(self) -> _metadata_pb2.AlterBackupReports:
+        """the controller sets its time"""
+
+    def __init__(
+        self,
+        *,
+        change: _metadata_pb2.AlterBackupReports | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["change", b"change"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["change", b"change"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ChangeBackupReportsRequest: _TypeAlias = ChangeBackupReportsRequest  # noqa: Y015
+
+@_typing.final
+class ChangeBackupReportsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    METADATA_VERSION_FIELD_NUMBER: _builtins.int
+    metadata_version: _builtins.int
+    """includes the change"""
+    def __init__(
+        self,
+        *,
+        metadata_version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["metadata_version", b"metadata_version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ChangeBackupReportsResponse: _TypeAlias = ChangeBackupReportsResponse  # noqa: Y015
+
+@_typing.final
 class AlterAccessRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

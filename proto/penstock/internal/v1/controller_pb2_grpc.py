@@ -156,6 +156,11 @@ class ControllerServiceStub(object):
                 request_serializer=penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeTiersRequest.SerializeToString,
                 response_deserializer=penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeTiersResponse.FromString,
                 _registered_method=True)
+        self.ChangeBackupReports = channel.unary_unary(
+                '/penstock.internal.v1.ControllerService/ChangeBackupReports',
+                request_serializer=penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeBackupReportsRequest.SerializeToString,
+                response_deserializer=penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeBackupReportsResponse.FromString,
+                _registered_method=True)
 
 
 class ControllerServiceServicer(object):
@@ -320,6 +325,13 @@ class ControllerServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ChangeBackupReports(self, request, context):
+        """Changes the report of a location of backups; asked by the node that has checked the change.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ControllerServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -442,6 +454,11 @@ def add_ControllerServiceServicer_to_server(servicer, server):
                     servicer.ChangeTiers,
                     request_deserializer=penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeTiersRequest.FromString,
                     response_serializer=penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeTiersResponse.SerializeToString,
+            ),
+            'ChangeBackupReports': grpc.unary_unary_rpc_method_handler(
+                    servicer.ChangeBackupReports,
+                    request_deserializer=penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeBackupReportsRequest.FromString,
+                    response_serializer=penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeBackupReportsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -1094,6 +1111,33 @@ class ControllerService(object):
             '/penstock.internal.v1.ControllerService/ChangeTiers',
             penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeTiersRequest.SerializeToString,
             penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeTiersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ChangeBackupReports(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.internal.v1.ControllerService/ChangeBackupReports',
+            penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeBackupReportsRequest.SerializeToString,
+            penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeBackupReportsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -72,6 +72,8 @@ class ControllerServiceStub:
     """Creates, changes or deletes a queue; asked by the node that has checked the change."""
     ChangeTiers: _grpc.UnaryUnaryMultiCallable[_controller_pb2.ChangeTiersRequest, _controller_pb2.ChangeTiersResponse]
     """Replaces the pointers of tiers; asked by the leader of their partitions. Any node may replace their location's state."""
+    ChangeBackupReports: _grpc.UnaryUnaryMultiCallable[_controller_pb2.ChangeBackupReportsRequest, _controller_pb2.ChangeBackupReportsResponse]
+    """Changes the report of a location of backups; asked by the node that has checked the change."""
 
 @_typing.type_check_only
 class ControllerServiceAsyncStub(ControllerServiceStub):
@@ -117,6 +119,8 @@ class ControllerServiceAsyncStub(ControllerServiceStub):
     """Creates, changes or deletes a queue; asked by the node that has checked the change."""
     ChangeTiers: _aio.UnaryUnaryMultiCallable[_controller_pb2.ChangeTiersRequest, _controller_pb2.ChangeTiersResponse]  # type: ignore[assignment]
     """Replaces the pointers of tiers; asked by the leader of their partitions. Any node may replace their location's state."""
+    ChangeBackupReports: _aio.UnaryUnaryMultiCallable[_controller_pb2.ChangeBackupReportsRequest, _controller_pb2.ChangeBackupReportsResponse]  # type: ignore[assignment]
+    """Changes the report of a location of backups; asked by the node that has checked the change."""
 
 class ControllerServiceServicer(metaclass=_abc_1.ABCMeta):
     """The calls from nodes to the controller, on its peer listener. A node that is not the controller refuses with
@@ -303,5 +307,13 @@ class ControllerServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_controller_pb2.ChangeTiersResponse, _abc.Awaitable[_controller_pb2.ChangeTiersResponse]]:
         """Replaces the pointers of tiers; asked by the leader of their partitions. Any node may replace their location's state."""
+
+    @_abc_1.abstractmethod
+    def ChangeBackupReports(
+        self,
+        request: _controller_pb2.ChangeBackupReportsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_controller_pb2.ChangeBackupReportsResponse, _abc.Awaitable[_controller_pb2.ChangeBackupReportsResponse]]:
+        """Changes the report of a location of backups; asked by the node that has checked the change."""
 
 def add_ControllerServiceServicer_to_server(servicer: ControllerServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

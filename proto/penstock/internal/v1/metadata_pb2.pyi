@@ -149,6 +149,7 @@ class MetadataCommand(_message.Message):
     RESERVE_RESTART_FIELD_NUMBER: _builtins.int
     SET_COPY_THROTTLE_FIELD_NUMBER: _builtins.int
     SET_TIERS_FIELD_NUMBER: _builtins.int
+    ALTER_BACKUP_REPORTS_FIELD_NUMBER: _builtins.int
     feature_level: _builtins.int
     """The feature level that this command needs. If it is above the cluster's level, the command is refused. If it is
     above what this version supports, the node stops.
@@ -249,6 +250,10 @@ class MetadataCommand(_message.Message):
     def set_tiers(self) -> Global___SetTiers:
         """feature level 17"""
 
+    @_builtins.property
+    def alter_backup_reports(self) -> Global___AlterBackupReports:
+        """feature level 21"""
+
     def __init__(
         self,
         *,
@@ -284,12 +289,13 @@ class MetadataCommand(_message.Message):
         reserve_restart: Global___ReserveRestart | None = ...,
         set_copy_throttle: Global___SetCopyThrottle | None = ...,
         set_tiers: Global___SetTiers | None = ...,
+        alter_backup_reports: Global___AlterBackupReports | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_queue", b"alter_queue", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node", "reserve_restart", b"reserve_restart", "set_copy_throttle", b"set_copy_throttle", "set_tiers", b"set_tiers"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_backup_reports", b"alter_backup_reports", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_queue", b"alter_queue", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node", "reserve_restart", b"reserve_restart", "set_copy_throttle", b"set_copy_throttle", "set_tiers", b"set_tiers"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_queue", b"alter_queue", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "feature_level", b"feature_level", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node", "reserve_restart", b"reserve_restart", "set_copy_throttle", b"set_copy_throttle", "set_tiers", b"set_tiers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_backup_reports", b"alter_backup_reports", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_queue", b"alter_queue", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "feature_level", b"feature_level", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node", "reserve_restart", b"reserve_restart", "set_copy_throttle", b"set_copy_throttle", "set_tiers", b"set_tiers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["genesis", "raise_feature_level", "register_node", "fence_node", "drain_node", "admit_voter", "create_topic", "alter_topic_config", "add_partitions", "delete_topic", "alter_isr", "elect_leaders", "alter_replicas", "allocate_producer_ids", "reassign_partitions", "complete_reassignments", "note_store_state", "alter_groups", "register_schema", "delete_schemas", "configure_schemas", "alter_users", "alter_acls", "alter_quotas", "remove_node", "change_voters", "identify_cluster", "alter_queue", "reserve_restart", "set_copy_throttle", "set_tiers"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["genesis", "raise_feature_level", "register_node", "fence_node", "drain_node", "admit_voter", "create_topic", "alter_topic_config", "add_partitions", "delete_topic", "alter_isr", "elect_leaders", "alter_replicas", "allocate_producer_ids", "reassign_partitions", "complete_reassignments", "note_store_state", "alter_groups", "register_schema", "delete_schemas", "configure_schemas", "alter_users", "alter_acls", "alter_quotas", "remove_node", "change_voters", "identify_cluster", "alter_queue", "reserve_restart", "set_copy_throttle", "set_tiers", "alter_backup_reports"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -1203,6 +1209,38 @@ class TierChange(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___TierChange: _TypeAlias = TierChange  # noqa: Y015
+
+@_typing.final
+class AlterBackupReports(_message.Message):
+    """Changes the report of one location of backups."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REPORT_FIELD_NUMBER: _builtins.int
+    UNREGISTER_FIELD_NUMBER: _builtins.int
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    unregister: _builtins.str
+    """the location whose report is removed"""
+    time_ms: _builtins.int
+    """by the controller's clock"""
+    @_builtins.property
+    def report(self) -> _backup_service_pb2.ReportBackupRequest: ...
+    def __init__(
+        self,
+        *,
+        report: _backup_service_pb2.ReportBackupRequest | None = ...,
+        unregister: _builtins.str = ...,
+        time_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "report", b"report", "unregister", b"unregister"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "report", b"report", "time_ms", b"time_ms", "unregister", b"unregister"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_change: _TypeAlias = _typing.Literal["report", "unregister"]  # noqa: Y015
+    _WhichOneofArgType_change: _TypeAlias = _typing.Literal["change", b"change"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_change) -> _WhichOneofReturnType_change | None: ...
+
+Global___AlterBackupReports: _TypeAlias = AlterBackupReports  # noqa: Y015
 
 @_typing.final
 class AlterIsr(_message.Message):
@@ -2828,6 +2866,7 @@ class MetadataSnapshot(_message.Message):
     HAS_REMOVED_RIGHTS_FIELD_NUMBER: _builtins.int
     ORIGINS_FIELD_NUMBER: _builtins.int
     TIER_LOCATION_FIELD_NUMBER: _builtins.int
+    BACKUP_REPORTS_FIELD_NUMBER: _builtins.int
     format: _builtins.int
     """1"""
     version: _builtins.int
@@ -2892,6 +2931,10 @@ class MetadataSnapshot(_message.Message):
     def tier_location(self) -> _backup_service_pb2.TierLocationState:
         """feature level 20; absent: empty"""
 
+    @_builtins.property
+    def backup_reports(self) -> _containers.RepeatedCompositeFieldContainer[_backup_service_pb2.BackupReport]:
+        """feature level 21; the oldest first"""
+
     def __init__(
         self,
         *,
@@ -2916,10 +2959,11 @@ class MetadataSnapshot(_message.Message):
         has_removed_rights: _builtins.bool | None = ...,
         origins: _abc.Iterable[_builtins.str] | None = ...,
         tier_location: _backup_service_pb2.TierLocationState | None = ...,
+        backup_reports: _abc.Iterable[_backup_service_pb2.BackupReport] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second", "_has_removed_rights", b"_has_removed_rights", "access", b"access", "copy_bytes_per_second", b"copy_bytes_per_second", "has_removed_rights", b"has_removed_rights", "quotas", b"quotas", "restart", b"restart", "schemas", b"schemas", "tier_location", b"tier_location", "voter_change", b"voter_change"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second", "_has_removed_rights", b"_has_removed_rights", "access", b"access", "cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "copy_bytes_per_second", b"copy_bytes_per_second", "feature_level", b"feature_level", "format", b"format", "groups", b"groups", "has_removed_rights", b"has_removed_rights", "next_producer_id", b"next_producer_id", "nodes", b"nodes", "origins", b"origins", "queues", b"queues", "quotas", b"quotas", "requests", b"requests", "restart", b"restart", "schemas", b"schemas", "tier_location", b"tier_location", "tiers", b"tiers", "topics", b"topics", "version", b"version", "voter_change", b"voter_change"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second", "_has_removed_rights", b"_has_removed_rights", "access", b"access", "backup_reports", b"backup_reports", "cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "copy_bytes_per_second", b"copy_bytes_per_second", "feature_level", b"feature_level", "format", b"format", "groups", b"groups", "has_removed_rights", b"has_removed_rights", "next_producer_id", b"next_producer_id", "nodes", b"nodes", "origins", b"origins", "queues", b"queues", "quotas", b"quotas", "requests", b"requests", "restart", b"restart", "schemas", b"schemas", "tier_location", b"tier_location", "tiers", b"tiers", "topics", b"topics", "version", b"version", "voter_change", b"voter_change"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__copy_bytes_per_second: _TypeAlias = _typing.Literal["copy_bytes_per_second"]  # noqa: Y015
     _WhichOneofArgType__copy_bytes_per_second: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second"]  # noqa: Y015
