@@ -208,6 +208,13 @@ groups:
         annotations:
           summary: "Backups do not keep up with the tiered topics of {{ $labels.job }}: {{ $labels.reason }}"
           description: "New records may stay on the disks until these are full. `penstock cluster health` has the cause."
+      - alert: PenstockBackupServiceFails
+        expr: max by (job, reason) (penstock_health_problems{reason=~"BACKUP_(FAILED|NOT_PRUNED|SERVICE_SILENT)"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A backup service of {{ $labels.job }} fails or has stopped: {{ $labels.reason }}"
+          description: "`penstock cluster health` names the location and the cause. If the service is retired, `penstock backup unregister` ends this."
       - alert: PenstockTransactionStuck
         expr: max by (job) (penstock_transaction_ending_seconds) > 10
         for: 50s

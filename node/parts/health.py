@@ -84,6 +84,8 @@ class HealthSubsystem(Subsystem):
                 transactions.problems,
                 membership.links.table,
                 node.config.limits.tier_unsaved_ms,
+                node.config.tier_location,
+                node.wall.trusted_ms,
             )
         )
 

@@ -4,9 +4,11 @@ import json
 import re
 import shutil
 import subprocess
+from pathlib import Path
 
 import pytest
 
+from penstock.protocol.health_advice import ADVICE
 from tests.docs.repository import ROOT
 
 ALERTS = ROOT / "deploy" / "prometheus" / "alerts.yaml"
@@ -48,6 +50,33 @@ def test_promtool_takes_the_rules() -> None:
     if promtool is None:
         pytest.skip("promtool is not installed; Debian has it in the package prometheus")
     done = subprocess.run([promtool, "check", "rules", str(ALERTS)], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def backup_case(reason: str, values: str, *, fires: bool) -> dict[str, object]:
+    """Return a test for promtool: the controller shows a reason with these values, one a minute."""
+    series = f'penstock_health_problems{{job="penstock", instance="node-1", reason="{reason}"}}'
+    query = 'count by (reason) (ALERTS{alertname="PenstockBackupServiceFails", alertstate="firing"})'
+    expected = [{"labels": f'{{reason="{reason}"}}', "value": 1}] if fires else []
+    return {
+        "interval": "1m",
+        "input_series": [{"series": series, "values": values}],
+        "promql_expr_test": [{"expr": query, "eval_time": "11m", "exp_samples": expected}],
+    }
+
+
+@pytest.mark.long
+def test_the_alert_for_backup_services_fires_only_for_their_lasting_warnings(tmp_path: Path) -> None:
+    promtool = shutil.which("promtool")
+    if promtool is None:
+        pytest.skip("promtool is not installed; Debian has it in the package prometheus")
+    cases = [backup_case(reason, "1x15", fires=True) for reason in ADVICE if reason.startswith("BACKUP_")]
+    assert len(cases) == 3
+    cases.append(backup_case("BACKUP_FAILED", "1x4 stale _ 1x8", fires=False))  # a run between has succeeded
+    cases.append(backup_case("TIER_NOT_SAVED", "1x15", fires=False))
+    file = tmp_path / "cases.json"
+    file.write_text(json.dumps({"rule_files": [str(ALERTS)], "tests": cases}))
+    done = subprocess.run([promtool, "test", "rules", str(file)], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
 

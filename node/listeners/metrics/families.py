@@ -35,7 +35,7 @@ from penstock.raft.metadata.view import MetadataCache
 from penstock.storage.durations import BOUNDS_S, DurationHistogram
 from penstock.v1 import common_pb2
 from penstock.v1 import group_service_pb2 as pb
-from penstock.v1.backup_service_pb2 import TierLocationState
+from penstock.v1.backup_service_pb2 import BackupReport, TierLocationState
 from penstock.v1.cluster_service_pb2 import HealthProblem
 from penstock.v1.mirror_service_pb2 import MirroredTopic, MirrorStatus
 
@@ -358,6 +358,21 @@ def location_metrics(state: TierLocationState | None) -> Iterator[Metric]:
         ),
     ):
         yield gauge(name, f"{text}; 0: never", (), [] if state is None else [((), time_ms / 1000)])
+
+
+def backup_metrics(reports: Sequence[BackupReport]) -> Iterator[Metric]:
+    """Return what services and single runs have reported of each location of backups."""
+    rows, labels = [((one.location,), one) for one in reports], ("location",)
+    text = "Unix time of the last complete backup to a location; 0: none"
+    yield gauge("penstock_backup_time_seconds", text, labels, [(key, one.completed_ms / 1000) for key, one in rows])
+    intervals = [(key, one.service.every_ms / 1000) for key, one in rows]
+    yield gauge("penstock_backup_interval_seconds", "Interval of its backup service; 0: it has none", labels, intervals)
+    text = "1 if the last run has made no complete backup"
+    yield gauge("penstock_backup_failed", text, labels, [(key, int(bool(one.failure))) for key, one in rows])
+    text = "1 if the last pruning has failed"
+    yield gauge(
+        "penstock_backup_prune_failed", text, labels, [(key, int(bool(one.prune_failure))) for key, one in rows]
+    )
 
 
 # ---- mirrored topics, at the coordinator of their states

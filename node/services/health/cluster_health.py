@@ -12,6 +12,7 @@ from penstock.node.cluster.links.table import LinkTable
 from penstock.node.cluster.vitals.shell import ActiveHealthCondition
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.process.counters import NodeCounters
+from penstock.node.services.health.backup_health import BackupServiceMonitor
 from penstock.node.services.health.flapping import FlappingDetector
 from penstock.node.services.health.links import link_problems, with_links
 from penstock.node.services.health.location_health import LocationHealthMonitor
@@ -20,9 +21,10 @@ from penstock.node.services.health.problems import HealthProblemAgeTracker, prob
 from penstock.node.services.health.restore_activity import RestoreActivityTracker, activity
 from penstock.protocol.health_advice import Advice, advice_for_all
 from penstock.protocol.health_lines import health_lines
+from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import cluster_service_pb2 as pb
-from penstock.v1.backup_service_pb2 import TierLocationState
+from penstock.v1.backup_service_pb2 import BackupReport, TierLocationState
 
 CONDITIONS_TIMEOUT_S = 4.0
 """The timeout for asking a node. A node that is silent for this long has been fenced, not just busy."""
@@ -145,6 +147,9 @@ class ClusterHealthSources:
     """Which nodes can connect to each other."""
     tier_unsaved_ms: int
     """How long backups may fail before that is a problem."""
+    tier_location: str
+    trusted_ms: Callable[[], int | None]
+    """Returns the wall time, or None while the clock is not trusted."""
 
 
 class ClusterHealthReporter:
@@ -156,6 +161,7 @@ class ClusterHealthReporter:
         self._flapping = FlappingDetector()  # finds what fails and recovers again and again
         self._lasting = LastingProblemLog()
         self._location = LocationHealthMonitor(dependencies.tier_unsaved_ms)
+        self._backups = BackupServiceMonitor(dependencies.tier_location, dependencies.trusted_ms)
         self._due_ms = 0
 
     def tick(self, now_ms: int, *, has_served: bool) -> None:
@@ -165,7 +171,7 @@ class ClusterHealthReporter:
         self._due_ms, parts = now_ms + LOOK_MS, self._parts
         location = pb.GetHealthResponse()
         if has_served:
-            location = self._location.observe(parts.view.image, now_ms)
+            location = self._of_locations(parts.view.image, now_ms)
             self._problem_ages.observe(parts.view.image, parts.controller(), now_ms)
             self._flapping.observe(parts.view.image, now_ms)
         stalls = parts.conditions.progress()
@@ -207,6 +213,10 @@ class ClusterHealthReporter:
         state = self._parts.view.image.tier_location
         return state if is_serving and self._is_controller() and state.ByteSize() else None
 
+    def backups_here(self, *, is_serving: bool) -> list[BackupReport]:
+        """For metrics: return the reports of all locations of backups, on the controller."""
+        return [*self._parts.view.image.backup_reports.values()] if is_serving and self._is_controller() else []
+
     def _is_controller(self) -> bool:
         return self._parts.controller() == self._parts.node_id
 
@@ -221,8 +231,13 @@ class ClusterHealthReporter:
         all_problems = [*with_links(all_problems, self._of_links()), *self._flapping.problems(now_ms)]
         all_warnings += self._flapping.warnings(now_ms)
         report = pb.GetHealthResponse(problems=all_problems, warnings=all_warnings, metadata_version=image.version)
-        report.MergeFrom(self._location.observe(image, now_ms))
+        report.MergeFrom(self._of_locations(image, now_ms))
         return report
+
+    def _of_locations(self, image: MetadataImage, now_ms: int) -> pb.GetHealthResponse:
+        health = self._location.observe(image, now_ms)
+        health.warnings.extend(self._backups.observe(image, now_ms))
+        return health
 
 
 def _lines(found: Iterable[pb.HealthProblem], *, is_warning: bool) -> Iterator[pb.HealthLine]:

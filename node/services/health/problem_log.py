@@ -12,7 +12,7 @@ _log = logging.getLogger("penstock.node.services.health.problem_log")
 LASTING_MS = 60_000
 PAUSE_MS = 15_000
 """A problem has ended once it is absent for this long. After it is logged, it must be absent for LASTING_MS."""
-_SUBJECTS = {"node_id": "broker", "group": "group", "transactional_id": "transactional id"}
+_SUBJECTS = {"node_id": "broker", "group": "group", "transactional_id": "transactional id", "location": "location"}
 
 
 @dataclass(slots=True)
@@ -25,7 +25,7 @@ class _Sighting:
 
 
 class LastingProblemLog:
-    """The log of lasting problems. Those with the same reason and broker, group or transactional id count as one."""
+    """The log of lasting problems. Those with the same reason and subject, such as a broker, count as one."""
 
     def __init__(self) -> None:
         self._seen: dict[str, _Sighting] = {}

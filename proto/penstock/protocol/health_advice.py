@@ -241,6 +241,21 @@ ADVICE: Mapping[str, Advice] = {
         "set `tier.location` in the file of each node and start the service that saves there, or reset the "
         "topic's setting `remote_storage`",
     ),
+    "BACKUP_FAILED": Advice(
+        "no effect yet, but no complete backup has the new records",
+        "mend what the message says, or read the service's log; it tries again by itself. If its runs are cut off, it "
+        "may lack memory. If it is retired, stop it, and run `penstock backup unregister {location}`",
+    ),
+    "BACKUP_NOT_PRUNED": Advice(
+        "no record is lost, but the location grows, and deleted records stay in it",
+        "mend what the message says; the service needs credentials that may delete. If it is retired, stop it, and "
+        "run `penstock backup unregister {location}`",
+    ),
+    "BACKUP_SERVICE_SILENT": Advice(
+        "no effect yet, but new records may be in no backup",
+        "start the service. If it runs, it hangs or cannot reach the cluster: read its log, and restart it. If it is "
+        "retired: `penstock backup unregister {location}`",
+    ),
     "MOVES_WAIT": Advice(
         "no effect: the partitions stay where they are",
         "start the node; or cancel the moves: `penstock topic reassignments` lists them, and "

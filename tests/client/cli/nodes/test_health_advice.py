@@ -19,6 +19,7 @@ SERVICES = (
     "health/mirror_health.py",
     "health/tier_health.py",
     "health/location_health.py",
+    "health/backup_health.py",
     "health/progress.py",
     "health/flapping.py",
     "health/links.py",
