@@ -403,6 +403,36 @@ class BackupAdmin(Admin):
                 raise BackupError("another backup writes to this location: run only one at a time") from error
             raise
 
+    async def report_backup(self, request: pb.ReportBackupRequest) -> None:
+        """Tell the cluster how a run is going. Only `RunReporter` does that."""
+        await self._caller.change(
+            lambda c: services.BackupServiceStub(c.channel).ReportBackup,
+            request,
+            pb.ReportBackupResponse,
+            repeatable=True,
+        )
+
+    async def list_backup_reports(self) -> Sequence[pb.BackupReport]:
+        """Return the reports of all locations. A cluster that is too old for them has none."""
+        try:
+            answer = await self._caller.read(
+                lambda c: services.BackupServiceStub(c.channel).ListBackupReports,
+                pb.ListBackupReportsRequest(),
+                pb.ListBackupReportsResponse,
+            )
+        except UnknownCallError:
+            return ()
+        return answer.reports
+
+    async def unregister_location(self, location: str) -> None:
+        """Remove the report of a location, if it has one."""
+        await self._caller.change(
+            lambda c: services.BackupServiceStub(c.channel).UnregisterBackupLocation,
+            pb.UnregisterBackupLocationRequest(location=location),
+            pb.UnregisterBackupLocationResponse,
+            repeatable=True,
+        )
+
     def leaders(self) -> BackupLeaders:
         """Return what one backup needs to find its restore point."""
         return BackupLeaders(self._caller)
