@@ -164,6 +164,7 @@ def test_defaults_for_topics_and_the_grpc_library_reach_the_nodes(tmp_path: Path
         ("backup: {replicas: 2}", "replicas"),
         ("backup: {every: often}", "every"),
         ("backup: {keep: 0}", "keep"),
+        ("backup: {keepHours: -1}", "keepHours"),
         ("tier: {location: backups/main}", "location"),
         ("tier: {location: 's3://minio:9000/backups'}", "location"),
         ("repicas: 5", "repicas"),
@@ -312,9 +313,19 @@ def test_one_backup_runs_at_a_time_and_is_not_taken_for_a_node():
     assert ("StatefulSet", "log-penstock-backup") not in rendered(TIER)
 
 
+@pytest.mark.parametrize(("values", "hours"), [("", 24), (", keepHours: 0", 0)])
+def test_the_backup_has_the_options_of_the_service_for_systemd(values, hours):
+    resources = rendered(TIER + f"backup: {{enabled: true{values}}}")
+    (container,) = resources["StatefulSet", "log-penstock-backup"]["spec"]["template"]["spec"]["containers"]
+    options = "--every 5m --keep 3 --keep-hours {} --keep-days 14"
+    assert " ".join(container["args"][1:]).replace("=", " ") == options.format(hours)
+    assert f'OPTIONS="{options.format(24)}"' in (ROOT / "deploy/systemd/backup.env").read_text()
+
+
 def test_the_command_line_takes_the_options_of_the_backup():
     resources = rendered(TIER + "backup: {enabled: true, every: 1h30m, keepDays: 0, options: [--rate, 50000000]}")
     (container,) = resources["StatefulSet", "log-penstock-backup"]["spec"]["template"]["spec"]["containers"]
     assert container["command"] == ["penstock", "backup", "create"]
     given = get_command(backup_commands).commands["create"].make_context("create", container["args"]).params
-    assert [given[name] for name in ("every", "keep", "keep_days", "rate")] == ["1h30m", 3, 0, "50000000"]
+    assert [given[name] for name in ("every", "keep", "keep_hours", "keep_days")] == ["1h30m", 3, 24, 0]
+    assert given["rate"] == "50000000"

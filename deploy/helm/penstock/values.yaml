@@ -185,6 +185,7 @@ backup:
   enabled: false
   every: 5m
   keep: 3 # the last backups
+  keepHours: 24 # also the last backup of so many hours
   keepDays: 14 # also the last backup of so many days
   credentialsSecret: "" # like the nodes', with the rights to list, read, write and delete
   serviceAccountName: "" # for a cloud's role instead of a secret. Default: that of the nodes

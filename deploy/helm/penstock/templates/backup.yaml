@@ -37,6 +37,7 @@ spec:
             - {{ $location | quote }}
             - --every={{ $backup.every | default "5m" }}
             - --keep={{ $backup.keep | default 3 | int64 }}
+            - --keep-hours={{ hasKey $backup "keepHours" | ternary $backup.keepHours 24 | int64 }}
             - --keep-days={{ hasKey $backup "keepDays" | ternary $backup.keepDays 14 | int64 }}
             {{- range $backup.options }}
             - {{ kindIs "string" . | ternary . (int64 .) | quote }}
