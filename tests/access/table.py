@@ -44,7 +44,7 @@ BackupService/DescribeTier                | ALTER cluster             | refused 
 BackupService/AttachTier                  | ALTER cluster, WRITE topic | refused | refused | denied | changes
 BackupService/UpdateTierLocation          | ALTER cluster             | refused | refused | denied  | changes
 BackupService/ReportBackup                | ALTER cluster             | refused | refused | denied  | changes
-BackupService/ListBackupReports           | ALTER cluster             | refused | refused | denied  | answers
+BackupService/ListBackupReports           | ALTER cluster             | refused | refused | denied  | shows
 BackupService/UnregisterBackupLocation    | ALTER cluster             | refused | refused | denied  | changes
 MirrorService/CopyBatches                 | ALTER cluster, WRITE new topic | refused | refused | denied | changes
 MirrorService/CopyOffsets            | ALTER cluster, READ group, READ new topic | refused | refused | denied | changes

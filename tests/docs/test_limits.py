@@ -17,6 +17,7 @@ from penstock.node.services.rpc.server import MAX_CONNECTIONS
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol import limits
 from penstock.protocol.count_limits import CountLimit
+from penstock.raft.metadata.apply_backup_reports import MAX_LOCATIONS
 from penstock.raft.metadata.image import EMPTY_IMAGE
 from tests.docs.repository import ROOT
 
@@ -59,7 +60,7 @@ def test_the_page_has_each_watched_count_with_its_limit() -> None:
 def test_the_page_has_the_counts_that_always_make_room() -> None:
     table = PAGE.partition("## Counts that always make room")[2].partition("\n## ")[0]
     connections = ", ".join(str(port.MAX_CONNECTIONS) for port in (registry, console, health_port))
-    counts = [f"{count:,}" for count in (GENERATIONS_KEPT, NodeLimits().quiet_connections, MAX_SESSIONS)]
+    counts = [f"{count:,}" for count in (GENERATIONS_KEPT, NodeLimits().quiet_connections, MAX_SESSIONS, MAX_LOCATIONS)]
     assert re.findall(r"\| (\d[\d, ]*) \|", table) == [*counts, connections]
 
 
