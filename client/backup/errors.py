@@ -2,6 +2,8 @@
 
 from collections.abc import Sequence
 
+MISSING = "it is missing"
+"""The problem of an object that the store does not have."""
 NAMED = 5
 """An error message names at most this many ranges of offsets, topics or groups."""
 

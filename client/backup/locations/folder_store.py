@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from penstock import _system
-from penstock.client.backup.errors import BackupError, DamagedObjectError, DiskReadError
+from penstock.client.backup.errors import MISSING, BackupError, DamagedObjectError, DiskReadError
 from penstock.client.backup.formats.backup_format import UNFINISHED
 from penstock.client.backup.plans.backup_plan import StoredObjectInfo
 
@@ -120,7 +120,7 @@ class FolderObjectStore:
                 file.seek(position)
                 return file.read(length)
         except FileNotFoundError as error:
-            raise DamagedObjectError(name, "it is missing") from error
+            raise DamagedObjectError(name, MISSING) from error
         except OSError as error:
             if error.errno == errno.EIO:
                 raise DiskReadError(name) from error

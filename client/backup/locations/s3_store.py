@@ -23,7 +23,7 @@ from urllib.parse import urlsplit
 
 from penstock._extras import install_command
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError
+from penstock.client.backup.errors import MISSING, ArchivedObjectError, BackupError, DamagedObjectError
 from penstock.client.backup.locations.s3_loop import run_request
 from penstock.client.backup.plans.backup_plan import StoredObjectInfo
 from penstock.protocol.printable import printable
@@ -187,10 +187,13 @@ def failure_of(error: str, server: str, secrets: Iterable[str]) -> S3Failure:
         error = re.sub(rf"(?<![A-Za-z]){re.escape(secret)}(?![A-Za-z])", "(hidden)", error)
     summary, _, causes = error.rpartition(_CAUSES_BEGIN) if _CAUSES_BEGIN in error else (error, "", "")
     if answer := _ANSWER.search(summary):
-        return _answered(answer[1] or "", int(answer[2] or 0), answer[3][:MAX_READ])
+        first = max(0, answer[3].find("<Error>"))  # an answer to DeleteObjects may name 999 deleted keys before
+        return _answered(answer[1] or "", int(answer[2] or 0), answer[3][first : first + MAX_READ])
     if refused := _NOT_DELETED.search(summary):
         text = f"the store does not delete {_shown(refused[1])} ({refused[2]})"
         return S3Failure(text, refused[2] in _TRANSIENT_CODES, code=refused[2])
+    if "InvalidListResponse" in causes or "InvalidDeleteObjectsResponse" in causes:
+        return S3Failure(_shown(summary.removeprefix("Generic S3 error: ")), may_pass=True)  # its XML broke off
     if "BareRedirect" in causes:
         return S3Failure(f"the bucket is in another region: {_REGION}")
     if "HttpError" in causes:
@@ -464,7 +467,7 @@ class S3ObjectStore:
             if error.failure.code == _ARCHIVED:
                 raise ArchivedObjectError(name) from error
             if error.is_missing:
-                raise DamagedObjectError(name, "it is missing") from error
+                raise DamagedObjectError(name, MISSING) from error
             raise
 
     async def is_archived(self, name: str) -> bool:

@@ -412,3 +412,24 @@ def test_a_server_or_keys_in_place_of_the_bucket(address: str) -> None:
     with pytest.raises(BackupError, match="AWS_ENDPOINT_URL") as refused:
         S3ObjectStore(address)
     assert "cret" not in str(refused.value)
+
+
+@pytest.mark.parametrize("position", [9, 899])
+async def test_a_deletion_is_repeated_wherever_its_answer_names_a_passing_failure(bucket, clock, position):
+    names = [f"segments/{number:064x}" for number in range(1000)]
+    rows = [f"<Deleted><Key>p/{name}</Key></Deleted>" for name in names]
+    rows[position] = f"<Error><Key>p/{names[position]}</Key><Code>InternalError</Code></Error>"
+    bucket.objects[f"p/{names[position]}"] = b"x"
+    bucket.fail((200, f"<DeleteResult>{''.join(rows)}</DeleteResult>".encode()))
+    await clock.store().delete(names)
+    assert not bucket.objects
+
+
+@pytest.mark.parametrize("answer", [b"", b"<ListBucketResult><Contents><Key>p/se", b"<DeleteResult><Deleted><Ke"])
+async def test_a_request_is_repeated_if_its_xml_breaks_off(bucket, clock, answer):
+    bucket.objects["p/segments/a"], store = b"x", clock.store()
+    bucket.fail((200, answer))
+    assert [*await store.list("segments/")] == ["segments/a"]
+    bucket.fail((200, answer))
+    await store.delete(["segments/a"])
+    assert not bucket.objects
