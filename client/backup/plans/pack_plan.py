@@ -20,6 +20,9 @@ PACK_BYTES = 16 * 1024 * 1024
 MERGED_RUNS = 12
 MERGES = 24
 """A partition's segments leave the packs after this many merges at the latest. Partitions take turns."""
+MIN_UNMERGED_BYTES = 4 * 1024
+"""From this size on, packed segments that are most of their partition skip the merge. Backups that are kept may have
+each stage, and would then have the partition three times."""
 PACKED_MS = DAY_MS
 """No record stays in packs for longer, so neither does a deleted one."""
 ROW_ENTRIES = 32
@@ -67,7 +70,9 @@ def _is_due(row: IndexRow, packed: Sequence[IndexEntry], now_ms: int, *, merges:
     later = [one for one in row.entries if one.start > packed[0].start and not one.is_packed]
     if _is_old(packed[0], now_ms) or len(later) > ROW_ENTRIES or len(packed) > 2 * (MERGES + MERGED_RUNS):
         return True
-    is_large = sum(one.size_bytes for one in packed) >= backup_format.MIN_SEGMENT_BYTES
+    size = sum(one.size_bytes for one in packed)
+    is_most = size >= max(MIN_UNMERGED_BYTES, row.size_bytes - size)
+    is_large = is_most or size >= backup_format.MIN_SEGMENT_BYTES
     return merges and (is_large or bool(later) or sum(one.is_merged for one in packed) >= MERGES)
 
 
