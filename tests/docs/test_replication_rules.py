@@ -33,7 +33,7 @@ def parts_of(rule: int) -> dict[str, str]:
 def test_the_overview_lists_every_rule_once_in_order() -> None:
     rows = re.findall(r"^\| \[(\d+)\]\(\S+#rule-(\d+)-\S+\) \|", PAGE, re.MULTILINE)
     assert rows == [(str(rule), str(rule)) for rule in sorted(SECTIONS)]
-    assert sorted(SECTIONS) == list(range(1, 118))
+    assert sorted(SECTIONS) == list(range(1, 122))
 
 
 @pytest.mark.parametrize("rule", sorted(SECTIONS))
@@ -64,6 +64,7 @@ def test_the_tests_and_mutants_that_rules_name_exist() -> None:
     beside_tests.append(ROOT / "tests/node/cluster/controller/test_restarts.py")
     beside_tests.append(ROOT / "tests/node/partitions/followers/mutants.py")
     beside_tests.append(ROOT / "tests/node/partitions/tier/test_mutants.py")
+    beside_tests += [ROOT / "tests/client/backup" / name for name in ("test_expiry.py", "test_pruning_safety.py")]
     mutants = "".join(path.read_text() for path in [*MUTANTS, *beside_tests])
     missing = []
     for rule in SECTIONS:

@@ -60,6 +60,10 @@ class MemoryObjectStore(dict):
     async def write(self, name, content):
         self[name] = content
 
+    async def delete(self, names):
+        for name in names:
+            self.pop(name, None)
+
 
 class Stage:
     """A script's clients and faults. All that it patches is undone when the script ends."""

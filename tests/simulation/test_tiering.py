@@ -25,6 +25,7 @@ SCENE_FACTS = {
     "segment_damaged": ("verifications that find damage", "TIER_UNREADABLE demanded"),
     scenes.MIXED: ("backups killed", "backups stalled"),
     "racing trims": ("trims beside an attach", "trims"),
+    "short listings": ("location lists short", "objects deleted"),
 }
 run = cache(tiering.run)
 

@@ -44,10 +44,17 @@ class RunReporter:
 
         Its values are compared, so they must not change afterwards. For a single run, this does nothing.
         """
+        if self._every_ms:
+            await self._send(pb.ReportBackupRequest(started=pb.BackupRunStarted(run_id=max(1, self._cluster.now_ms()))))
+        async with self.continuing(progress):
+            yield
+
+    @asynccontextmanager
+    async def continuing(self, progress: Callable[[], object]) -> AsyncIterator[None]:
+        """Like `running`, for a later step of the same run."""
         if not self._every_ms:
             yield
             return
-        await self._send(pb.ReportBackupRequest(started=pb.BackupRunStarted(run_id=max(1, self._cluster.now_ms()))))
         task = spawn(self._report_progress(progress, progress()))
         try:
             yield

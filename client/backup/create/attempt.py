@@ -29,6 +29,7 @@ class BackupAttempt:
     offsets: tuple[GroupOffsetBackup, ...] = ()
     topics: tuple[TopicBackup, ...] = ()
     metadata: str = ""
+    clusters: tuple[str, ...] = ()
 
     def lose(self, where: object, why: str) -> None:
         """Give the restore point up. Raises NoRestorePointError if another attempt follows."""

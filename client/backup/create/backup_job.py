@@ -17,6 +17,7 @@ from dataclasses import replace
 from penstock.client.admin.descriptions import TopicDescription
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.backup.calls.leaders import BackupLeaders
+from penstock.client.backup.calls.reports import RunReporter
 from penstock.client.backup.create import positions
 from penstock.client.backup.create.attempt import BackupAttempt
 from penstock.client.backup.create.destination import BackupDestination
@@ -40,11 +41,13 @@ from penstock.client.backup.formats.backup_format import (
     name_of,
     path_of,
 )
+from penstock.client.backup.locations import leases
 from penstock.client.backup.locations.repository import BackupRepository
 from penstock.client.backup.plans import state_kinds as kinds
 from penstock.client.backup.plans.backup_plan import chosen
+from penstock.client.backup.plans.metadata_plan import MetadataEntries
 from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.tiers.tier_location import TierLocation, report
+from penstock.client.backup.tiers.tier_location import TierLocation
 from penstock.client.tasks import cancelled_afterwards, end_tasks
 from penstock.protocol.errors import PenstockError
 from penstock.v1 import backup_service_pb2
@@ -59,9 +62,18 @@ class BackupJob:
     """The job that makes one backup."""
 
     def __init__(
-        self, cluster: BackupAdmin, place: BackupRepository, pace: ByteRateLimiter, now_ms: Callable[[], float]
+        self,
+        cluster: BackupAdmin,
+        place: BackupRepository,
+        pace: ByteRateLimiter,
+        now_ms: Callable[[], float],
+        every_ms: int = 0,
     ) -> None:
-        """`place` receives the backup, `pace` limits how fast logs are read, and `now_ms` is a monotonic clock."""
+        """`place` receives the backup, `pace` limits how fast logs are read, and `now_ms` is a monotonic clock.
+
+        `every_ms` is the interval of the service whose run this is.
+        """
+        self.reporter = RunReporter(cluster, place.address, every_ms)
         self.progress = BackupProgress()
         self.cluster = cluster
         self.repository = place
@@ -93,33 +105,33 @@ class BackupJob:
     ) -> BackupManifest:
         """Back up the topics that match `patterns`. Raises BackupError and PenstockError.
 
-        With `takes_over`, the repository may hold the tiers of another cluster, which is gone. With `skips_missing`,
+        With `takes_over`, this cluster inherits the backups and tiers of others, which are gone. With `skips_missing`,
         readers will skip the records of segments that a tier has lost.
         """
         self._skips_missing = skips_missing
-        await self.cluster.check_administrator()
-        await self.cluster.check_own_addresses()
         try:
-            manifest = await self._run_until_committed(patterns, takes_over=takes_over)
-            await self._finish(manifest)
-        except (BackupError, PenstockError) as error:
-            if self.has_tiers:
-                await report(self.cluster, self.repository, failure=str(error))
+            async with self.reporter.running(self.activity):
+                await self.cluster.check_administrator()
+                await self.cluster.check_own_addresses()
+                manifest = await self._run_until_committed(patterns, takes_over=takes_over)
+                await self._finish(manifest)
+        except (BackupError, PenstockError, OSError) as error:
+            await self.reporter.ended(self.manifest.name if self.manifest else "", str(error), has_tiers=self.has_tiers)
             raise
-        if self.has_tiers:
-            await report(self.cluster, self.repository, failure="")
+        await self.reporter.ended(manifest.name, "", has_tiers=self.has_tiers)
         return manifest
+
+    def activity(self) -> object:
+        """Return a value that changes as long as the cluster or the location answers the run."""
+        return self.progress.read_bytes, self.progress.written_objects, self.repository.reads
 
     async def _run_until_committed(self, patterns: Sequence[str], *, takes_over: bool) -> BackupManifest:
         for _ in range(COMMITS - 1):
             try:
                 return await self._make(patterns, takes_over=takes_over)
             except (BackupError, PenstockError):
-                if (
-                    self.destination.tiers is None
-                    or self.destination.tiers.is_committed
-                    or not await self.destination.tiers.is_overtaken()
-                ):
+                tiers = self.destination.tiers
+                if tiers is None or tiers.is_committed or not await tiers.is_overtaken():
                     raise
         return await self._make(patterns, takes_over=takes_over)
 
@@ -133,20 +145,24 @@ class BackupJob:
         await destination.open(cluster_id, all_topics, takes_over=takes_over)
         if patterns and not chosen([topic.name for topic in all_topics], patterns):
             raise BackupError(f"no topic matches {' or '.join(patterns)}")
-        destination.present = await destination.reusable(destination.former)
+        async with leases.writing(self.repository, destination.former):
+            destination.present = await destination.reusable(destination.former)
+            manifest = destination.placed(await self._save_contents(cluster_id, patterns))
+            if destination.tiers is not None:
+                manifest = await destination.commit(self._leaders, manifest)
+            await destination.check_complete(manifest)
+            await self.repository.write_checked(path_of(manifest.name), encode_manifest(manifest))
+        return manifest
+
+    async def _save_contents(self, cluster_id: str, patterns: Sequence[str]) -> BackupManifest:
         self._leaders = self.cluster.leaders()
-        self._topic_saver = TopicSaver(destination, self._leaders)
+        self._topic_saver = TopicSaver(self.destination, self._leaders)
         renewing = asyncio.create_task(self._leaders.renew_lease())
         try:
-            manifest = await self._save_restore_point(cluster_id, patterns)
+            return await self._save_restore_point(cluster_id, patterns)
         finally:
             with cancelled_afterwards():
                 await end_tasks([renewing])
-        if self.destination.tiers is not None:
-            manifest = await destination.commit(self._leaders, manifest)
-        await destination.check_complete(manifest)
-        await self.repository.write_checked(path_of(manifest.name), encode_manifest(manifest))
-        return manifest
 
     async def _finish(self, manifest: BackupManifest) -> None:
         """Let the records of a backup that is made leave the disks. Then raise an error for what has failed."""
@@ -206,9 +222,15 @@ class BackupJob:
         contents = attempt.metadata, attempt.topics, attempt.offsets, attempt.queues
         unread = [f"{some([*attempt.unread])} could not be read"] if attempt.unread else []
         inexact = tuple(dict.fromkeys([*unread, *attempt.inexact.values()]))
-        return BackupManifest(
-            name_at(created_ms), created_ms, cluster_id, *contents, inexact, is_incomplete=bool(unread)
-        )
+        manifest = BackupManifest(name_at(created_ms), created_ms, cluster_id, *contents, inexact)
+        return replace(manifest, is_incomplete=bool(unread), clusters=attempt.clusters, omitted=self._omitted())
+
+    def _omitted(self) -> tuple[str, ...]:
+        """Return the ids of the topics that exist and are not saved, and of those that a restore is bringing back."""
+        topics = self._leaders.topics.values()
+        returning = (one.topic_id for topic in topics if topic.config.restoring for one in topic.lineage.ancestors)
+        ids = {one.hex() for one in (*self._leaders.topics, *returning)}
+        return tuple(sorted(ids.difference(topic.topic_id for topic in self._attempt.topics)))
 
     async def _save_topics(self, before: Sequence[TopicDescription], saver: PositionSaver) -> None:
         """Save the topics up to their ends, and fit offsets and queues to them."""
@@ -236,7 +258,7 @@ class BackupJob:
     async def _save_metadata(self) -> None:
         entries = await self.cluster.read_metadata()
         metadata = backup_service_pb2.RestoreMetadataRequest(entries=entries).SerializeToString()
-        self._attempt.metadata = name_of(metadata)
+        self._attempt.metadata, self._attempt.clusters = name_of(metadata), tuple(MetadataEntries(entries).clusters)
         await self.destination.write(METADATA + self._attempt.metadata, metadata)
 
     def _topics(self, present: Sequence[TopicDescription], patterns: Sequence[str]) -> list[TopicDescription]:

@@ -4,10 +4,10 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from penstock.client.backup.create.backup_job import BackupJob
-from penstock.client.backup.create.prune_job import KeptBackups, prune, prune_part
+from penstock.client.backup.create.manifest_pruner import ManifestPruner
+from penstock.client.backup.create.prune_job import KeptBackups, PruneOutcome, prune_all, prune_part
 from penstock.client.backup.errors import BackupError
 from penstock.client.backup.formats.backup_format import BackupManifest
-from penstock.client.backup.tiers.tier_location import report
 from penstock.protocol.errors import PenstockError
 
 
@@ -22,7 +22,7 @@ async def back_up(
     *,
     on_made: Callable[[BackupManifest], None],
     on_failed: Callable[[], None],
-) -> None:
+) -> PruneOutcome | None:
     """Await a job's `run`, call one of the two functions, and prune. Raises BackupError and PenstockError.
 
     In a location with tiers, a backup that lacks a partition prunes too, since such backups may go on for days.
@@ -37,23 +37,23 @@ async def back_up(
                 await _prune(job, kept)
         raise
     on_made(manifest)
-    if kept is not None:
-        await _prune(job, kept)
+    return None if kept is None else await _prune(job, kept)
 
 
-async def _prune(job: BackupJob, kept: KeptBackups) -> None:
+async def _prune(job: BackupJob, kept: KeptBackups) -> PruneOutcome:
     cluster, repository, now_ms = job.cluster, job.repository, job.cluster.now_ms()
-    kept = kept._replace(last=kept.last + job.progress.is_overtaken)
+    kept, made = kept._replace(last=kept.last + job.progress.is_overtaken), job.manifest.name if job.manifest else ""
     try:
-        if job.has_tiers:
-            listing, indexes = job.location.inspection.listing, job.location.indexes
-            is_done = await prune_part(repository, cluster, kept, now_ms, listing, indexes)
-            await report(cluster, repository, prune_failure="", **({"pruned_ms": now_ms} if is_done else {}))
-        else:
-            await prune(repository, cluster, kept, now_ms, validate_only=False)
+        async with job.reporter.continuing(job.activity):
+            if job.has_tiers:
+                manifests, location = ManifestPruner(repository, kept, now_ms, made), job.location
+                outcome = await prune_part(
+                    repository, cluster, manifests, location.inspection.listing, location.indexes
+                )
+            else:
+                outcome = await prune_all(repository, cluster, kept, now_ms, validate_only=False, made=made)
     except (BackupError, PenstockError) as error:
-        if job.has_tiers:
-            await report(cluster, repository, prune_failure=str(error))
-        raise PruneError(
-            f"backup {job.manifest and job.manifest.name} is complete, but --keep failed: {error}"
-        ) from error
+        await job.reporter.pruned(str(error), is_done=False, has_tiers=job.has_tiers)
+        raise PruneError(f"backup {made} is complete, but --keep failed: {error}") from error
+    await job.reporter.pruned("", is_done=not outcome.is_held_up, has_tiers=job.has_tiers)
+    return outcome

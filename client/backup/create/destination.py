@@ -16,23 +16,31 @@ from penstock.client.backup.create.progress import BackupProgress, PacedLogReade
 from penstock.client.backup.create.restoring_tiers import save_restoring
 from penstock.client.backup.errors import BackupError, DamagedObjectError, UnsavedLogError, may_be_intact
 from penstock.client.backup.formats.backup_format import (
+    MAX_EARLIER,
     METADATA,
     SEGMENTS,
+    TIER,
     BackupManifest,
     LostOffsets,
     PartitionBackup,
     merged,
     name_at,
+    path_of,
+    time_of,
 )
 from penstock.client.backup.formats.log_end import LogId
+from penstock.client.backup.formats.tier_format import spare_of
 from penstock.client.backup.locations.object_store import is_same_location
-from penstock.client.backup.locations.repository import BackupRepository
+from penstock.client.backup.locations.repository import BackupRepository, incomplete, names_in
 from penstock.client.backup.plans.backup_plan import ResumePosition, former_partitions
 from penstock.client.backup.tiers.tier_job import TierWriter
 from penstock.client.backup.tiers.tier_location import TierLocation
 from penstock.client.backup.tiers.tier_recovery import save_later_records
 from penstock.client.records import TopicPartition
 from penstock.internal.v1.data_pb2 import StoredBatch
+
+OTHERS_PASSED = 100
+"""The search for the cluster's own last backup passes at most this many of other clusters."""
 
 
 class BackupDestination:
@@ -53,6 +61,9 @@ class BackupDestination:
         self.has_tiers = False
         """Whether the repository is the cluster's `tier.location`, and in use as that."""
         self.tiers: TierLocation | None = None
+        self._earlier: list[str] = []
+        """The names of the location's backups."""
+        self._taken_over = ""
         self._lost: list[tuple[LostOffsets, str]] = []
         """It is told after the commit. Before, another run may have pruned what this one misses."""
 
@@ -63,6 +74,8 @@ class BackupDestination:
         is_location = is_same_location(address, tiers.location)
         self.has_tiers = is_location and has_tiered
         former = await self._former(cluster_id, takes_over=takes_over)
+        if self.has_tiers and not self.skips_missing:
+            await self._check_known_location(former)
         if has_tiered and not is_location:
             where = f"read their tiers from {tiers.location}" if tiers.location else "have no tier.location"
             self.progress.note(f"the nodes {where}, so this backup lets no record leave their disks")
@@ -71,6 +84,7 @@ class BackupDestination:
             if takes_over or await self.repository.owner() == tiers.cluster_uuid:
                 self.progress.notes += await save_later_records(self.repository, tiers.cluster_uuid, now_ms, kept)
                 former = await self._former(cluster_id, takes_over=takes_over)
+        former = await self._succeed(former, tiers.cluster_uuid, topics, takes_over=takes_over)
         if self.has_tiers or await self.repository.owner() is not None:
             self.progress.notes += await self.repository.claim(tiers.cluster_uuid, takes_over=takes_over)
             self.has_tiers = is_location
@@ -80,7 +94,7 @@ class BackupDestination:
 
     async def _former(self, cluster_id: str, *, takes_over: bool = False) -> BackupManifest | None:
         """Return the last backup that can be read. A damaged one must not prevent new ones."""
-        names = await self.repository.names()
+        names = self._earlier = await self.repository.names()
         for name in reversed(names):
             try:
                 former = await self.repository.manifest(name)
@@ -93,14 +107,62 @@ class BackupDestination:
                 address = self.repository.address
                 text = f"{address} has backups of cluster {former.cluster_id!r}, and this is {cluster_id!r}"
                 raise BackupError(f"{text}: use another folder or prefix")
+            unlisted = dict.fromkeys(map(path_of, {*former.earlier}.difference(names)))
+            self._earlier = sorted([*names, *names_in(await self.repository.with_unlisted(unlisted, {}))])
             return former
         if names and await self.repository.owner() is None:  # a location with tiers must go on receiving them
             raise BackupError(f"{self.progress.notes[0]}. No other can be read: use another folder or prefix")
         return None
 
+    async def _check_known_location(self, former: BackupManifest | None) -> None:
+        """Raise BackupError if the cluster has had tiers here, and the location shows no sign of them (rule 121)."""
+        tiers = await self.cluster.list_tiers(is_latest=True)
+        known = tiers.state.catalog or next((one.index for one in tiers.tiers if one.index), "")
+        signs = [await self.repository.owner() is not None, former is not None]
+        if not known or all(signs):
+            return
+        if not any(signs) or not (await self.repository.exists(known) or await self.repository.exists(spare_of(known))):
+            text = f"{self.repository.address} lacks the tiers that this cluster has saved, so nothing was written"
+            advice = "Mount the folder, check the bucket's settings, or copy the former location there"
+            way_out = (
+                "Only if it is lost for good, run once with --skip-missing, which gives up what has left the disks"
+            )
+            raise BackupError(f"{text}. {advice}. {way_out}")
+
+    async def _succeed(
+        self, latest: BackupManifest | None, cluster_uuid: str, topics: Sequence[TopicDescription], *, takes_over: bool
+    ) -> BackupManifest | None:
+        """Return the backup to continue. That of another cluster is continued only if the location is taken over."""
+        if latest is None:
+            return None
+        topic_ids = {one.topic_id.hex() for one in topics}
+
+        def is_own(one: BackupManifest) -> bool:
+            has_own_topic = any(topic.topic_id in topic_ids for topic in one.topics)
+            return has_own_topic or (one.clusters[0] == cluster_uuid if one.clusters else not one.topics)
+
+        owner = await self.repository.owner()
+        if takes_over or (owner is not None and latest.indexes and not is_own(latest)):  # a restore has taken it over
+            self._taken_over = latest.name
+            if owner is None and not is_own(latest):  # the claim holds it otherwise
+                self.progress.note(await self.repository.hold(latest.name, "it is the last one of a former cluster"))
+            return latest
+        own = latest if is_own(latest) else await self.repository.latest_where(self._earlier[-OTHERS_PASSED:], is_own)
+        self._taken_over = "" if own is None else own.taken_over
+        return own
+
+    def placed(self, manifest: BackupManifest) -> BackupManifest:
+        """Return a manifest with its place among the location's backups. Names rise, whatever the clock does."""
+        name_ms = max([manifest.created_ms, *(time_of(name) + 1 for name in self._earlier[-1:])])
+        earlier = tuple(self._earlier[-MAX_EARLIER:])
+        return replace(manifest, name=name_at(name_ms), earlier=earlier, taken_over=self._taken_over)
+
     async def reusable(self, former: BackupManifest | None) -> dict[str, int]:
         """Return the sizes of the objects that the new backup can reuse."""
         present = await self.repository.objects(SEGMENTS, METADATA)
+        if former is not None:
+            reused = {path: size for path, size in former.objects.items() if not path.startswith(TIER)}
+            present = await self.repository.with_unlisted(reused, present)
         archived = set(await self.repository.archived(present if former is None else former.objects, present))
         if archived:
             text = f"the store has archived {len(archived):,} of the objects; what this backup needs is written again"
@@ -129,11 +191,11 @@ class BackupDestination:
         self.progress.written_objects += 1
 
     async def check_complete(self, manifest: BackupManifest) -> None:
-        """Raise BackupError if objects of the manifest are gone: somebody may have pruned the repository meanwhile."""
-        present = await self.repository.objects(SEGMENTS, METADATA)
-        missing = [name for name in manifest.objects if name not in present and name in self.present]
-        if missing:
-            raise BackupError(f"{len(missing)} objects were deleted meanwhile, as {missing[0]}: run it again")
+        """Raise BackupError if objects of the manifest are gone or truncated, since it would replace whole backups."""
+        wanted = {path: self.present[path] for path in manifest.objects if path in self.present}
+        present = await self.repository.with_unlisted(wanted, await self.repository.objects(SEGMENTS, METADATA))
+        if errors := incomplete(wanted, present):
+            raise BackupError(f"{len(errors)} objects were deleted or damaged meanwhile ({errors[0]}): run it again")
 
     async def _open_location(self, former: BackupManifest | None) -> None:
         tiers = await self.cluster.list_tiers(is_latest=True)
@@ -182,7 +244,7 @@ class BackupDestination:
         topics = leaders.topics.values()
         retentions = {one.topic_id: one.config.retention_ms for one in topics if has_retention(one)}
         self.progress.notes += await location.inspection.mend_indexes()
-        state = await location.commit(starts | restoring, retentions)
+        state = await location.commit(starts | restoring, retentions, time_of(manifest.name))
         for lost, why in self._lost:
             self.progress.lost = merged([*self.progress.lost, lost])
             self.progress.note(f"topic {lost}: {why}")

@@ -4,7 +4,7 @@ Owns what was saved of each log, so that a later attempt reuses it. A log is sav
 caller is told why not (docs/replication-rules/backups.md). Never chooses the ends, and never writes a manifest.
 """
 
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import aclosing
 from dataclasses import dataclass, replace
 from itertools import takewhile
@@ -23,10 +23,17 @@ from penstock.client.backup.formats.backup_format import (
     BackupSegmentBuilder,
     PartitionBackup,
     SegmentWithContent,
+    TopicBackup,
 )
 from penstock.client.backup.formats.log_end import LogEnd, LogId
 from penstock.client.backup.formats.tier_catalog import IndexRow
-from penstock.client.backup.plans.backup_plan import DAY_MS, IncrementalBackupPlan, ResumePosition, takeover
+from penstock.client.backup.plans.backup_plan import (
+    DAY_MS,
+    IncrementalBackupPlan,
+    ResumePosition,
+    lasting_ends,
+    takeover,
+)
 from penstock.client.backup.tiers.catalog_writer import CatalogWriter
 from penstock.client.backup.tiers.tier_job import TierRun
 from penstock.client.errors import UnknownTopicError
@@ -98,8 +105,10 @@ class LogSaver:
         self._leaders = leaders
         self._catalog = catalog
         self._is_new_day = former is None or former.created_ms // DAY_MS != run.cluster.now_ms() // DAY_MS
-        self.saved = _continuable(former)
+        topics = () if former is None else former.topics
+        self.saved = _logs_of(one for one in topics if "compact" not in one.config["cleanup_policy"])
         """The latest that the former backup or an attempt has saved of each log."""
+        self._former = _logs_of(topics)
 
     def plan(self, extent: PartitionRange) -> IncrementalBackupPlan:
         """Plan which listed segments are reused. A compacted log can change anywhere, so it is read from its start."""
@@ -256,15 +265,22 @@ class LogSaver:
         return entries[-1].end if entries else position.offset
 
     async def _read(self, extent: PartitionRange, position: ResumePosition) -> list[BackupSegment]:
-        """Read a log up to its last stable offset, and write the segments."""
-        return await self._write_segments(
-            self._run.read_log(extent.named, extent.topic.topic_id, position, extent.at.stable)
-        )
+        """Read a log up to its last stable offset, and write the segments.
+
+        A compacted log is cut where it was before, so the segments that compaction has not touched stay the same.
+        """
+        former = self._former.get(extent.log) if is_compacted(extent.topic) else None
+        ends = () if former is None else lasting_ends(former.stable.segments, extent.at.stable)
+        batches = self._run.read_log(extent.named, extent.topic.topic_id, position, extent.at.stable)
+        return await self._write_segments(batches, ends=[one for one in ends if one > position.offset])
 
     async def _write_segments(
-        self, batches: AsyncGenerator[StoredBatch], change: Callable[[StoredBatch], StoredBatch] = lambda batch: batch
+        self,
+        batches: AsyncGenerator[StoredBatch],
+        change: Callable[[StoredBatch], StoredBatch] = lambda batch: batch,
+        ends: Iterable[int] = (),
     ) -> list[BackupSegment]:
-        segments, builder = list[BackupSegment](), BackupSegmentBuilder()
+        segments, builder = list[BackupSegment](), BackupSegmentBuilder(ends)
         async with aclosing(batches):
             async for batch in batches:
                 await self._write_segment(builder.add(change(batch)), segments)
@@ -277,13 +293,9 @@ class LogSaver:
             segments.append(finished.segment)
 
 
-def _continuable(former: BackupManifest | None) -> dict[LogId, PartitionBackup]:
-    """Return the logs of the former backup that a new one can continue."""
+def _logs_of(topics: Iterable[TopicBackup]) -> dict[LogId, PartitionBackup]:
     return {
-        LogId(bytes.fromhex(topic.topic_id), at): one
-        for topic in (former.topics if former is not None else ())
-        if "compact" not in topic.config["cleanup_policy"]
-        for at, one in enumerate(topic.partitions)
+        LogId(bytes.fromhex(topic.topic_id), at): one for topic in topics for at, one in enumerate(topic.partitions)
     }
 
 

@@ -1,8 +1,8 @@
-"""Deletes old backups, and the objects that neither a backup nor the cluster needs.
+"""Deletes the backups that `expiry` gives up, and the objects that neither a backup nor the cluster needs.
 
 Nodes may read old records from these objects, as tiered storage ("tiers"). The order of the steps makes pruning safe
-(rule 100 in docs/replication-rules/tiers.md): it lists the objects, deletes the old manifests, asks the cluster which
-objects its tiers need, and only then deletes objects. It has one manifest in memory at a time, and a part of the tiers.
+(rules 100, 120 and 121): it lists the objects, deletes the expired manifests, looks for new leases and backups, asks
+the cluster which objects its tiers need, and only then deletes objects. It has only a part of the tiers in memory.
 """
 
 from collections import defaultdict
@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.backup.concurrency import for_each
+from penstock.client.backup.create.manifest_pruner import ManifestPruner
 from penstock.client.backup.errors import BackupError, DamagedObjectError
 from penstock.client.backup.formats.backup_format import METADATA, SEGMENTS, BackupManifest, path_of
 from penstock.client.backup.formats.log_end import LogId
@@ -19,18 +20,23 @@ from penstock.client.backup.formats.tier_format import SHARED, IndexEntry, parse
 from penstock.client.backup.locations.index_tree import IndexReader
 from penstock.client.backup.locations.repository import OBJECTS_AT_ONCE, BackupRepository
 from penstock.client.backup.locations.tier_listing import TierListing, list_part, list_prefixes, with_spares
-from penstock.client.backup.plans.backup_plan import DAY_MS, StoredObjectInfo, day_of, pruning, unneeded_in_tiers
+from penstock.client.backup.plans.backup_plan import StoredObjectInfo, unneeded_in_tiers
+from penstock.client.backup.plans.expiry import BackupExpiry
+from penstock.client.backup.plans.expiry import KeptBackups as KeptBackups
 from penstock.v1.backup_service_pb2 import ListTiersResponse
 
 KEPT_CATALOG_BYTES = 16 * 1024 * 1024
 """The memory for catalogs between two rounds. That is 250 of them for 1,000 slow partitions."""
 
 
-class KeptBackups(NamedTuple):
-    """The backups to keep: the `last` newest ones, and each day's last one for the latest `days` days with a backup."""
+class PruneOutcome(NamedTuple):
+    """What pruning has deleted, and what the operator should know of the rest."""
 
-    last: int
-    days: int = 0
+    backups: list[str]
+    objects: int
+    plan: BackupExpiry
+    is_held_up: bool
+    """Whether a restore or another run has kept the objects of tiers from being deleted."""
 
 
 async def prune(
@@ -40,51 +46,55 @@ async def prune(
 
     `cluster` is None if the location has no tiers. Without it, no object of a tier is deleted.
     """
+    outcome = await prune_all(repository, cluster, kept, now_ms, validate_only=validate_only)
+    return outcome.backups, outcome.objects
+
+
+async def prune_all(
+    repository: BackupRepository,
+    cluster: BackupAdmin | None,
+    kept: KeptBackups,
+    now_ms: int,
+    *,
+    validate_only: bool,
+    made: str = "",
+) -> PruneOutcome:
+    """Like `prune`, but return more. `made` is a backup that was just made."""
     names, count, cursor = dict[str, None](), 0, ""
     while True:
         listing = await list_part(repository.store, cursor)
-        job = PruneJob(repository, cluster, kept, IndexReader(repository), validate_only=validate_only)
-        deleted, objects = await job.run(now_ms, await with_spares(repository.store, listing), with_others=not cursor)
-        names, count, cursor = names | dict.fromkeys(deleted), count + objects, listing.end
+        manifests = ManifestPruner(repository, kept, now_ms, made, validate_only=validate_only)
+        job = PruneJob(repository, cluster, manifests, IndexReader(repository))
+        outcome = await job.run(await with_spares(repository.store, listing), with_others=not cursor)
+        names, count, cursor = names | dict.fromkeys(outcome.backups), count + outcome.objects, listing.end
         if not cursor:
-            return [*names], count
+            return outcome._replace(backups=[*names], objects=count)
 
 
 async def prune_part(
     repository: BackupRepository,
     cluster: BackupAdmin,
-    kept: KeptBackups,
-    now_ms: int,
+    manifests: ManifestPruner,
     listing: TierListing | None,
     indexes: IndexReader,
-) -> bool:
-    """Like `prune`, but of the partitions' objects only those in a listing that was made before.
+) -> PruneOutcome:
+    """Like `prune_all`, but of the partitions' objects only those in a listing that was made before.
 
-    `indexes` is the run's reader, which has just read the indexes of those partitions. Return False if a restore or
-    another run has kept the objects of tiers from being deleted.
+    `indexes` is the run's reader, which has just read the indexes of those partitions.
     """
-    job = PruneJob(repository, cluster, kept, indexes, validate_only=False)
     of_tiers = {} if listing is None else await with_spares(repository.store, listing)
-    await job.run(now_ms, of_tiers, with_others=True)
-    return not job.is_held_up
+    return await PruneJob(repository, cluster, manifests, indexes).run(of_tiers, with_others=True)
 
 
 class PruneJob:
     """One round of pruning."""
 
     def __init__(
-        self,
-        repository: BackupRepository,
-        cluster: BackupAdmin | None,
-        kept: KeptBackups,
-        indexes: IndexReader,
-        *,
-        validate_only: bool,
+        self, repository: BackupRepository, cluster: BackupAdmin | None, manifests: ManifestPruner, indexes: IndexReader
     ) -> None:
         self._repository = repository
         self._cluster = cluster
-        self._kept = kept
-        self._validate_only = validate_only
+        self._manifests = manifests
         self._indexes = indexes
         self._catalogs: dict[str, bytes] = {}
         """The catalogs that this round leaves to the next."""
@@ -95,13 +105,11 @@ class PruneJob:
         self._walked: set[str] = set()
         """The indexes and catalogs whose objects are no longer among the unneeded ones."""
         self._unreadable: DamagedObjectError | None = None
-        self.is_held_up = False
+        self._is_held_up = False
 
-    async def run(
-        self, now_ms: int, of_tiers: Mapping[str, StoredObjectInfo], *, with_others: bool
-    ) -> tuple[list[str], int]:
+    async def run(self, of_tiers: Mapping[str, StoredObjectInfo], *, with_others: bool) -> PruneOutcome:
         """Delete old backups, and what is unneeded `of_tiers`. `with_others` adds all objects of no one partition."""
-        repository, cluster = self._repository, self._cluster
+        repository, cluster, manifests = self._repository, self._cluster, self._manifests
         owner, self._unneeded = await repository.owner(), dict(of_tiers)
         if with_others:
             self._unneeded |= await repository.objects(SEGMENTS, METADATA)
@@ -109,53 +117,26 @@ class PruneJob:
         for path, name in ((path, parse_name(path)) for path in of_tiers):
             if name is not None:
                 self._listed[LogId(*name[:2])].append(path)
-        held = await repository.held()  # before the cluster is asked, since a restore ends its hold last
+        newest = await manifests.read()  # before the cluster is asked, since a restore ends its hold last
         tiers = None if cluster is None or owner is None else await cluster.list_tiers()
         if tiers is not None:
             repository.check_owner(owner, tiers.cluster_uuid)
-        expired, catalog = await self._read_backups(held, tiers)
+        if newest is None:  # nothing proves that no backup needs the objects
+            return PruneOutcome([], 0, manifests.plan, is_held_up=False)
+        await manifests.prune(self._spare_backup, keeps_all=await self._lacks_tiers(newest, tiers))
         repository.kept_catalogs = self._catalogs
-        if not self._validate_only:
-            await repository.store.delete([path_of(name) for name in expired])
-        objects = list(pruning((), 1, self._unneeded, now_ms).objects)
+        objects = manifests.unneeded(self._unneeded)
         if cluster is not None and tiers is not None:
-            objects += await self._unneeded_in_tiers(await cluster.list_tiers(is_latest=True), catalog)
-        if not self._validate_only:
+            objects += await self._unneeded_in_tiers(await cluster.list_tiers(is_latest=True), newest.catalog)
+        if not manifests.validate_only:
             indexes = [path for path in objects if (name := parse_name(path)) is not None and name.is_index]
             await repository.store.delete([*map(spare_of, indexes)])
             await repository.store.delete(objects)
         if self._unreadable is not None:
             raise BackupError(f"{self._unreadable}. So nobody knows which objects it needs, and those may not go")
-        return expired, len(objects)
+        return PruneOutcome(manifests.deleted, len(objects), manifests.plan, self._is_held_up)
 
     # ---- backups
-
-    async def _read_backups(self, held: Iterable[str], tiers: ListTiersResponse | None) -> tuple[list[str], str]:
-        """Spare what the kept backups need. Return the names of the others, and the catalog of the newest one."""
-        for copy in (await self._repository.copies()).values():  # a manifest under another name is never deleted
-            await self._spare_backup(copy)
-        names, held = await self._repository.names(), {*held}
-        expired, days, catalog, has_complete, keeps_all = list[str](), set[tuple[int, bool]](), "", False, False
-        own_days = set[tuple[int, bool]]()
-        for newer, name in enumerate(reversed(names)):
-            try:
-                manifest = await self._repository.manifest(name)
-            except DamagedObjectError as error:  # a damaged manifest does not say which objects its backup needs
-                raise BackupError(f"{error}. Delete this manifest first if the backup is lost") from error
-            if not newer:
-                catalog, keeps_all = manifest.catalog, await self._lacks_tiers(manifest, tiers)
-            is_daily = False
-            # After a wrong clock, either the names or the manifests' own times have the true days.
-            for known, day in ((days, day_of(manifest)), (own_days, (manifest.created_ms // DAY_MS, False))):
-                if day not in known and len(known) < self._kept.days:
-                    known.add(day)
-                    is_daily = True
-            is_last_complete = not has_complete and (has_complete := not manifest.is_incomplete)
-            if keeps_all or newer < self._kept.last or is_daily or is_last_complete or name in held:
-                await self._spare_backup(manifest)
-            else:
-                expired.append(name)
-        return expired[::-1], catalog
 
     async def _lacks_tiers(self, newest: BackupManifest, tiers: ListTiersResponse | None) -> bool:
         """Return whether a topic was restored since the newest backup began, so that only an older one has it."""
@@ -175,6 +156,8 @@ class PruneJob:
             try:
                 catalog = await self._catalog(manifest.catalog, listed)
             except DamagedObjectError as error:
+                if not await self._repository.has_backup(manifest.name):  # another command has just pruned it
+                    return
                 raise BackupError(f"{error}. Delete {path_of(manifest.name)} first if that backup is lost") from error
             self._spare(catalog.packs)
             await self._spare_rows(catalog, catalog.logs)
@@ -192,7 +175,7 @@ class PruneJob:
 
     async def _unneeded_in_tiers(self, tiers: ListTiersResponse, catalog: str) -> list[str]:
         self._repository.check_owner(await self._repository.owner(), tiers.cluster_uuid)
-        self.is_held_up = tiers.is_attaching or tiers.state.catalog != catalog
+        self._is_held_up = tiers.is_attaching or tiers.state.catalog != catalog
         if tiers.state.catalog != catalog:  # a run is between its commit and its manifest, or was killed there
             return []
         by_index = defaultdict[str, list[LogId]](list)

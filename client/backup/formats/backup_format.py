@@ -72,7 +72,9 @@ def batches_in(content: bytes) -> Sequence[data_pb2.StoredBatch]:
 class BackupSegmentBuilder:
     """A builder of segments from the batches of one log, which must continue each other."""
 
-    def __init__(self) -> None:
+    def __init__(self, ends: Iterable[int] = ()) -> None:
+        """A segment also ends with each batch that reaches one of these offsets."""
+        self._ends = sorted(ends, reverse=True)
         self._parts: list[bytes] = []
         self._size = 0
         self._start = 0
@@ -81,7 +83,8 @@ class BackupSegmentBuilder:
     def add(self, batch: data_pb2.StoredBatch) -> SegmentWithContent | None:
         """Add the next batch. If a segment ends just before this batch, return that segment."""
         last = self._last
-        if last is not None and _can_merge(last, batch):
+        is_at_end = last is not None and self._passes_end(last.last_offset + 1)
+        if last is not None and not is_at_end and _can_merge(last, batch):
             last.last_offset = batch.last_offset
             return None
         finished = None
@@ -90,9 +93,10 @@ class BackupSegmentBuilder:
             self._keep(last)
             # The checksum serves as a repeatable random number: a batch ends the segment with a probability of
             # its size divided by MEAN_SEGMENT_BYTES.
-            if self._size >= MAX_SEGMENT_BYTES or (
-                self._size >= MIN_SEGMENT_BYTES and google_crc32c.value(payload) % MEAN_SEGMENT_BYTES < len(payload)
-            ):
+            is_drawn = self._size >= MIN_SEGMENT_BYTES and google_crc32c.value(payload) % MEAN_SEGMENT_BYTES < len(
+                payload
+            )
+            if is_at_end or is_drawn or self._size >= MAX_SEGMENT_BYTES:
                 finished = self._cut(last)
         if not self._parts:
             self._start = batch.base_offset
@@ -106,6 +110,12 @@ class BackupSegmentBuilder:
             return None
         self._keep(last)
         return self._cut(last)
+
+    def _passes_end(self, offset: int) -> bool:
+        count = len(self._ends)
+        while self._ends and self._ends[-1] <= offset:
+            self._ends.pop()
+        return len(self._ends) < count
 
     def _keep(self, batch: data_pb2.StoredBatch) -> None:
         self._parts.append(data_pb2.RestoreBatchesRequest(batches=[batch]).SerializeToString(deterministic=True))
@@ -139,6 +149,7 @@ FORMAT_WITHOUT_RESTORE_POINTS, FORMAT_WITHOUT_TIERS, FORMAT_WITHOUT_QUEUES = 3, 
 _OPTIONAL = (
     *(("index", ""), ("queues", ()), ("stable_end", None), ("lineage", ""), ("inexact", None)),
     *(("is_tier", False), ("catalog", ""), ("catalog_bytes", 0), ("is_incomplete", False)),
+    *(("clusters", ()), ("omitted", None), ("earlier", ()), ("taken_over", "")),
 )
 """The fields that are left out while they have these values, because earlier formats do not have them."""
 _Entry = TypeVar("_Entry")
@@ -151,7 +162,10 @@ TIER = "tier/"
 NO_MANIFEST = "it is not the manifest of a backup"
 UNFINISHED = ".unfinished"
 """The suffix of files that are being written. One that an interruption left behind is an unused object."""
-_MANIFEST_PATH = re.compile(rf"{FOLDER}(\d{{4}}-\d\d-\d\dT\d\d-\d\d-\d\d\.\d{{3}}Z){re.escape(SUFFIX)}", re.ASCII)
+NAME_PATTERN = r"\d{4}-\d\d-\d\dT\d\d-\d\d-\d\d\.\d{3}Z"
+_MANIFEST_PATH = re.compile(rf"{FOLDER}({NAME_PATTERN}){re.escape(SUFFIX)}", re.ASCII)
+MAX_EARLIER = 1_000
+"""A manifest names at most this many of the backups before it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,6 +257,14 @@ class BackupManifest:
     """The size of the segments that the catalog has."""
     is_incomplete: bool = False
     """Whether partitions, groups or queues could not be read, and are as the backup before has them."""
+    clusters: tuple[str, ...] = ()
+    """The UUID of its cluster, and then those of the clusters that this was restored from. Empty up to version 0.19."""
+    omitted: tuple[str, ...] | None = None
+    """The ids of the topics that it has left out. All others that it lacks are gone. None up to version 0.19."""
+    earlier: tuple[str, ...] = ()
+    """The latest backups that the location had when it began. They show whether a listing is complete."""
+    taken_over: str = ""
+    """The backups up to this name may be replaced by those of its cluster, whichever cluster has made them."""
 
     @property
     def is_restore_point(self) -> bool:
@@ -346,6 +368,9 @@ def _manifest(backup: dict[str, Any]) -> BackupManifest:
         offsets=tuple(_entry(GroupOffsetBackup, offset) for offset in backup["offsets"]),
         queues=tuple(map(_queue, backup.get("queues", ()))),
         inexact=tuple(backup["inexact"]) if "inexact" in backup else None,
+        clusters=tuple(backup.get("clusters", ())),
+        omitted=tuple(backup["omitted"]) if "omitted" in backup else None,
+        earlier=tuple(backup.get("earlier", ())),
     )
 
 

@@ -1,9 +1,11 @@
-"""The backups of one cluster in an object store: lists, reads, verifies, and protects them from pruning.
+"""The backups in an object store: lists, reads, verifies, and protects them from pruning.
 
 The store's address is the "location". If nodes use it as tiered storage, it also holds their "tiers", and only one
 cluster, the owner, may write there. Rules are numbered as in docs/replication-rules/tiers.md.
 
 A location may also hold other locations and other programs' objects. `names` and `objects` leave those out.
+
+A store may answer with a listing that is empty or short, so one listing never proves absence (rule 121).
 """
 
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
@@ -15,10 +17,12 @@ from google.protobuf.message import DecodeError
 
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import (
+    MISSING,
     BackupError,
     DamagedObjectError,
     ObjectError,
     UnreadableObjectError,
+    may_be_intact,
     suppress_lost,
 )
 from penstock.client.backup.formats import backup_format
@@ -61,7 +65,7 @@ HELD = ".held"
 
 
 class BackupRepository:
-    """The backups of one cluster in an object store. Raises BackupError."""
+    """The backups in an object store. Raises BackupError."""
 
     def __init__(self, address: str, unique: Callable[[], str] = dependencies.unique) -> None:
         self.address = address
@@ -70,6 +74,8 @@ class BackupRepository:
         """The catalogs that the last pruning has read, by path. The service needs most of them again in each run."""
         self.unreadable: dict[str, BackupError] = {}
         """The objects that the store has failed to return. Each further attempt could take minutes."""
+        self.reads = 0
+        """How many reads of single objects have begun."""
         self._unique = unique
         self.renew_nonce()
 
@@ -79,6 +85,10 @@ class BackupRepository:
         The backup service keeps the nonce from run to run, so that a retry finds the objects that it has written.
         """
         self.nonce = bytes.fromhex(name_of(self._unique().encode()))[: len(NO_NONCE)]
+
+    def unique_id(self) -> str:
+        """Return 16 hexadecimal digits that no other call returns."""
+        return name_of(self._unique().encode())[:16]
 
     async def write_checked(self, path: str, content: bytes) -> None:
         """Write an object, and read it back. A torn manifest or NOTICE would stop all later runs, so it is deleted."""
@@ -102,31 +112,53 @@ class BackupRepository:
             return True
         return False
 
+    async def listing(self, folder: str = FOLDER) -> dict[str, StoredObjectInfo]:
+        """Return all objects of a folder that either of two listings has. Some may have been deleted since."""
+        return await self.store.list(folder) | await self.store.list(folder)
+
     async def names(self) -> list[str]:
         """Return the names of all backups, the oldest first."""
-        return sorted(filter(None, map(backup_at, await self.store.list(FOLDER))))
+        return names_in(await self.listing())
 
-    async def copies(self) -> dict[str, BackupManifest]:
+    async def has_backup(self, name: str) -> bool:
+        """Return whether a backup exists, if only as a copy of its manifest."""
+        return await self.exists(backup_format.path_of(name)) or any(
+            copy.name == name for copy in (await self.copies()).values()
+        )
+
+    async def exists(self, path: str) -> bool:
+        """Return False only if a read says that an object is missing."""
+        try:
+            await self.store.read_range(path, 0, 1, retries=True)
+        except DamagedObjectError as error:
+            return may_be_intact(error)
+        return True
+
+    async def copies(self, listed: Iterable[str] | None = None) -> dict[str, BackupManifest]:
         """Return the manifests that somebody has copied or renamed to another form of name, by that name.
 
-        Raises DamagedObjectError for one that is damaged or of a newer format.
+        `listed` is a listing that was just made. Raises DamagedObjectError for a damaged one, or one of a newer format.
         """
         copies = {}
-        for path in sorted(await self.store.list(FOLDER)):
+        for path in sorted(await self.listing() if listed is None else listed):
             name = path.removeprefix(FOLDER).removesuffix(SUFFIX)
             if path.endswith(SUFFIX) and "/" not in name and backup_at(path) is None:
                 try:
                     copies[name] = await self.manifest(name)
                 except DamagedObjectError as error:
                     # Another program's file needs nothing of ours, and neither does one that was just deleted.
-                    if error.problem not in {backup_format.NO_MANIFEST, "it is missing"}:
+                    if error.problem not in {backup_format.NO_MANIFEST, MISSING}:
                         raise
         return copies
 
     async def held(self) -> dict[str, str]:
         """Return the names of the backups that are never pruned, each with the path of its HELD object."""
-        holds = (path for path in await self.store.list(FOLDER) if path.endswith(HELD))
-        return {path.removeprefix(FOLDER).removesuffix(HELD).partition("_")[0]: path for path in holds}
+        return holds_in(await self.listing())
+
+    async def held_by(self, holder: str) -> list[str]:
+        """Return the names of the backups on which a holder has a hold."""
+        listed = await self.listing()
+        return sorted(name for name in holds_in(listed) if _hold_path(name, holder) in listed)
 
     async def hold(self, name: str, reason: str, holder: str = "") -> str:
         """Keep a backup from being pruned. Return a message for the operator. Each `holder` has a hold of its own."""
@@ -175,9 +207,13 @@ class BackupRepository:
 
     async def manifest(self, name: str) -> BackupManifest:
         """Read the manifest of a backup. Raises DamagedObjectError."""
+        return (await self.manifest_with_content(name))[0]
+
+    async def manifest_with_content(self, name: str) -> tuple[BackupManifest, bytes]:
+        """Like `manifest`, but also return the object as it is stored."""
         path = backup_format.path_of(name)
         read = partial(self.of_object, path, partial(self.store.read, path))
-        return await confirmed(path, read, partial(backup_format.decode_manifest, path))
+        return await confirmed(path, read, lambda content: (backup_format.decode_manifest(path, content), content))
 
     async def manifests(self) -> tuple[list[BackupManifest], list["DamagedObject"]]:
         """Return the readable manifests, and the damaged ones."""
@@ -187,8 +223,17 @@ class BackupRepository:
             try:
                 readable.append(await self.manifest(name))
             except ObjectError as error:
-                damaged.append(DamagedObject(error.name, error.problem))
+                if error.problem != MISSING:  # or else it was just pruned
+                    damaged.append(DamagedObject(error.name, error.problem))
         return readable, damaged
+
+    async def latest_where(self, names: Sequence[str], fits: Callable[[BackupManifest], bool]) -> BackupManifest | None:
+        """Return the latest of these backups that can be read and fits."""
+        for name in reversed(names):
+            with suppress(ObjectError):
+                if fits(manifest := await self.manifest(name)):
+                    return manifest
+        return None
 
     async def find(self, name: str | None) -> BackupManifest:
         """Return a backup by its name, or by the beginning of it. Without a name, return the latest one."""
@@ -235,6 +280,23 @@ class BackupRepository:
         listings = [await self.store.list(folder) for folder in folders or (SEGMENTS, METADATA, TIER)]
         return {path: one for listed in listings for path, one in listed.items() if is_own_object(path)}
 
+    async def with_unlisted(
+        self, wanted: Mapping[str, int | None], listed: Mapping[str, StoredObjectInfo]
+    ) -> dict[str, StoredObjectInfo]:
+        """Return a listing with the wanted objects that it lacks, if they can be read. A size of None is unknown."""
+        found = {**listed}
+
+        async def probe(path: str) -> None:
+            size = wanted[path]
+            with suppress(ObjectError):
+                last_byte = partial(self.store.read_range, path, (size or 1) - 1, 2, retries=True)
+                if not size or len(await self.of_object(path, last_byte)) != 1:
+                    size = len(await self.of_object(path, partial(self.store.read, path)))
+                found[path] = StoredObjectInfo(size, 0)
+
+        await for_each([path for path in wanted if path not in listed], probe, PROBES_AT_ONCE)
+        return found
+
     async def archived(self, needed: Iterable[str], present: Mapping[str, StoredObjectInfo]) -> list[str]:
         """Return the objects that a lifecycle rule of the bucket has archived.
 
@@ -263,6 +325,7 @@ class BackupRepository:
 
     async def of_object(self, path: str, read: Callable[[], Awaitable[bytes]]) -> bytes:
         """Read from an object. Raises UnreadableObjectError if that keeps failing while NOTICE can be read."""
+        self.reads += 1
         if path in self.unreadable:
             raise UnreadableObjectError(path, self.unreadable[path])
         try:
@@ -310,6 +373,17 @@ def _with_checksum(path: str, content: bytes) -> bytes:
     return content
 
 
+def names_in(listed: Iterable[str]) -> list[str]:
+    """Return the names of the backups in a listing, the oldest first."""
+    return sorted(filter(None, map(backup_at, listed)))
+
+
+def holds_in(listed: Iterable[str]) -> dict[str, str]:
+    """Return the names of the backups that are held in a listing, each with the path of a HELD object."""
+    holds = (path for path in listed if path.endswith(HELD))
+    return {path.removeprefix(FOLDER).removesuffix(HELD).partition("_")[0]: path for path in holds}
+
+
 def _hold_path(name: str, holder: str) -> str:
     return f"{FOLDER}{name}_{holder}{HELD}" if holder else FOLDER + name + HELD
 
@@ -319,7 +393,7 @@ def incomplete(wanted: Mapping[str, int | None], present: Mapping[str, StoredObj
     errors = []
     for name, size in wanted.items():
         if name not in present:
-            errors.append(DamagedObjectError(name, "it is missing"))
+            errors.append(DamagedObjectError(name, MISSING))
         elif size is not None and present[name].size != size:
             errors.append(DamagedObjectError(name, f"it has {present[name].size} bytes instead of {size}"))
     return errors

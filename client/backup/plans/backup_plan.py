@@ -7,6 +7,7 @@ to each tier's current index, with a sequence number. Rules are numbered as in d
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from fnmatch import fnmatchcase
+from itertools import takewhile
 from typing import NamedTuple
 
 from penstock.client.backup.formats.backup_format import (
@@ -19,14 +20,13 @@ from penstock.client.backup.formats.backup_format import (
     PartitionBackup,
     TopicBackup,
     path_of,
-    time_of,
 )
 from penstock.client.backup.formats.tier_format import TierObjectName, parse_name
 from penstock.v1.backup_service_pb2 import ListTiersResponse
 
 DAY_MS = 24 * 3_600_000
 KEPT_MS = DAY_MS
-"""An object that no backup needs is kept this long, because a backup in progress may need it."""
+"""An object that no backup has named is kept this long, because the next backup may reuse it."""
 MIN_ARCHIVED_BYTES = 128 * 1024
 """By default, S3's lifecycle rules do not archive objects below this size."""
 _CHECKSUM_PATH = re.compile(rf"(?:{SEGMENTS}|{METADATA})[0-9a-f]{{64}}")
@@ -75,8 +75,8 @@ def takeover(
 ) -> IncrementalBackupPlan:
     """Return what a log from `log_start` to `end` can reuse from the last backup.
 
-    `present` has the segments that the store has. If the log has grown, a small last segment is read again and
-    replaced, so that small segments do not pile up.
+    `present` has the segments that the store has. Small segments at the end are read again and merged when
+    `lasting_ends` says so.
     """
     kept: list[BackupSegment] = []
     for segment in former.stable.segments if former is not None else ():  # rule 109
@@ -85,11 +85,29 @@ def takeover(
         if segment.end > end or segment.name not in present or (not kept and segment.start > log_start):
             break
         kept.append(segment)
-    if kept and kept[-1].end < end and kept[-1].size < MIN_SEGMENT_BYTES:
-        kept.pop()
+    lasting = lasting_ends(kept, end)
+    small = takewhile(lambda at: kept[at].size < MIN_SEGMENT_BYTES, reversed(range(len(kept))))
+    del kept[min((at for at in small if kept[at].end not in lasting), default=len(kept)) :]
     if not kept:
         return IncrementalBackupPlan((), ResumePosition(log_start))
     return IncrementalBackupPlan(tuple(kept), ResumePosition(kept[-1].end, kept[-1].leader_epoch))
+
+
+def lasting_ends(segments: Sequence[BackupSegment], end: int) -> set[int]:
+    """Return the offsets at which a log's segments end again in the next backup, in which the log ends at `end`.
+
+    A small segment is merged with the following ones once these are larger together. So a log has few small segments,
+    and a little news does not make every kept backup store the same records again.
+    """
+    if not segments or segments[-1].end >= end:
+        return {one.end for one in segments}
+    last, ends = segments[-1], set[int]()
+    later_bytes = last.size * (end - last.end) // (last.end - last.start)  # an estimate of the news
+    for segment in reversed(segments):
+        if segment.size >= min(later_bytes, MIN_SEGMENT_BYTES):
+            ends.add(segment.end)
+        later_bytes += segment.size
+    return ends
 
 
 def former_partitions(manifest: BackupManifest | None, topic_id: str, *, compacts: bool) -> Sequence[PartitionBackup]:
@@ -136,16 +154,6 @@ def pruning(
     old = (name for name, one in stored.items() if one.modified_ms <= now_ms - KEPT_MS)
     unneeded = [name for name in old if name not in needed and is_own_object(name) and parse_name(name) is None]
     return BackupPrunePlan(names, tuple(map(path_of, names)), tuple(sorted(unneeded)))
-
-
-def day_of(manifest: BackupManifest) -> tuple[int, bool]:
-    """Return the day for which a backup counts, by UTC, and whether that is not the one in its name.
-
-    Names only rise. So after a clock was far ahead, only the manifests have the true times.
-    """
-    name_ms = time_of(manifest.name) or manifest.created_ms
-    is_misnamed = name_ms > manifest.created_ms + 2 * DAY_MS
-    return (manifest.created_ms if is_misnamed else name_ms) // DAY_MS, is_misnamed
 
 
 def last_of_days(manifests: Iterable[BackupManifest], days: int) -> list[str]:

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from penstock.client.admin.descriptions import TopicDescription
 from penstock.client.backup.errors import BackupError
 from penstock.client.backup.formats.backup_format import (
     BackupManifest,
@@ -65,6 +66,38 @@ def mark_of(backup: str, *, skips_damaged: bool, attaches: bool = False) -> str:
     report what was skipped earlier.
     """
     return backup + ATTACHING * attaches + SKIPPING * skips_damaged
+
+
+def backup_in_mark(topic: TopicDescription) -> str:
+    """Return the name of the backup from which a topic is being restored, or ""."""
+    return topic.config.restoring.partition(" ")[0]
+
+
+def is_restored_from(present: TopicDescription | None, saved: TopicBackup) -> bool:
+    """Return whether a topic is open, and its lineage says that it got all that a backup has of a topic."""
+    if present is None or present.config.restoring or not present.lineage.ancestors:
+        return False
+    last = present.lineage.ancestors[-1]
+    return last.topic_id.hex() == saved.topic_id and last.ends == tuple(one.end for one in saved.partitions)
+
+
+def is_interrupted(
+    backup: str, selected: Sequence[TopicToRestore], present: Mapping[str, TopicDescription], *, is_held: bool
+) -> bool:
+    """Return whether a restore of these topics has begun and not ended.
+
+    Its last steps remove the topics' marks, and then the hold that it has on the backup.
+    """
+    if any(name in present and backup_in_mark(present[name]) == backup for _, name in selected):
+        return True
+    return is_held and bool(selected) and all(is_restored_from(present.get(name), topic) for topic, name in selected)
+
+
+def damage_in(restored: TopicDescription) -> list[LostOffsets]:
+    """Return the offsets that the restore of a topic may have left out for damage."""
+    last = restored.lineage.ancestors[-1]
+    gaps = ((at, gap) for at in range(len(restored.partitions)) for gap in last.gaps_in(at) if gap.is_damage)
+    return [LostOffsets(restored.name, at, gap.start, gap.end - 1) for at, gap in gaps]
 
 
 def targets(manifest: BackupManifest, patterns: Sequence[str], renames: Mapping[str, str]) -> list[TopicToRestore]:

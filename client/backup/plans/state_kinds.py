@@ -80,7 +80,15 @@ STATE_KINDS = (
     StateKind("nodes", ("nodes", "voter_change", "restart", "copy_bytes_per_second")),
     StateKind(
         "cluster identity",
-        ("version", "cluster_id", "cluster_uuid", "feature_level", "has_removed_rights", "tier_location"),
+        (
+            "version",
+            "cluster_id",
+            "cluster_uuid",
+            "feature_level",
+            "has_removed_rights",
+            "tier_location",
+            "backup_reports",
+        ),
     ),
 )
 """Each kind comes after those that it refers to."""

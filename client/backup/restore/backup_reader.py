@@ -127,7 +127,8 @@ class BackupReader:
     async def _problems(
         self, wanted: dict[str, int], stored: dict[str, StoredObjectInfo]
     ) -> dict[str, DamagedObjectError]:
-        present = {name: stored[name] for name in wanted.keys() & stored.keys()}
+        listed = {name: stored[name] for name in wanted.keys() & stored.keys()}
+        present = await self._repository.with_unlisted(wanted, listed)
         errors = [
             *incomplete(wanted, present),
             *map(ArchivedObjectError, await self._repository.archived(wanted, present)),
@@ -253,9 +254,7 @@ class BackupReader:
         if self._latest is not source:
             return True
         name = self._manifest.name if source is None else source.manifest.name
-        if not self._manifest.catalog or name in await self._repository.names():
-            return False
-        if any(copy.name == name for copy in (await self._repository.copies()).values()):
+        if not self._manifest.catalog or await self._repository.has_backup(name):
             return False
         while True:
             latest = await self._repository.find(None)

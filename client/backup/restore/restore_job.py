@@ -11,7 +11,7 @@ cluster then reads them from the backup's location. Rules are numbered as in doc
 import asyncio
 import contextlib
 import copy
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
@@ -28,6 +28,7 @@ from penstock.client.backup.formats.backup_format import (
     OffsetGap,
     TopicBackup,
     empty_batches,
+    merged,
 )
 from penstock.client.backup.locations.object_store import DryRunStore, is_same_location
 from penstock.client.backup.locations.repository import BackupRepository
@@ -40,8 +41,12 @@ from penstock.client.backup.plans.restore_plan import (
     PartitionToRestore,
     TopicToRestore,
     at_risk,
+    backup_in_mark,
     config_of,
+    damage_in,
     has_tier,
+    is_interrupted,
+    is_restored_from,
     lineage_config,
     logs_of,
     mark_of,
@@ -51,6 +56,7 @@ from penstock.client.backup.plans.restore_plan import (
     with_damage,
 )
 from penstock.client.backup.rate_limiter import ByteRateLimiter
+from penstock.client.backup.restore.backup_choice import latest_of_other_cluster, names_before
 from penstock.client.backup.restore.backup_reader import PARTITIONS_AT_ONCE as PARTITIONS_AT_ONCE
 from penstock.client.backup.restore.backup_reader import BackupReader as BackupReader
 from penstock.client.backup.restore.metadata_restore import MetadataRestore
@@ -86,7 +92,6 @@ class _Restore:
     topics: Sequence[TopicToRestore]
     reader: BackupReader
     queues: QueueRestore
-    holder: str = ""
 
     def mark(self, topic: TopicBackup) -> str:
         """Return a topic's mark. A tiered one that must be copied lacks --attach, so it can leave the disks."""
@@ -114,8 +119,10 @@ class RestoreJob:
         self._limiter = pace
         self._now_ms = now_ms
 
-    async def find_backup(self, name: str | None, wishes: RestoreOptions, *, validate_only: bool) -> BackupManifest:
-        """Return the backup to restore, by the beginning of its name if there is one. Raises BackupError."""
+    async def find_backup(
+        self, name: str | None, wishes: RestoreOptions, *, validate_only: bool, before_ms: int | None = None
+    ) -> BackupManifest:
+        """Return the backup to restore: by the beginning of its name, or before a time. Raises BackupError."""
         if wishes.takes_over or wishes.attaches:
             cluster_uuid = await self._check_location(wishes)
             topic_ids = {topic.topic_id for topic in await self._cluster.list_topics()}
@@ -124,40 +131,74 @@ class RestoreJob:
                 self._repository.store = DryRunStore(self._repository.store, self._cluster.now_ms())
             now_ms = self._cluster.now_ms()
             self.result.notes += await save_later_records(self._repository, cluster_uuid, now_ms, topic_ids)
-        return await (self._repository.find(name) if name else self._default_backup(wishes))
+        manifest = await (self._repository.find(name) if name else self._default_backup(wishes, before_ms))
+        if not manifest.topics:
+            self.say(await self._no_topic(manifest))
+        return manifest
 
-    async def _default_backup(self, options: RestoreOptions) -> BackupManifest:
+    async def _default_backup(self, options: RestoreOptions, before_ms: int | None) -> BackupManifest:
         """Return the backup from which an interrupted restore of these topics has begun, or else the latest one."""
-        begun, names = await self._begun(), await self._repository.names()
-        for name in sorted(set(begun.values()).intersection(names), reverse=True):
-            with contextlib.suppress(BackupError):
-                manifest = await self._repository.manifest(name)
-                if any(begun.get(one.name) == name for one in targets(manifest, options.topics, options.renames)):
-                    return manifest
-        latest = await self._repository.find(None)
+        names = await names_before(self._repository, before_ms)
+        if (interrupted := await self._interrupted(options, names)) is not None:
+            return interrupted
+        latest = await self._repository.find(names[-1] if names and before_ms is not None else None)
+        latest = await self._of_lost_cluster(latest) or latest
         try:
             # `targets` raises if a backup lacks the topics. Then the error names the newest backup that has them.
             targets(latest, options.topics, options.renames)
         except BackupError as error:
-            for name in reversed(names[:-1]):
-                with contextlib.suppress(BackupError):
-                    targets(await self._repository.manifest(name), options.topics, options.renames)
-                    break
-            else:
+            if (having := await self._repository.latest_where(names, partial(_has_targets, options))) is None:
                 raise
-            raise BackupError(f"{error}. Restore an earlier one: --backup {name}") from None
+            raise BackupError(f"{error}. Restore an earlier one: --backup {having.name}") from None
         return latest
+
+    async def _interrupted(self, options: RestoreOptions, names: Sequence[str]) -> BackupManifest | None:
+        present = {topic.name: topic for topic in await self._cluster.list_topics()}
+        held = await self._repository.held_by(await self._holder())
+        begun = sorted({*held, *map(backup_in_mark, present.values())}.intersection(names))
+
+        def is_begun(manifest: BackupManifest) -> bool:
+            selected = targets(manifest, options.topics, options.renames) if _has_targets(options, manifest) else []
+            return is_interrupted(manifest.name, selected, present, is_held=manifest.name in held)
+
+        return await self._repository.latest_where(begun, is_begun)
+
+    async def _of_lost_cluster(self, latest: BackupManifest) -> BackupManifest | None:
+        """Look past the backups that a service has made of this cluster, if it is a new one in place of a lost one."""
+        if not latest.clusters or latest.clusters[0] != (await self._cluster.list_tiers()).cluster_uuid:
+            return None
+        if (other := await latest_of_other_cluster(self._repository, latest)) is None:
+            return None
+        names = [name for name in await self._repository.names() if other.name < name <= latest.name]
+        if await self._repository.latest_where(names, lambda one: bool(one.topics)):
+            self.say(
+                f"backup {latest.name} is of this cluster itself. For another cluster's, use --backup {other.name}"
+            )
+            return None
+        self.say(f"the backups after {other.name} are of this new cluster and have no topic, so that one is chosen")
+        return other
+
+    async def _no_topic(self, manifest: BackupManifest) -> str:
+        having = await self._repository.latest_where(await self._repository.names(), lambda one: bool(one.topics))
+        advice = "No backup here has any" if having is None else f"The latest that has some: --backup {having.name}"
+        return f"warning: backup {manifest.name} has no topic, so no record is restored. {advice}"
+
+    async def _holder(self) -> str:
+        """Return the name under which restores into this cluster hold their backups."""
+        return f"restore-{(await self._cluster.list_tiers()).cluster_uuid}"
 
     async def _begun(self) -> dict[str, str]:
         """Return the topics that are being restored, each with the name of its backup."""
         topics = await self._cluster.list_topics()
-        return {one.name: one.config.restoring.partition(" ")[0] for one in topics if one.config.restoring}
+        return {one.name: backup_in_mark(one) for one in topics if one.config.restoring}
 
     async def run(self, manifest: BackupManifest, wishes: RestoreOptions, *, validate_only: bool) -> None:
         """Restore a backup. Raises BackupError and PenstockError."""
         await self._cluster.check_own_addresses()
         present = {topic.name: topic for topic in await self._cluster.list_topics()}
-        to_restore = _targets(manifest, wishes, present)
+        holder = await self._holder()
+        held = await self._repository.held_by(holder)
+        to_restore, opened = _targets(manifest, wishes, present, is_held=manifest.name in held)
         reader = BackupReader(self._repository, manifest, skips_damaged=wishes.skips_damaged)
         await reader.open()
         queues = QueueRestore(self._cluster, reader.queue_state, self.result.notes, wishes, self._repository.address)
@@ -165,15 +206,17 @@ class RestoreJob:
         steps = kinds.walk(kinds.CopyTool.BACKUP, await self._steps(restore))
         for kind, step in reversed(steps):  # what a kind needs is known before the kinds that it refers to are planned
             self.result.added = {kind.key: await step.plan(), **self.result.added}
+        self.result.topics = [target.name for target in (*opened, *to_restore)]
         if not validate_only:
+            held += await self._hold(manifest.name, holder) if to_restore else []
             await reader.before_skipping_intact(partial(self._hold_skipped, manifest.name))
             for _, step in steps:
                 await step.write()
             for target in to_restore:
                 await self._open(target, restore)
-            if restore.holder and manifest.name not in (await self._begun()).values():
-                await self._repository.release(manifest.name, restore.holder)
-        self.result.lost, self.result.lost_queues = reader.lost, list(reader.lost_queues)
+            await self._release(held, holder)
+        lost_before = [lost for target in opened for lost in damage_in(present[target.name])]
+        self.result.lost, self.result.lost_queues = merged([*lost_before, *reader.lost]), list(reader.lost_queues)
 
     async def _hold_skipped(self, name: str, skipped: str) -> None:
         """Keep a backup from being pruned, since it may have the only copy of an object that is left out."""
@@ -219,12 +262,10 @@ class RestoreJob:
         async def plan() -> list[str]:
             await self._create(new, restore.mark, options, validate_only=True)
             await self._alter_begun(restore, validate_only=True)
-            self.result.topics = [target.name for target in restore.topics]
-            return [*self.result.topics, *restore.queues.missing_topics]
+            return [*(target.name for target in restore.topics), *restore.queues.missing_topics]
 
         async def write() -> None:
             await self._create(new, restore.mark, options, validate_only=False)
-            restore.holder = await self._hold(restore.manifest.name)
             await self._alter_begun(restore, validate_only=False)
 
         return _Step(plan, write)
@@ -304,20 +345,22 @@ class RestoreJob:
             self.result.queues = await restore.queues.plan(manifest, restore.topics, restore.present, every=every)
         return self.result.queues
 
-    async def _hold(self, name: str) -> str:
-        """Protect a backup from the backup service of a location with tiers, which prunes every few minutes.
-
-        Return the name under which the backup is held, or "" if it is not held.
-        """
-        if await self._repository.owner() is None:
-            return ""
-        holder = f"restore-{(await self._cluster.list_tiers()).cluster_uuid}"
+    async def _hold(self, name: str, holder: str) -> list[str]:
+        """Keep a backup from being pruned until the restore is complete. Return its name if it is held."""
         try:
             await self._repository.hold(name, "a restore from it is not complete", holder)
         except BackupError as error:
             self.say(f"backup {name} may be pruned meanwhile, and then an interrupted restore cannot go on: {error}")
-            return ""
-        return holder
+            return []
+        return [name]
+
+    async def _release(self, held: Iterable[str], holder: str) -> None:
+        """End this cluster's holds on the backups that no topic waits for. That also ends those of abandoned runs."""
+        for name in sorted({*held}.difference((await self._begun()).values())):
+            try:
+                await self._repository.release(name, holder)
+            except BackupError as error:
+                self.say(f"the restore is complete, but its hold on backup {name} stays until it is deleted: {error}")
 
     async def _check_location(self, options: RestoreOptions) -> str:
         """Return the cluster's UUID. Raises BackupError unless it can have its tiers in the repository."""
@@ -502,17 +545,26 @@ async def _schema_ids(restore: _Restore, saved: MetadataEntries, wanted: Collect
     return unread | used
 
 
+def _has_targets(options: RestoreOptions, manifest: BackupManifest) -> bool:
+    with contextlib.suppress(BackupError):
+        return bool(targets(manifest, options.topics, options.renames))
+    return False
+
+
 def _targets(
-    manifest: BackupManifest, options: RestoreOptions, present: Mapping[str, TopicDescription]
-) -> list[TopicToRestore]:
-    """Return the topics to be restored. Those of an interrupted restore of this backup are among them."""
-    selected = targets(manifest, options.topics, options.renames)
-    marks = {name: topic.config.restoring for name, topic in present.items()}
-    existing = [name for _, name in selected if name in marks and marks[name].partition(" ")[0] != manifest.name]
+    manifest: BackupManifest, options: RestoreOptions, present: Mapping[str, TopicDescription], *, is_held: bool
+) -> tuple[list[TopicToRestore], list[TopicToRestore]]:
+    """Return the topics that are still to be restored, and those that an interrupted run has opened already."""
+    selected, opened = targets(manifest, options.topics, options.renames), []
+    if is_interrupted(manifest.name, selected, present, is_held=is_held):
+        opened = [one for one in selected if is_restored_from(present.get(one.name), one.topic)]
+    marks, done = {name: topic.config.restoring for name, topic in present.items()}, {one.name for one in opened}
+    selected = [one for one in selected if one.name not in done]
+    existing = [name for _, name in selected if name in marks and backup_in_mark(present[name]) != manifest.name]
     if existing and not options.skips_existing:
         text = f"nothing is overwritten, but these topics exist: {some(existing)}"
         if left := [name for name in existing if marks[name]]:
-            text += f". The restore of {left[0]} from {marks[left[0]].partition(' ')[0]} is not complete: delete it"
+            text += f". The restore of {left[0]} from {backup_in_mark(present[left[0]])} is not complete: delete it"
         raise BackupError(f"{text}. Choose others (--topics), other names (--rename), or --skip-existing")
     to_restore = [target for target in selected if target.name not in existing]
     for topic, name in to_restore:
@@ -521,4 +573,4 @@ def _targets(
                 raise BackupError(f"the restore of topic {name} was begun with{option}: use that again")
         if name in present and len(present[name].partitions) != len(topic.partitions):
             raise BackupError(f"topic {name} has another number of partitions than in the backup: delete it")
-    return to_restore
+    return to_restore, opened

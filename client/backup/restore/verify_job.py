@@ -1,11 +1,11 @@
 """Reads all that a location's backups need, while a service may replace them every few minutes.
 
-An object that is gone or damaged counts if a backup that exists afterwards needs it, be that a later one (rule 116 in
-docs/replication-rules/tiers.md).
+Without the right to write a lease, they may be pruned meanwhile. So an object that is gone or damaged counts if a
+backup that exists afterwards needs it, be that a later one (rule 116 in docs/replication-rules/tiers.md).
 """
 
-from collections.abc import Sequence
-from contextlib import aclosing, suppress
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from typing import NamedTuple
 
 from penstock.client.backup.concurrency import for_each
@@ -13,6 +13,7 @@ from penstock.client.backup.errors import BackupError, ObjectError
 from penstock.client.backup.formats.backup_format import BackupManifest, LostOffsets, gaps, lost_in, merged
 from penstock.client.backup.formats.log_end import LogId
 from penstock.client.backup.formats.tier_format import IndexEntry, sequence_of, spare_of
+from penstock.client.backup.locations import leases
 from penstock.client.backup.locations.index_tree import IndexReader
 from penstock.client.backup.locations.repository import (
     OBJECTS_AT_ONCE,
@@ -21,6 +22,7 @@ from penstock.client.backup.locations.repository import (
     damaged_objects,
 )
 from penstock.client.backup.locations.stored_segments import SavedLogs, StoredSegment
+from penstock.client.backup.restore.backup_choice import names_before
 
 LOGS_AT_ONCE = 4
 ROUNDS = 10
@@ -33,6 +35,24 @@ class Damage(NamedTuple):
 
     found: DamagedObject
     backups: Sequence[str]
+
+
+@asynccontextmanager
+async def leased_verify_job(
+    repository: BackupRepository, name: str | None, before_ms: int | None = None
+) -> AsyncIterator["VerifyJob"]:
+    """Yield the job for one backup, by its name or its time, or for all. None of them is pruned meanwhile."""
+
+    async def choose() -> BackupManifest:
+        return await repository.find(name or max(await names_before(repository, before_ms), default=None))
+
+    async with AsyncExitStack() as stack:
+        if name or before_ms is not None:
+            chosen = await stack.enter_async_context(leases.reading_chosen(repository, choose))
+            name = name if name and not chosen.name.startswith(name) else chosen.name  # a copy has a name of its own
+        elif names := await repository.names():
+            await stack.enter_async_context(leases.reading(repository, names[0], names[-1]))
+        yield VerifyJob(repository, name)
 
 
 class VerifyJob:

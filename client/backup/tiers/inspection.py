@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from contextlib import aclosing, suppress
 
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.errors import ArchivedObjectError, DamagedObjectError, ObjectError
+from penstock.client.backup.errors import MISSING, ArchivedObjectError, DamagedObjectError, ObjectError
 from penstock.client.backup.formats.backup_format import METADATA, TIER
 from penstock.client.backup.formats.log_end import LogId
 from penstock.client.backup.formats.tier_catalog import IndexRow, StoredIndexes
@@ -179,7 +179,9 @@ class TierInspection:
         """Return what is wrong with each of a partition's segments that cannot be read."""
         paths = {entry: entry.path(log.partition) for entry in segments}
         own = [path for entry, path in paths.items() if not entry.is_packed]
+        wanted = {path: entry.stored_bytes for entry, path in paths.items() if entry.size_bytes}
         present = await list_named(self._repository.store, own) | self._shared
+        present = await self._repository.with_unlisted(wanted, present)
         needed = {path: present[path] for path in paths.values() if path in present}
         archived, found = set(await self._repository.archived(needed, needed)), dict[IndexEntry, ObjectError]()
 
@@ -188,8 +190,8 @@ class TierInspection:
             is_doubted = path in self.damaged or entry.start <= doubted_offset < entry.end or entry.height > 0
             if path in archived:
                 found[entry] = ArchivedObjectError(path)
-            elif not entry.height and (path not in present or not entry.size_bytes):
-                found[entry] = DamagedObjectError(path, "it is missing")
+            elif not entry.height and not entry.size_bytes:
+                found[entry] = DamagedObjectError(path, MISSING)
             elif is_doubted or not _has(present, path, entry.stored_bytes) or (entry.is_packed and self.checks_all):
                 try:
                     await StoredSegment.of(entry, log.partition).read(self._repository)

@@ -186,7 +186,7 @@ class TierWriter:
     async def _of_format_1(self) -> IndexRow:
         """Return the latest index that a version before catalogs has left, or make it from the last manifest."""
         index, repository = TierIndex(), self._run.repository
-        listed = await list_prefixes(repository.store, [prefix_of(*self._id)])
+        listed = await list_prefixes(repository.store, [prefix_of(*self._id)] * 2)  # twice, by rule 121
         for path in sorted((path for path in listed if INDEX_SUFFIX in path), key=sequence_of, reverse=True):
             with suppress_lost():
                 index = await read_index(repository, path)

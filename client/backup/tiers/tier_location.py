@@ -17,8 +17,7 @@ from penstock.client.backup.formats.log_end import LogId
 from penstock.client.backup.formats.tier_catalog import StoredIndexes
 from penstock.client.backup.formats.tier_format import sequence_of
 from penstock.client.backup.locations.index_tree import IndexReader
-from penstock.client.backup.locations.object_store import is_same_location
-from penstock.client.backup.locations.repository import BackupRepository
+from penstock.client.backup.locations.repository import NOTICE, BackupRepository
 from penstock.client.backup.locations.stored_segments import SavedLogs
 from penstock.client.backup.locations.tier_listing import highest_sequence
 from penstock.client.backup.tiers.catalog_writer import CatalogWriter
@@ -30,7 +29,6 @@ from penstock.protocol.errors import PenstockError
 from penstock.v1 import backup_service_pb2 as pb
 
 ATTACHES_AT_ONCE = 32
-MAX_REPORTED_CHARACTERS = 1_000
 
 
 class TierToAttach(NamedTuple):
@@ -110,18 +108,26 @@ class TierLocation:
             return await self.indexes.read(path) if path else None
         return None
 
-    async def commit(self, starts: Mapping[LogId, int], retentions: Mapping[bytes, int | None]) -> pb.TierLocationState:
-        """Write the catalog and commit it. For the arguments, see `CatalogWriter.finish`."""
+    async def commit(
+        self, starts: Mapping[LogId, int], retentions: Mapping[bytes, int | None], least_name_ms: int = 0
+    ) -> pb.TierLocationState:
+        """Write the catalog and commit it. For `starts` and `retentions`, see `CatalogWriter.finish`."""
         state, cluster_uuid = self._state, self._tiers.cluster_uuid if self.can_attach else ""
         state.catalog = await self.catalog.finish(starts, retentions, cluster_uuid)
         state.sequence, state.report.reported_ms = self.catalog.segments.sequence, self._cluster.now_ms()
         state.created_ms = state.report.reported_ms
-        state.name_ms = max(state.created_ms, state.name_ms + 1)  # names sort as catalogs do, whatever the clock did
+        state.name_ms = max(state.created_ms, state.name_ms + 1, least_name_ms)  # names sort as catalogs do
         self.inspection.conclude()
+        await self._check_in_place()
         if self.can_attach:
             await self._cluster.update_tier_location(self._tiers.state.sequence, state)
         self.is_committed = True
         return state
+
+    async def _check_in_place(self) -> None:
+        """Raise BackupError if the run's objects may have gone elsewhere, as below a mount point (rule 121)."""
+        if await self._repository.owner() is None:
+            raise BackupError(f"{self._repository.address} has lost {NOTICE} during the run: is it still mounted?")
 
     async def is_overtaken(self) -> bool:
         """Return whether another run has committed a catalog since this one has read or committed its own."""
@@ -139,6 +145,7 @@ class TierLocation:
 
     async def attach(self, leader_of: Callable[[LogId], int | None]) -> list[Exception]:
         """Point the tiers at the new catalog, so that their records may leave the disks. Return what has failed."""
+        await self._check_in_place()
         failures: dict[int | None, Exception] = {}
 
         async def attach(log: LogId) -> None:
@@ -171,16 +178,3 @@ class TierLocation:
             missing_end_offset=missing_end,
             catalog_sequence=self._state.sequence,
         )
-
-
-async def report(cluster: BackupAdmin, repository: BackupRepository, **fields: int | str) -> None:
-    """Set fields of the report that health shows, if the repository is the location of the cluster's tiers."""
-    with suppress(BackupError, PenstockError):  # the next run reports again
-        tiers = await cluster.list_tiers()
-        if tiers.HasField("state") and is_same_location(repository.address, tiers.location):
-            state = copy(tiers.state)
-            for name, value in fields.items():
-                setattr(state.report, name, value[:MAX_REPORTED_CHARACTERS] if isinstance(value, str) else value)
-            if state != tiers.state:
-                state.report.reported_ms = cluster.now_ms()
-                await cluster.update_tier_location(state.sequence, state)

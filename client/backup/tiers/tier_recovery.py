@@ -131,7 +131,7 @@ async def _later_registries(
     repository: BackupRepository, owner: str, last: BackupManifest, last_id: int
 ) -> list[MetadataEntries]:
     """Return the metadata with ids above `last_id` that the owner's unfinished backups have written, oldest first."""
-    manifest = (await repository.store.list(FOLDER)).get(path_of(last.name))
+    manifest = (await repository.listing(FOLDER)).get(path_of(last.name))
     since_ms, found = manifest.modified_ms if manifest else 0, dict[str, MetadataEntries]()
 
     async def read(path: str) -> None:
@@ -140,7 +140,7 @@ async def _later_registries(
             if later.last_schema_id > last_id and later.clusters[:1] in ([], [owner]):
                 found[path] = later
 
-    listed = await repository.store.list(METADATA)
+    listed = await repository.listing(METADATA)
     paths = [path for path, one in listed.items() if one.modified_ms >= since_ms and is_own_object(path)]
     await for_each(paths, read, OBJECTS_AT_ONCE)
     return [found[path] for path in sorted(found, key=lambda one: (found[one].last_schema_id, one))]
@@ -182,8 +182,8 @@ def _has_own_records(topic: TopicBackup) -> bool:
 
 async def _indexes(repository: BackupRepository) -> dict[str, dict[int, list[str]]]:
     """Return the indexes of format 1 in the location, by topic id and partition, the latest first."""
-    found, spares = defaultdict[str, dict[int, list[str]]](dict), await repository.store.list(SPARE)
-    for path in sorted(await repository.store.list(TIER), key=sequence_of)[::-1]:
+    found, spares = defaultdict[str, dict[int, list[str]]](dict), await repository.listing(SPARE)
+    for path in sorted(await repository.listing(TIER), key=sequence_of)[::-1]:
         # Only an index of format 2 has a second copy.
         if (name := parse_name(path)) is not None and name.is_index and name.topic_id and spare_of(path) not in spares:
             found[name.topic_id.hex()].setdefault(name.partition, []).append(path)

@@ -9,34 +9,40 @@ import signal
 import sys
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import AsyncExitStack, ExitStack, suppress
+from functools import partial
 from typing import Annotated, Any
 
 import typer
 
 from penstock.client.backup.calls.cluster import BackupAdmin
+from penstock.client.backup.calls.reports import RunReporter
 from penstock.client.backup.create import prune_job
 from penstock.client.backup.create.backup_job import BackupJob, BackupProgress
 from penstock.client.backup.create.backup_run import PruneError, back_up
 from penstock.client.backup.create.prune_job import KeptBackups
-from penstock.client.backup.errors import BackupError
+from penstock.client.backup.errors import NAMED, BackupError
 from penstock.client.backup.formats.backup_format import BackupManifest, LostOffsets
+from penstock.client.backup.locations import leases
 from penstock.client.backup.locations.repository import BackupRepository
+from penstock.client.backup.plans.expiry import BackupExpiry
 from penstock.client.backup.plans.state_kinds import STATE_KINDS
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions, RestoreProgress
-from penstock.client.backup.restore.verify_job import Damage, VerifyJob
-from penstock.client.backup.tiers.tier_location import report
+from penstock.client.backup.restore.verify_job import Damage, leased_verify_job
 from penstock.client.cli.common.arguments import bytes_option
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, EXIT_UNHEALTHY, Cell, OutputTable, say, show
 from penstock.client.cli.common.terminal import ProgressBar
-from penstock.client.cli.common.times import parse_duration
+from penstock.client.cli.common.times import parse_duration, parse_time
 from penstock.client.cli.settings import Settings, command
+from penstock.client.cli.tools.backup_reports import register_unregister
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.printable import printable
 
 EXIT_INTERRUPTED = 130
 MIN_EVERY_MS = 1_000
+LAST_TIME_MS = 253_402_300_799_000
+"""The end of the year 9999, after which no backup can be named."""
 RETRY_MS = 30_000
 """With --every, a failed backup is tried again after this time at the latest."""
 
@@ -56,14 +62,27 @@ Topics = Annotated[
 Rate = Annotated[
     str | None, typer.Option("--rate", metavar="BYTES", help="Limit of bytes per second, as 50M. Default: none.")
 ]
-Keep = Annotated[int | None, typer.Option("--keep", min=1, metavar="N", help="Delete all but the last N backups.")]
+Keep = Annotated[
+    int | None,
+    typer.Option("--keep", min=1, metavar="N", help="Keep the last N backups, and delete those that they replace."),
+]
 KeepDays = Annotated[
     int,
     typer.Option("--keep-days", min=0, metavar="N", help="Also keep the last backup of N days.", show_default=False),
 ]
+KeepHours = Annotated[
+    int,
+    typer.Option("--keep-hours", min=0, metavar="N", help="Also keep the last backup of N hours.", show_default=False),
+]
+Before = Annotated[
+    str | None,
+    typer.Option(
+        "--before", metavar="TIME", help="The last backup before a time, as 2026-01-31T14:00Z, or 2h for two hours ago."
+    ),
+]
 TakeOver = Annotated[
     bool,
-    typer.Option("--take-over", help="PLACE has the tiers of a cluster that is gone for good; this one inherits it."),
+    typer.Option("--take-over", help="PLACE is of a cluster that is gone for good; this one inherits it."),
 ]
 
 
@@ -124,6 +143,7 @@ def create(  # noqa: PLR0913  the options of the command
     rate: Rate = None,
     keep: Keep = None,
     keep_days: KeepDays = 0,
+    keep_hours: KeepHours = 0,
     every: Annotated[
         str | None,
         typer.Option(
@@ -145,14 +165,14 @@ def create(  # noqa: PLR0913  the options of the command
     \b
     Examples:
       penstock backup create /backups/main --keep 14
-      penstock backup create s3://backups/main --every 5m --keep 3 --keep-days 14
+      penstock backup create s3://backups/main --every 5m --keep 3 --keep-hours 24 --keep-days 14
     """
     pace, every_ms = pace_of(rate), _every_option(every, is_for_once=take_over or skip_missing)
-    kept = KeptBackups(keep or 1, keep_days) if keep or keep_days else None
+    kept = KeptBackups(keep or 1, keep_days, keep_hours) if keep or keep_days or keep_hours else None
     repository = BackupRepository(place)
 
     async def once(cluster: BackupAdmin) -> int:
-        job = BackupJob(cluster, repository, pace, now_ms)
+        job = BackupJob(cluster, repository, pace, now_ms, every_ms or 0)
         progress, bar = job.progress, ExitStack()
 
         def show_outcome() -> None:
@@ -173,7 +193,9 @@ def create(  # noqa: PLR0913  the options of the command
                 ProgressBar(lambda: (progress.read_records, f"{size_text(progress.read_bytes)} read"), None)
             )
             run = job.run(topics or (), takes_over=take_over, skips_missing=skip_missing)
-            await back_up(job, run, kept, on_made=show_created, on_failed=show_outcome)
+            pruned = await back_up(job, run, kept, on_made=show_created, on_failed=show_outcome)
+        for line in _other_clusters(pruned.plan) if pruned is not None else ():
+            say(line)
         return EXIT_UNHEALTHY if progress.lost else EXIT_OK
 
     return with_cluster(settings, once) if every_ms is None else asyncio.run(_repeat(settings, once, every_ms))
@@ -230,6 +252,23 @@ def _show_created(settings: Settings, manifest: BackupManifest, progress: Backup
         show(settings, document, OutputTable(COLUMNS, [_row(manifest)]), written)
 
 
+def _other_clusters(plan: BackupExpiry) -> list[str]:
+    """Return a line for each cluster whose last backups no later ones replace."""
+    advice = "Restore from it, or if that cluster is gone for good, run `backup create --take-over` once"
+    return [
+        f"backup {name} is the latest of another cluster, so pruning keeps it and those before it. {advice}"
+        for name in plan.of_other_clusters[-NAMED:]
+    ]
+
+
+def _before_option(text: str | None, name: str | None) -> int | None:
+    """Parse --before, in ms since 1970."""
+    if text is not None and name:
+        raise typer.BadParameter("it chooses the backup, so leave --backup out", param_hint="--before")
+    before_ms = None if text is None else parse_time(text, "--before")
+    return None if before_ms is None else min(max(before_ms, 0), LAST_TIME_MS)
+
+
 def _wall_ms() -> int:
     return int(time.time() * 1000)
 
@@ -252,6 +291,9 @@ def list_(settings: Settings, place: Place) -> int:
         owner, holds = await repository.owner(), await repository.held()
         held = [one.name for one in manifests if one.name in holds]
         notes = [f"Backup {name} is never pruned; {holds[name]} says why." for name in held]
+        latest = {one.clusters[0]: one.name for one in manifests if one.clusters}
+        if len(latest) > 1:
+            notes += [f"The latest backup of cluster {printable(uuid)} is {name}." for uuid, name in latest.items()]
         if owner is not None:
             notes.append(f"This location has the only copy of old records of cluster {owner}. Delete nothing by hand.")
         document = {"backups": [_document(one) for one in manifests], "tiers_of": owner, "held": held}
@@ -262,7 +304,7 @@ def list_(settings: Settings, place: Place) -> int:
 
 
 @command(app, "verify")
-def verify(settings: Settings, place: Place, *, name: VerifiedName = None) -> int:
+def verify(settings: Settings, place: Place, *, name: VerifiedName = None, before: Before = None) -> int:
     """Read all objects of a backup, or of all backups, and name those that are damaged, with the offsets that are lost.
 
     Exit code 1 if there are any.
@@ -270,11 +312,14 @@ def verify(settings: Settings, place: Place, *, name: VerifiedName = None) -> in
     \b
     Example: penstock backup verify s3://backups/main
     """
+    before_ms = _before_option(before, name)
 
     async def once() -> int:
-        job = VerifyJob(BackupRepository(place), name)
-        with ProgressBar(lambda: (job.read_bytes, f"{size_text(job.read_bytes)} read"), await job.open()):
-            damaged = await job.run()
+        async with leased_verify_job(BackupRepository(place), name, before_ms) as job:
+            with ProgressBar(lambda: (job.read_bytes, f"{size_text(job.read_bytes)} read"), await job.open()):
+                damaged = await job.run()
+        if before_ms is not None and job.backups:
+            say(f"the last backup before that time is {max(job.backups)}")
         for note in job.notes:
             say(note)
         intact = sorted(job.backups.keys() - {backup for one in damaged for backup in one.backups})
@@ -304,21 +349,29 @@ def prune(
     *,
     keep: Annotated[int, typer.Option("--keep", min=1, metavar="N", help="How many backups stay.", show_default=False)],
     keep_days: KeepDays = 0,
+    keep_hours: KeepHours = 0,
 ) -> int:
-    """Delete all but the last N backups, and what no other backup needs.
+    """Delete the backups that later ones have replaced, and what no other backup needs.
 
-    If PLACE has tiers, their cluster is asked what it needs, and nothing is deleted without its answer.
+    The options count for each cluster and each topic by itself. If PLACE has tiers, their cluster is asked
+    what it needs, and nothing is deleted without its answer.
 
     \b
     Example: penstock backup prune /backups/main --keep 14
     """
 
-    repository, kept = BackupRepository(place), KeptBackups(keep, keep_days)
+    repository, kept = BackupRepository(place), KeptBackups(keep, keep_days, keep_hours)
 
     async def once(cluster: BackupAdmin | None) -> int:
-        names, objects = await prune_job.prune(repository, cluster, kept, _wall_ms(), validate_only=settings.dry_run)
+        names, objects, plan, _ = await prune_job.prune_all(
+            repository, cluster, kept, _wall_ms(), validate_only=settings.dry_run
+        )
         if cluster is not None and not settings.dry_run:
-            await report(cluster, repository, prune_failure="", pruned_ms=_wall_ms())
+            await RunReporter(cluster, place).pruned("", is_done=True, has_tiers=True)
+        for name, topic in [*plan.for_topics.items()][-NAMED:]:
+            say(f"backup {name} stays for what it has of topic {printable(topic)}")
+        for line in _other_clusters(plan):
+            say(line)
         verb = "would be deleted" if settings.dry_run else "deleted"
         text = f"{count_text(len(names), 'backup')} and {count_text(objects, 'object')} {verb}"
         show(settings, {"deleted": names, "objects": objects, "dry_run": settings.dry_run}, text)
@@ -366,6 +419,7 @@ def _document(manifest: BackupManifest) -> dict[str, Any]:
         "groups": len({one.group for one in manifest.offsets}),
         "bytes": manifest.size,
         "queues": len(manifest.queues),
+        "cluster": manifest.clusters[0] if manifest.clusters else None,
         **_exactness(manifest),
     }
 
@@ -378,6 +432,7 @@ def restore(  # noqa: PLR0913  the options of the command
     place: Place,
     *,
     name: Name = None,
+    before: Before = None,
     topics: Topics = None,
     rename: Annotated[
         list[str] | None, typer.Option(metavar="OLD=NEW", help="Restore a topic under another name. Repeatable.")
@@ -423,7 +478,7 @@ def restore(  # noqa: PLR0913  the options of the command
     \b
     Examples:
       penstock backup restore /backups/main
-      penstock backup restore s3://backups/main --rename orders=orders-old
+      penstock backup restore s3://backups/main --before 2026-01-31T14:00Z --rename orders=orders-old
       penstock backup restore s3://backups/main --attach --take-over
     """
     if take_over and not attach:
@@ -447,7 +502,7 @@ def restore(  # noqa: PLR0913  the options of the command
         with_needed_schemas=metadata is None,
         ignores_schema_ids=ignore_schema_ids,
     )
-    pace = pace_of(rate)
+    pace, before_ms = pace_of(rate), _before_option(before, name)
 
     async def once(cluster: BackupAdmin) -> int:
         repository = BackupRepository(place)
@@ -459,12 +514,9 @@ def restore(  # noqa: PLR0913  the options of the command
             say(text)
 
         job.say = say_now
-        manifest = await job.find_backup(name, options, validate_only=settings.dry_run)
-        _warn_if_inexact(manifest)
+        choose = partial(job.find_backup, name, options, validate_only=settings.dry_run, before_ms=before_ms)
+        manifest = await _run_restore(job, repository, choose, options, validate_only=settings.dry_run)
         result = job.result
-        total = sum(one.end - one.log_start for topic in manifest.topics for one in topic.partitions)
-        with ProgressBar(lambda: (result.records, f"{result.records:,} records"), total):
-            await job.run(manifest, options, validate_only=settings.dry_run)
         for note in result.notes:
             say(note)
         counts = count_text(len(result.topics), "topic")
@@ -491,6 +543,26 @@ def restore(  # noqa: PLR0913  the options of the command
         return EXIT_UNHEALTHY if result.lost or result.lacks_metadata or result.lost_queues else EXIT_OK
 
     return with_cluster(settings, once)
+
+
+async def _run_restore(
+    job: RestoreJob,
+    repository: BackupRepository,
+    choose: Callable[[], Awaitable[BackupManifest]],
+    options: RestoreOptions,
+    *,
+    validate_only: bool,
+) -> BackupManifest:
+    """Choose the backup, and restore it under a lease. A dry run writes none."""
+    async with AsyncExitStack() as stack:
+        manifest = await (
+            choose() if validate_only else stack.enter_async_context(leases.reading_chosen(repository, choose))
+        )
+        _warn_if_inexact(manifest)
+        total = sum(one.end - one.log_start for topic in manifest.topics for one in topic.partitions)
+        with ProgressBar(lambda: (job.result.records, f"{job.result.records:,} records"), total):
+            await job.run(manifest, options, validate_only=validate_only)
+    return manifest
 
 
 def added_lines(added: Mapping[str, Sequence[str]]) -> list[str]:
@@ -522,3 +594,4 @@ def pairs_option(texts: list[str] | None, option: str) -> dict[str, str]:
 
 
 register_restore(app)
+register_unregister(app)

@@ -110,10 +110,10 @@ async def filled(storage, prefix):
     location = BackupRepository(f"{storage.address}/{prefix}")
     await location.claim("owner")
     await write_backup(location, OLD, {"orders": [[FIRST]]})
-    await write_backup(location, NEW, {"orders": [[SECOND]]})
     unused = [*UNUSED, *UNFINISHED, SEGMENT, INDEX]
     for name in unused:
         storage.put(f"{prefix}/{name}")
+    await write_backup(location, NEW, {"orders": [[SECOND]]})
     return location, {f"{prefix}/{name}" for name in (*unused, path_of(OLD), FIRST.segment.path)}
 
 
@@ -182,6 +182,7 @@ async def test_what_an_interrupted_write_leaves_in_a_folder_is_pruned(files, mon
         patch.setattr(Path, "replace", lambda *_: None)
         await location.store.write(SEGMENT, b"half")
     (left,) = files.names() - before
+    await write_backup(location, NEW, {"orders": [[SECOND]]})
     assert await pruned(files, location) == {*unneeded, left}
 
 

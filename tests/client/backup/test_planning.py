@@ -92,11 +92,24 @@ def test_what_stays_of_the_last_backup(log_start, end, present, kept, position) 
     assert takeover(PartitionBackup(0, 20, (A, B)), log_start, end, present) == (kept, position)
 
 
-def test_a_small_last_segment_is_read_again_only_if_there_is_more() -> None:
+def test_a_little_news_is_stored_about_once_and_in_few_segments(monkeypatch) -> None:
+    monkeypatch.setattr(backup_format, "MIN_SEGMENT_BYTES", 1 << 21)
+    monkeypatch.setattr(backup_format, "MAX_SEGMENT_BYTES", 1 << 24)
+    monkeypatch.setattr("penstock.client.backup.plans.backup_plan.MIN_SEGMENT_BYTES", 1 << 21)
+    log, store, former = Log(), {}, None
+    log.append(1000, 1_000_000)
+    for number in range(288):
+        former, _ = backup(number, log, former, store)
+        assert len(former.topics[0].partitions[0].segments) <= 10
+        log.append(1, 100)
+    assert sum(map(len, store.values())) < 1_300_000
+
+
+def test_a_small_last_segment_is_read_again_only_if_more_follows_than_it_has() -> None:
     small = B._replace(size=10)
     former = PartitionBackup(0, 20, (A, small))
-    assert takeover(former, 0, 20, "ab").segments == (A, small)
-    assert takeover(former, 0, 21, "ab") == ((A,), ResumePosition(10, 1))
+    assert takeover(former, 0, 20, "ab").segments == takeover(former, 0, 30, "ab").segments == (A, small)
+    assert takeover(former, 0, 31, "ab") == ((A,), ResumePosition(10, 1))
 
 
 def test_compacted_topics_are_read_from_their_start() -> None:

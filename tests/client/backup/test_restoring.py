@@ -21,6 +21,7 @@ from penstock.client.cli import run
 from penstock.client.records import TopicPartition
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.empty_batch import EMPTY_PAYLOAD
+from penstock.protocol.lineage import NO_LINEAGE
 from tests.client.backup.world import cut_of, write_backup
 from tests.node.partitions.tier.world import refuse
 
@@ -42,9 +43,18 @@ class MemoryCluster:
     async def check_own_addresses(self) -> None:
         """Its one node has an address of its own."""
 
+    async def list_tiers(self) -> SimpleNamespace:
+        return SimpleNamespace(cluster_uuid="target")
+
     async def list_topics(self) -> list[SimpleNamespace]:
         return [
-            SimpleNamespace(name=name, topic_id=b"", partitions=[0], config=SimpleNamespace(restoring=mark))
+            SimpleNamespace(
+                name=name,
+                topic_id=b"",
+                partitions=[0],
+                config=SimpleNamespace(restoring=mark),
+                lineage=self.stated.get(name) or NO_LINEAGE,
+            )
             for name, mark in self.restoring.items()
         ]
 
@@ -264,8 +274,9 @@ async def test_a_backup_is_held_if_a_restore_skips_a_segment_that_may_be_intact(
     with pytest.raises(BackupError, match="may be intact"):
         await restored(MemoryCluster(), place)
     await restored(MemoryCluster(), place, DAMAGED, validate_only=True)
-    assert not await place.held()
+    assert (await place.held_by("restore-target"), await place.held_by("skipped")) == ([NEW], [])
     result = await restored(MemoryCluster(), place, DAMAGED)
+    assert not await place.held_by("restore-target")
     assert (result.lost, [*await place.held()]) == ([LostOffsets("orders", 0, 6, 9)], [NEW])
     assert any(f"backup {NEW} is never pruned" in note for note in result.notes)
 

@@ -28,9 +28,10 @@ BEGIN_MS = 1_700_000_000_000
 
 
 @contextmanager
-def tiered_cluster(folder, location, nodes=1, **limits):
+def tiered_cluster(folder, location, nodes=1, name=None, **limits):
     kafka_port, *ports = free_ports(2 * nodes + 1)
     plan = make_plan(ports, limits=CALM | limits, tier_location=str(location))
+    plan = replace(plan, cluster_id=name or plan.cluster_id)
     plan = replace(plan, nodes=(replace(plan.nodes[0], kafka_port=kafka_port), *plan.nodes[1:]))
     with running(formatted(folder, plan)) as cluster:
         yield cluster

@@ -99,7 +99,9 @@ class BackupFaults(Faults):
         world, rng = self._world, self._rng(value)
         nodes, backups = [one.host for one in world.machines.values()], [one.site.host for one in world.backups]
         hosts = (
-            backups if fault == location.TEARS else rng.choice(([machine.host], nodes, backups[:1], nodes + backups))
+            backups
+            if fault in {location.TEARS, location.LISTS_SHORT}
+            else rng.choice(([machine.host], nodes, backups[:1], nodes + backups))
         )
         world.location.begin(fault, hosts)
         world.scheduler.after(3.0 * rng.random(), self._end, fault, hosts)
@@ -131,6 +133,9 @@ class BackupFaults(Faults):
 
     def _location_tears(self, machine, value):
         self._disturb_location(location.TEARS, machine, value)
+
+    def _location_lists_short(self, machine, value):
+        self._disturb_location(location.LISTS_SHORT, machine, value)
 
     def _location_garbles(self, machine, value):
         self._disturb_location(location.GARBLES, machine, value)

@@ -13,10 +13,14 @@ from tests.simulation.cluster.clocks import EPOCH_S
 
 ADDRESS = "/simulated/tier"
 HANGS, FAILS, IS_SLOW, TEARS, GARBLES = "hangs", "fails", "is slow", "tears", "garbles"
-"""The faults. A torn write is confirmed, and has kept half. A garbled read has a wrong bit, or ends early."""
+LISTS_SHORT = "lists short"
+"""The faults. A torn write is confirmed, and has kept half. A garbled read has a wrong bit, or ends early.
+
+A short listing claims to be complete, and has only some of the names, or none. No host gets two in a row of a folder.
+"""
 USUAL_S, SLOW_S = 0.004, 0.6
 """A request and its answer each take up to so long."""
-TORN_SHARE, GARBLED_SHARE = 0.25, 0.3
+TORN_SHARE, GARBLED_SHARE, SHORT_SHARE = 0.25, 0.3, 0.5
 PAGE = 5
 """A scan gets so many names with each request."""
 
@@ -39,6 +43,8 @@ class Location:
         """Those that `lose_copy` has met, and those that a write has torn."""
         self._hidden, self._spoiled, self._garbled = set(), {}, set()
         self._modified_ms = {}
+        self._short = set()
+        """Each host and folder whose last listing was short."""
         self._faults = Counter()
         self._hanging = []
 
@@ -118,12 +124,23 @@ class Location:
 
     # ---- effects
 
-    def list(self, prefix):
+    def _shortened(self, host, names, start):
+        key = host, start.partition("/")[0]
+        if key not in self._short and self._meets(LISTS_SHORT, host, SHORT_SHARE):
+            self._short.add(key)
+            share = self._rng.choice((0.0, 0.5, 0.9))
+            return [name for name in names if self._rng.random() < share]
+        self._short.discard(key)
+        return names
+
+    def list(self, host, prefix):
         names = sorted(name for name in self.objects.keys() - self._hidden if name.startswith(prefix))
+        names = self._shortened(host, names, prefix)
         return {name: StoredObjectInfo(len(self.objects[name]), self._modified_ms[name]) for name in names}
 
-    def page(self, start, end):
+    def page(self, host, start, end):
         names = sorted(name for name in self.objects if start < name < end and name not in self._hidden)
+        names = self._shortened(host, names, start)
         return [(name, StoredObjectInfo(len(self.objects[name]), self._modified_ms[name])) for name in names[:PAGE]]
 
     def read(self, host, name, part):
@@ -184,11 +201,11 @@ class LocationClient:
         self._request = partial(location.request, host)
 
     async def list(self, prefix):
-        return await self._request(partial(self._location.list, prefix))
+        return await self._request(partial(self._location.list, self._host, prefix))
 
     async def scan(self, start, end):
         while True:
-            page = await self._request(partial(self._location.page, start, end))
+            page = await self._request(partial(self._location.page, self._host, start, end))
             for item in page:
                 yield item
             if len(page) < PAGE:

@@ -3,8 +3,10 @@
 import inspect
 
 from penstock.client.backup.create.backup_job import BackupJob
+from penstock.client.backup.create.manifest_pruner import ManifestPruner
 from penstock.client.backup.create.prune_job import PruneJob
 from penstock.client.backup.create.topic_saver import TopicSaver
+from penstock.client.backup.locations.repository import BackupRepository
 from penstock.client.backup.restore import backup_reader
 from penstock.client.backup.restore.backup_reader import BackupReader
 from penstock.client.backup.restore.verify_job import VerifyJob
@@ -172,6 +174,17 @@ MUTANTS = [
         "trims",
         "liveness: the location keeps",
         Edit(CatalogWriter, "_purge", "await self._without_batches(log, cut, start)", "[cut]"),
+    ),
+    _in_scene(
+        121,
+        "a short listing is believed",
+        "pruning deletes what the newest backup needs",
+        "short listings",
+        "GoneIsSaved",
+        Edit(BackupRepository, "listing", " | await self.store.list(folder)", ""),
+        Edit(ManifestPruner, "read", "if path_of(name) not in self._listed and", "if False and"),
+        Edit(ManifestPruner, "_delete", ", *names_in(new)", ""),
+        Edit(PruneJob, "_unneeded_in_tiers", "if tiers.state.catalog != catalog:", "if False:"),
     ),
     _of_rules("local retention passes the tier", "records leave the disks before a backup has them", 13),
     _of_rules("clients hear the local start", "the records of the tier count as deleted", 13),

@@ -6,7 +6,7 @@ from dataclasses import replace
 from unittest import mock
 
 from penstock.client.backup.formats import backup_format, tier_format
-from penstock.client.backup.locations import index_tree, tier_listing
+from penstock.client.backup.locations import index_tree, leases, tier_listing
 from penstock.client.backup.plans import backup_plan, pack_plan
 from penstock.client.backup.tiers import catalog_writer, inspection, segment_writer
 from penstock.node.partitions.tier import manager, partition_tier
@@ -81,6 +81,10 @@ def draw(seed, options, rng):
         kind = rng.choices(tuple(TIER_KINDS), tuple(TIER_KINDS.values()))[0]
         node, who = (0, "leader") if kind == "bounce" else (rng.randrange(options.nodes) + 1, "")
         yield Action(round(time, 4), kind, node, who, round(rng.random(), 4))
+    listing_rng = random.Random(f"{seed} short listings")
+    for _ in range(listing_rng.choice((0, 2, 6))):
+        time = WARM_UP_S + options.seconds * listing_rng.random()
+        yield Action(round(time, 4), "location_lists_short", 1, "", round(listing_rng.random(), 4))
     if seed % 3 == 0:
         kind = STAYS + LASTING_KINDS[seed // 3 % len(LASTING_KINDS)]
         yield Action(WARM_UP_S + options.seconds, kind, value=round(rng.random(), 4))
@@ -127,6 +131,8 @@ def in_small(seed):
         (inspection, "VERIFIED_SEGMENTS", rng.choice((1, 4))),
         (inspection, "VERIFIED_BYTES", rng.choice((500, 1 << 25))),
         (inspection, "VERIFY_MS", VERIFY_MS),
+        (leases, "LEASE_MS", 12_000),
+        (leases, "RENEW_S", 2.0),
         (tier_listing, "MAX_OBJECTS", rng.choice((10, 50_000))),
         (partition_tier, "FIRST_SEGMENTS", rng.choice((1, 32))),
         (manager, "CHECK_MS", CHECK_MS),

@@ -29,6 +29,7 @@ SCENES = {
         *("trim", "trim", "recreate_topic", "bounce"),
     ),
     "racing trims": ("trim_at_attach",) * 8,
+    "short listings": ("start", "second_backup", *("location_lists_short",) * 10),
 }
 """The kinds of actions of each, in their order but for MIXED. A `start` only lets time pass, since all nodes run."""
 

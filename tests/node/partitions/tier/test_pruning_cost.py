@@ -5,6 +5,7 @@ from collections import Counter
 import pytest
 
 from penstock.client.backup.create import prune_job
+from penstock.client.backup.create.manifest_pruner import ManifestPruner
 from penstock.client.backup.create.prune_job import KeptBackups, prune_part
 from penstock.client.backup.errors import BackupError
 from penstock.client.backup.formats.tier_format import INDEX_SUFFIX, TierObjectName, spare_of
@@ -28,7 +29,13 @@ async def run_a_day_later(world):
         return await read(name)
 
     store.read = counted
-    await prune_part(world.repository, world, KEPT, world.time_ms, location.inspection.listing, location.indexes)
+    await prune_part(
+        world.repository,
+        world,
+        ManifestPruner(world.repository, KEPT, world.time_ms),
+        location.inspection.listing,
+        location.indexes,
+    )
     del store.read
     return run, reads
 
