@@ -8,10 +8,10 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import replace
 
 from penstock.client.backup.errors import MISSING, BackupError, DamagedObjectError
-from penstock.client.backup.formats.backup_format import SEGMENTS, BackupManifest, decode_manifest, path_of
+from penstock.client.backup.formats.backup_format import BackupManifest, decode_manifest, path_of
 from penstock.client.backup.locations.leases import BackupLease, leases_in
 from penstock.client.backup.locations.repository import BackupRepository, holds_in, names_in
-from penstock.client.backup.plans.backup_plan import StoredObjectInfo, pruning
+from penstock.client.backup.plans.backup_plan import StoredObjectInfo, unneeded_objects
 from penstock.client.backup.plans.expiry import BackupExpiry, BackupOutline, KeptBackups, expiry, outline_of
 
 REMEMBERED_BYTES = 16 * 1024 * 1024
@@ -44,8 +44,6 @@ class ManifestPruner:
         self._outlines: list[BackupOutline] = []
         """The newest backup comes first."""
         self._remembered: dict[str, bytes] = {}
-        self._freed: set[str] = set()
-        """The segments of the deleted backups."""
 
     async def read(self) -> BackupManifest | None:
         """List and read all manifests, and return the newest one."""
@@ -82,7 +80,6 @@ class ManifestPruner:
         portion, size = dict[str, bytes](), 0
         for name in self.plan.expired:
             if (found := await self._read(name)) is not None:
-                self._freed.update(one.path for one in found[0].segments)
                 portion[name], size = found[1], size + len(found[1])
             if size >= REMEMBERED_BYTES:
                 await self._delete(portion, spare)
@@ -120,15 +117,13 @@ class ManifestPruner:
         holds, leases = holds_in(self._listed), self._leases()
         return {name for name in names if name in holds or any(one.covers(name) for one in leases)}
 
-    def unneeded(self, unnamed: Mapping[str, StoredObjectInfo]) -> list[str]:
+    def unneeded(self, unnamed: Mapping[str, StoredObjectInfo], newest: BackupManifest) -> list[str]:
         """Return the segments and metadata that may go, of the objects that no remaining backup names.
 
-        Segments go with their last backup. What no known backup has named may be of one that is still being made, or
-        that is later than all listed ones.
+        One that is later than the newest manifest may be of a backup that is not listed. A backup that is being made
+        may have any that is later than the one which it continues.
         """
-        freed = {path for path in self._freed if path in unnamed and path.startswith(SEGMENTS)}
-        if any(one.is_of_writer for one in self._leases()):
-            return sorted(freed)
-        newest_ms = self._listed[path_of(self._outlines[0].name)].modified_ms
-        before = {path: one for path, one in unnamed.items() if one.modified_ms <= newest_ms}
-        return sorted(freed.union(pruning((), 1, before, self._now_ms).objects))
+        names = [self._outlines[0].name, *(one.first for one in self._leases() if one.is_of_writer)]
+        last_ms = min(self._listed.get(path_of(name), StoredObjectInfo(0, -1)).modified_ms for name in names)
+        before = {path: one for path, one in unnamed.items() if one.modified_ms <= last_ms}
+        return unneeded_objects(before, sum(one.size for one in newest.segments), self._now_ms)

@@ -125,7 +125,7 @@ class PruneJob:
             return PruneOutcome([], 0, manifests.plan, is_held_up=False)
         await manifests.prune(self._spare_backup, keeps_all=await self._lacks_tiers(newest, tiers))
         repository.kept_catalogs = self._catalogs
-        objects = manifests.unneeded(self._unneeded)
+        objects = manifests.unneeded(self._unneeded, newest)
         if cluster is not None and tiers is not None:
             objects += await self._unneeded_in_tiers(await cluster.list_tiers(is_latest=True), newest.catalog)
         if not manifests.validate_only:

@@ -26,7 +26,9 @@ from penstock.v1.backup_service_pb2 import ListTiersResponse
 
 DAY_MS = 24 * 3_600_000
 KEPT_MS = DAY_MS
-"""An object that no backup has named is kept this long, because the next backup may reuse it."""
+"""An object that no backup needs is kept this long, for a reader that cannot write a lease."""
+UNNEEDED_SHARE = 0.5
+"""But such segments take at most this share of the newest backup's size."""
 MIN_ARCHIVED_BYTES = 128 * 1024
 """By default, S3's lifecycle rules do not archive objects below this size."""
 _CHECKSUM_PATH = re.compile(rf"(?:{SEGMENTS}|{METADATA})[0-9a-f]{{64}}")
@@ -154,6 +156,17 @@ def pruning(
     old = (name for name, one in stored.items() if one.modified_ms <= now_ms - KEPT_MS)
     unneeded = [name for name in old if name not in needed and is_own_object(name) and parse_name(name) is None]
     return BackupPrunePlan(names, tuple(map(path_of, names)), tuple(sorted(unneeded)))
+
+
+def unneeded_objects(unnamed: Mapping[str, StoredObjectInfo], newest_bytes: int, now_ms: int) -> list[str]:
+    """Return what is due of the objects that no backup names. The newest one's segments have `newest_bytes`."""
+    due, room = {*pruning((), 1, unnamed, now_ms).objects}, newest_bytes * UNNEEDED_SHARE
+    segments = (path for path in unnamed if path.startswith(SEGMENTS) and is_own_object(path) and path not in due)
+    for path in sorted(segments, key=lambda path: (unnamed[path].modified_ms, path), reverse=True):
+        room -= unnamed[path].size
+        if room < 0:
+            due.add(path)
+    return sorted(due)
 
 
 def last_of_days(manifests: Iterable[BackupManifest], days: int) -> list[str]:

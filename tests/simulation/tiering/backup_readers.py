@@ -5,6 +5,7 @@ import asyncio
 from penstock.client.backup.errors import BackupError
 from penstock.client.backup.formats.backup_format import path_of
 from penstock.client.backup.locations.repository import BackupRepository
+from penstock.client.backup.plans import backup_plan
 from penstock.client.backup.plans.restore_plan import logs_of, targets
 from penstock.client.backup.restore.backup_reader import BackupReader
 from penstock.client.backup.restore.verify_job import VerifyJob
@@ -12,6 +13,7 @@ from tests.simulation.backups import contents
 from tests.simulation.backups.location import ADDRESS, LocationClient
 from tests.simulation.backups.part import Backups
 from tests.simulation.cluster.process import ClientProcess
+from tests.simulation.tiering.plan import UNLIMITED
 from tests.violation import Violation
 
 STALL_SHARE, STALL_S = 0.04, 1.5
@@ -110,7 +112,11 @@ class BackupCopier(LocationReader):
         except BackupError as error:
             topics = self._world.checks.image.topics
             is_deleted = any(topic_id not in topics for topic_id in newest.contents.ids.values())
-            if not self._is_explained(str(error)) and not (is_deleted and self._is_pruned(manifest.name)):
+            # No later backup can stand in for a compacted log, or for the part behind an open transaction.
+            is_freed = backup_plan.UNNEEDED_SHARE < UNLIMITED and any(
+                one.path not in self._world.location.objects for one in manifest.segments
+            )
+            if not self._is_explained(str(error)) and not ((is_deleted or is_freed) and self._is_pruned(manifest.name)):
                 self._breach(f"it cannot read {manifest.name}: {error}")
             return
         self._world.checks.count("copies of a backup" if reader._latest is None else "copies from a later backup")

@@ -41,6 +41,8 @@ LASTING_KINDS = (
 """Every third world ends with one of these, which stays. They take turns."""
 STAYS = "stays:"
 """The kind of such an action begins with this."""
+UNLIMITED = 1e12
+"""A share with which no segment of a manifest is deleted before it is a day old."""
 CHECK_MS = 2_000
 """A leader checks so often that it can read a tier."""
 VERIFY_MS = 10_000
@@ -131,6 +133,7 @@ def in_small(seed):
         (inspection, "VERIFIED_SEGMENTS", rng.choice((1, 4))),
         (inspection, "VERIFIED_BYTES", rng.choice((500, 1 << 25))),
         (inspection, "VERIFY_MS", VERIFY_MS),
+        (backup_plan, "UNNEEDED_SHARE", random.Random(f"{seed} unneeded").choice((0.0, 0.5, UNLIMITED, UNLIMITED))),
         (leases, "LEASE_MS", 12_000),
         (leases, "RENEW_S", 2.0),
         (tier_listing, "MAX_OBJECTS", rng.choice((10, 50_000))),
