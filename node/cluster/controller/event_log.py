@@ -9,6 +9,7 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.controller.topics import setting_values
+from penstock.node.cluster.flapping_log import NodeEvent
 from penstock.protocol.mirror_setting import MirrorSetting
 from penstock.raft.metadata.image import MetadataImage, TopicConfig, TopicInfo
 from penstock.raft.metadata.mirrors import describe_source
@@ -20,6 +21,8 @@ class EventLogLine(NamedTuple):
 
     text: str
     level: int = INFO
+    about: tuple[int, NodeEvent] | None = None
+    """The node and what happened to it, if the line is one of those that a flapping node repeats."""
 
 
 class _PartitionReference(Protocol):
@@ -36,16 +39,21 @@ def event_lines(command: pb.MetadataCommand, result: pb.MetadataResult, before: 
     """Describe what was applied of a command. `before` is the image from which it was planned."""
     if result.refusal or result.repeated_request:
         return []
-    text = _of_nodes(command, before) or _of_topics(command, before)
+    if command.HasField("register_node"):
+        return [_of_registration(command.register_node.registration, before)]
+    text = _of_nodes(command) or _of_topics(command, before)
     return [EventLogLine(text)] if text else list(_of_partitions(command, result, before))
 
 
-def _of_nodes(command: pb.MetadataCommand, before: MetadataImage) -> str | None:
+def _of_registration(node: pb.Registration, before: MetadataImage) -> EventLogLine:
+    known = before.nodes.get(node.node_id)
+    how = "has joined the cluster" if known is None else "is back"
+    event = NodeEvent.RETURNED if known is not None and node.start_ids[-1:] == [known.start_id] else NodeEvent.STARTED
+    return EventLogLine(f"node {node.node_id} {how}, with Penstock {node.version}", about=(node.node_id, event))
+
+
+def _of_nodes(command: pb.MetadataCommand) -> str | None:
     match command.WhichOneof("kind"):
-        case "register_node":
-            node = command.register_node.registration
-            how = "is back" if node.node_id in before.nodes else "has joined the cluster"
-            return f"node {node.node_id} {how}, with Penstock {node.version}"
         case "drain_node":
             return f"node {command.drain_node.node_id} is drained: its leaderships move to other nodes"
         case "set_copy_throttle":
@@ -153,13 +161,11 @@ def _in_sync(changes: Sequence[pb.IsrChange], before: MetadataImage) -> Iterator
             f"node {node_id} lacks records that it had, and copies them again: {_named(group, before)}", WARNING
         )
     for node_id, group in behind.items():
-        yield EventLogLine(
-            f"node {node_id} is no longer in sync with node {group[0].leader} for {_named(group, before)}"
-        )
+        text = f"node {node_id} is no longer in sync with node {group[0].leader} for {_named(group, before)}"
+        yield EventLogLine(text, about=(node_id, NodeEvent.FAILED))
     for node_id, group in joined.items():
-        yield EventLogLine(
-            f"node {node_id} has caught up with node {group[0].leader}: in sync for {_named(group, before)}"
-        )
+        text = f"node {node_id} has caught up with node {group[0].leader}: in sync for {_named(group, before)}"
+        yield EventLogLine(text, about=(node_id, NodeEvent.RETURNED))
 
 
 def _applied(changes: Iterable[Change], result: pb.MetadataResult) -> list[Change]:

@@ -20,7 +20,7 @@ from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.cluster.controller import internal_replicas
 from penstock.node.cluster.controller.core import ControllerCore, ControllerTimeouts
 from penstock.node.cluster.controller.election import preferred_election, resignation
-from penstock.node.cluster.controller.event_log import event_lines
+from penstock.node.cluster.controller.event_log import EventLogLine, event_lines
 from penstock.node.cluster.controller.handover import follow_links
 from penstock.node.cluster.controller.placement import count_replicas
 from penstock.node.cluster.controller.reassignments import reassignment
@@ -44,6 +44,7 @@ from penstock.node.cluster.controller.topics import (
 )
 from penstock.node.cluster.controller.voter_reconciler import RaftMembershipClient, VoterReconciler
 from penstock.node.cluster.downtime_checks import NO_FAULTS, KnownFaults
+from penstock.node.cluster.flapping_log import FlappingLog, NodeEvent
 from penstock.node.cluster.links.table import LinkTable
 from penstock.node.network.api_messages import topic_message
 from penstock.node.process.clock import monotonic_ms, wait_with_timeout
@@ -263,6 +264,7 @@ class Controller:
         self.restarts = RestartReservations(view, self._submit_if_active, clock, limits.session_timeout_ms)
         self._term: ControllerTerm | None = None
         self._outage = Outage()
+        self._node_logs: dict[int, FlappingLog] = {}
         self._unsubscribe: Callable[[], None] = lambda: None
 
     @property
@@ -318,7 +320,7 @@ class Controller:
             raise PenstockError(Reason.OUTCOME_UNKNOWN, str(error)) from error
         result = decode_result(applied.result)
         for line in event_lines(command, result, before):
-            _log.log(line.level, "%s", line.text)
+            self._write(line)
         try:
             image = await self.view.wait_for(applied.index, timeout_s)
         except TimeoutError as error:
@@ -326,6 +328,16 @@ class Controller:
                 Reason.OUTCOME_UNKNOWN, "the command was applied, but this node's metadata did not show it in time"
             ) from error
         return AppliedMetadataCommand(applied.index, result, image)
+
+    def _write(self, line: EventLogLine) -> None:
+        if line.about is None:
+            _log.log(line.level, "%s", line.text)
+            return
+        node_id, event = line.about
+        if node_id not in self._node_logs:
+            self._node_logs[node_id] = FlappingLog(_log, node_id)
+        self._node_logs[node_id].note(event)
+        self._node_logs[node_id].write(line.level, line.text)
 
     async def _submit_if_active(self, command: metadata.MetadataCommand, timeout_s: float) -> None:
         self.active_core()
@@ -372,6 +384,8 @@ class Controller:
         term, self._term = self._term, None
         if term is None:
             return []
+        while self._node_logs:
+            self._node_logs.popitem()[1].flush()
         tasks = list(term.tasks)
         term.end()
         return tasks
@@ -454,7 +468,8 @@ class Controller:
                 "%d of the changes in the command %s were refused, the first: %s", len(refusals), kind, refusals[0]
             )
             return False
-        _log_decision(command, troubles)
+        if line := _decision_line(command, troubles):
+            self._write(line)
         return True
 
     async def _probe(self, term: ControllerTerm, node_id: int) -> None:
@@ -943,19 +958,22 @@ def _busy() -> PenstockError:
     )
 
 
-def _log_decision(command: metadata.MetadataCommand, troubles: Mapping[int, str]) -> None:
+def _decision_line(command: metadata.MetadataCommand, troubles: Mapping[int, str]) -> EventLogLine | None:
     match command.WhichOneof("kind"):
         case "fence_node":
             node_id = command.fence_node.node_id
-            _log.warning("fenced node %d: %s", node_id, troubles[node_id])
+            text = f"fenced node {node_id}: {troubles[node_id]}"
+            return EventLogLine(text, logging.WARNING, (node_id, NodeEvent.FAILED))
         case "elect_leaders":
             count = len(command.elect_leaders.elections)
-            _log.info("chose the leader%s of %d partition%s", "s" * (count != 1), count, "s" * (count != 1))
+            plural = "s" * (count != 1)
+            return EventLogLine(f"chose the leader{plural} of {count} partition{plural}")
         case "note_store_state":
             noted = command.note_store_state
             state = common_pb2.StoreState.Name(noted.state).removeprefix("STORE_STATE_")  # type: ignore[arg-type]
             level = logging.INFO if noted.state == common_pb2.STORE_STATE_OK else logging.WARNING
-            _log.log(level, "the store of node %d is %s", noted.node_id, state.replace("_", " ").lower())
+            return EventLogLine(f"the store of node {noted.node_id} is {state.replace('_', ' ').lower()}", level)
+    return None
 
 
 def _refusals(result: metadata.MetadataResult) -> list[str]:

@@ -14,6 +14,7 @@ from typing import Protocol
 from penstock import __version__
 from penstock.internal.v1 import controller_pb2 as controller
 from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.node.cluster.flapping_log import FlappingLog, NodeEvent
 from penstock.node.cluster.session.core import (
     BrokerLifecycleCore,
     Output,
@@ -166,6 +167,7 @@ class BrokerLifecycleManager:
         self._core = BrokerLifecycleCore(limits.session_timeout_ms, limits.heartbeat_interval_ms)
         self._announced: tuple[int | None, bool] = (None, False)
         self._logged_refusal = ""
+        self._flapping_log = FlappingLog(_log, self._node_id)
         self._has_time = False  # whether an answer has brought the cluster's time
         self._changed = asyncio.Event()
         self._tasks: dict[asyncio.Task[None], None] = {}
@@ -224,6 +226,7 @@ class BrokerLifecycleManager:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+        self._flapping_log.flush()
         self._announce()
 
     async def drain(self, timeout_s: float) -> bool:
@@ -303,11 +306,18 @@ class BrokerLifecycleManager:
             return
         self._pass_on_time(response, sent_ms, image)  # before this node serves and sets any timestamp
         self.hear_version(response.node_epoch)  # a node epoch is the metadata version of the registration
-        remark = "" if response.kept_places else " as a new store, without in-sync replicas"
-        _log.info("registered with node_epoch %d%s", response.node_epoch, remark)
+        self._log_registration(response)
         for output in self._core.on_registered(response.node_epoch, self._clock(), clocks_pending=not self._has_time):
             if isinstance(output, RegistrationAccepted):
                 self._call(self.on_accepted, registration.start_ids[-1])
+
+    def _log_registration(self, response: controller.RegisterResponse) -> None:
+        self._flapping_log.note(NodeEvent.FAILED)  # the former registration has ended, if there was one
+        self._flapping_log.note(NodeEvent.RETURNED)
+        if response.kept_places:
+            self._flapping_log.write(logging.INFO, f"registered with node_epoch {response.node_epoch}")
+        else:
+            _log.info("registered with node_epoch %d as a new store, without in-sync replicas", response.node_epoch)
 
     async def _heartbeat(self, output: SendBrokerHeartbeat) -> None:
         request = controller.HeartbeatRequest(
@@ -323,7 +333,8 @@ class BrokerLifecycleManager:
         self.hear_version(response.metadata_version)
         known = response.status == controller.HEARTBEAT_STATUS_OK
         if not known:
-            _log.warning("the controller no longer knows this node's registration: registering again")
+            text = "the controller no longer knows this node's registration: registering again"
+            self._flapping_log.write(logging.WARNING, text)
         self._core.on_heartbeat(self._clock(), response.leaderships, known=known)
 
     def _pass_on_time(

@@ -1,5 +1,6 @@
 """The session's shell, with a controller that answers as the test says and a clock that the test moves."""
 
+import logging
 from collections import deque
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -9,6 +10,7 @@ import pytest
 
 from penstock.internal.v1 import controller_pb2 as pb
 from penstock.internal.v1 import metadata_pb2
+from penstock.node.cluster import flapping_log
 from penstock.node.cluster.session import BrokerLifecycleManager, registration
 from penstock.node.settings.config import Endpoint, NodeConfig, NodeLimits
 from penstock.protocol.errors import PenstockError
@@ -176,6 +178,21 @@ async def test_it_registers_again_when_told_so(stand: Stand) -> None:
     stand.pass_time(300)
     await until(lambda: stand.session.serving and stand.session.node_epoch != first)
     assert stand.controller.calls == ["register", "heartbeat", "register"]
+
+
+async def test_rule_72_registrations_that_follow_each_other_quickly_are_summed_up(
+    stand: Stand, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    caplog.set_level(logging.INFO, "penstock.node.cluster.session")
+    monkeypatch.setattr(flapping_log, "_loop_ms", lambda: stand.now_ms)
+    await stand.session.start()
+    for _ in range(10):
+        await until(lambda: stand.session.serving)
+        stand.session.register_again()
+    await until(lambda: stand.session.serving)
+    await stand.session.stop()
+    assert [line.split()[0] for line in caplog.messages] == [*["registered"] * 3, "node", "left"]
+    assert caplog.messages[-1].endswith(f"registered with node_epoch {stand.session.node_epoch}")
 
 
 async def test_a_refusal_is_logged_once_and_asked_again_less_often(

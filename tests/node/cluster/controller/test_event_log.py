@@ -7,14 +7,16 @@ import pytest
 
 from penstock.internal.v1 import controller_pb2 as pb
 from penstock.internal.v1 import metadata_pb2 as metadata
-from penstock.node.cluster.controller.event_log import event_lines
+from penstock.node.cluster import flapping_log
+from penstock.node.cluster.controller.event_log import EventLogLine, event_lines
 from tests.node.cluster.controller.controller_driver import ControllerDriver, T, refusal
 from tests.node.cluster.controller.test_requests import assigned, reassigned
 from tests.waiting import until
 
 
 @pytest.fixture
-async def driver(caplog) -> AsyncIterator[ControllerDriver]:
+async def driver(caplog, monkeypatch) -> AsyncIterator[ControllerDriver]:
+    monkeypatch.setattr(flapping_log, "CALM_MS", 3_600_000)  # a stall of the test's process is no time of good work
     driver = ControllerDriver()
     await driver.rule()
     caplog.set_level(logging.INFO, "penstock.node.cluster.controller")
@@ -121,4 +123,42 @@ async def test_an_unclean_election_is_a_warning(driver: ControllerDriver) -> Non
     command.elect_leaders.elections.add(topic_id=topic_id, partition=1, leader=2, unclean=True)
     result = metadata.MetadataResult(changes=[metadata.ChangeResult()] * 2)
     text = "a replica that was not in sync now leads partition 1 of 'orders': acknowledged records may be lost"
-    assert event_lines(command, result, driver.view.image) == [(text, logging.WARNING)]
+    assert event_lines(command, result, driver.view.image) == [EventLogLine(text, logging.WARNING)]
+
+
+async def fenced_and_back(driver: ControllerDriver, start_ids: list[bytes]) -> None:
+    """Let node 3 be silent until it is fenced, and register again."""
+    for _ in range(2):
+        driver.now_ms += 1_000
+        for node in (driver.view.image.nodes[1], driver.view.image.nodes[2]):
+            await driver.controller.heartbeat(pb.HeartbeatRequest(node_id=node.node_id, node_epoch=node.node_epoch), T)
+    driver.controller.wake()
+    await until(lambda: driver.view.image.nodes[3].fenced)
+    await driver.register(3, start_ids=start_ids)
+
+
+async def test_rule_72_the_fences_of_a_process_that_flaps_are_summed_up(driver: ControllerDriver, caplog) -> None:
+    for _ in range(10):
+        await fenced_and_back(driver, [driver.view.image.nodes[3].start_id])
+    await driver.controller.stop()
+    lines = [line for line in told(caplog) if "node 3" in line]
+    assert sum(line.startswith("!fenced") for line in lines) == 2
+    assert lines[-1].startswith("!left out 16 lines about failures and returns of node 3")
+    assert lines[-1].endswith("node 3 is back, with Penstock 1")
+
+
+async def test_the_fence_of_each_new_process_is_logged(driver: ControllerDriver, caplog) -> None:
+    for start in range(10):
+        await fenced_and_back(driver, [driver.view.image.nodes[3].start_id, bytes([start]) * 16])
+    assert sum(line.startswith("!fenced node 3") for line in told(caplog)) == 10
+
+
+async def test_rule_72_a_follower_that_keeps_leaving_the_isr_is_summed_up(driver: ControllerDriver, caplog) -> None:
+    topic_id = (await driver.create(assignments=assigned([1, 2, 3]))).topic.topic_id
+    told(caplog)
+    for epoch in range(0, 20, 2):
+        await alter(driver, metadata.IsrChange(topic_id=topic_id, leader=1, partition_epoch=epoch, isr=[1, 2]))
+        back = metadata.IsrChange(topic_id=topic_id, leader=1, partition_epoch=epoch + 1, isr=[1, 2, 3])
+        back.node_epochs.add(node_id=3, node_epoch=driver.view.image.nodes[3].node_epoch)
+        await alter(driver, back)
+    assert told(caplog)[4:] == ["!node 3 keeps failing soon after it returns: further lines are summed up"]
