@@ -16,6 +16,7 @@ from penstock.node.partitions.replicas import (
     ReplicaManagerDependencies,
     ReplicationOptions,
 )
+from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import NO_LEADER, Address, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
 from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.storage import Outcome, PartitionKey, StoreFullError, Write
@@ -127,6 +128,19 @@ async def test_rule_71_readers_at_the_end_of_a_log_look_again_when_waits_end() -
     node.replicas.find(PartitionKey(TOPIC, 7)).on_progress(woken)
     node.replicas.end_waits()
     woken.assert_called_once_with()
+
+
+@pytest.mark.parametrize("internal", [False, True])
+async def test_rule_71_only_the_appends_of_coordinators_wait_on_when_waits_end(*, internal: bool) -> None:
+    """A coordinator closes after an unknown outcome, and would stay closed if its node got its session back."""
+    node, answers = Node(), list[Any]()
+    node.image = replace(node.image, topics={TOPIC: replace(node.image.topics[TOPIC], internal=internal)})
+    node.start_again()
+    await node.rest()
+    node.replicas.find(PartitionKey(TOPIC, 7)).append_batch(request(), answers.append)
+    assert not answers
+    node.replicas.end_waits()
+    assert [answer.reason for answer in answers] == ([] if internal else [Reason.OUTCOME_UNKNOWN])
 
 
 async def test_one_tick_only_looks_at_so_many_busy_partitions(

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from penstock.client import RebalanceListener
 from penstock.client.consumer.fetcher import ConsumerFetcher
 from penstock.client.consumer.group.options import GroupConfig
 from penstock.client.consumer.group.reader import ConsumerGroupReader
@@ -259,6 +260,19 @@ async def test_an_offset_of_a_deleted_topic_is_not_committed_in_the_one_that_has
     reader.positions.hand_out(orders, 3, 0)
     await reader.commit({orders: 3})
     assert made == [{orders: CommitPoint(3)}]
+
+
+async def test_a_listener_hears_of_a_loss_before_a_revocation_that_waits(
+    reader: ConsumerGroupReader, cluster: Cluster
+) -> None:
+    """A commit in `on_revoked` would succeed, and seem to include the lost partition."""
+    await granted(reader, cluster, 0, 1)
+    reader.rebalances.listener = RebalanceListener()
+    for change in (assignment(2, {1: 1}, revoked=(0,)), assignment(3, {}, revoked=(0,))):
+        reader._core.received(change, reader.now_ms())
+        reader.changed()
+    heard = [(change.kind, change.holds[0].partition) for change in iter(reader.rebalances.next_change, None)]
+    assert heard == [("lost", partition(1)), ("revoked", partition(0))]
 
 
 async def test_what_was_done_before_a_partition_was_lost_is_not_committed_when_it_comes_back(

@@ -1,0 +1,74 @@
+"""When the repairer and those who wait for it wake up. In virtual time, without a store or other nodes."""
+
+import asyncio
+from unittest import mock
+
+import pytest
+
+from penstock.node.partitions.repair import repairer
+from penstock.node.partitions.repair.repairer import LAST_PAUSE_MS, READER_WAIT_MS, Damage, Repairer
+from penstock.node.process.clock import loop_s
+from penstock.protocol.errors import PenstockError
+from penstock.storage import DamagedBlockError, PartitionKey
+from tests.node.services.records.test_publish_fates import in_virtual_time
+
+KEY = PartitionKey(b"t" * 16, 0)
+ERROR = mock.Mock(DamagedBlockError, key=KEY, start=0, end=10, segment=0)
+DAMAGE = Damage(KEY, 0, 10, "a file", "a wrong checksum")
+
+
+@pytest.fixture(autouse=True)
+def _virtual_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(repairer, "monotonic_ms", lambda: round(loop_s() * 1000))
+
+
+def repairer_of(partition: mock.Mock | None) -> Repairer:
+    return Repairer(mock.Mock(find=lambda _: partition), mock.Mock(), mock.Mock(), mock.Mock())
+
+
+def test_the_timeout_of_one_reader_leaves_another_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A reader that never waits again would keep the event loop from running. Here it runs out of answers instead."""
+    monkeypatch.setattr(repairer._DamagedLog, "damage_at", mock.Mock(side_effect=[DAMAGE] * 20))
+    monkeypatch.setattr(Repairer, "on_damage", lambda self, error: self._logs.setdefault(KEY, repairer._DamagedLog()))
+
+    async def waited_ms(repairs: Repairer, after_s: float) -> int:
+        await asyncio.sleep(after_s)
+        began_s = loop_s()
+        with pytest.raises(PenstockError):
+            await repairs.until_repaired(ERROR)
+        return round((loop_s() - began_s) * 1000)
+
+    async def scene() -> list[int]:
+        repairs = repairer_of(None)
+        return list(await asyncio.gather(waited_ms(repairs, 0.0), waited_ms(repairs, 1.0)))
+
+    assert in_virtual_time(scene()) == [READER_WAIT_MS] * 2
+
+
+def test_rule_76_a_blocked_truncation_ends_the_pause_once_in_each_epoch(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A follower that is elected before its pause ends could never ask for a seed."""
+    rounds: list[float] = []
+
+    async def repairs_nothing(_self, _partition, _log, damaged, _copier) -> bool:
+        rounds.append(loop_s())
+        damaged.know(DAMAGE)
+        damaged.reported.clear()
+        return False
+
+    monkeypatch.setattr(Repairer, "_round", repairs_nothing)
+    monkeypatch.setattr(Repairer, "_copier", mock.Mock())
+
+    async def scene() -> list[int]:
+        partition = mock.Mock(high_watermark=DAMAGE.end, shell=mock.Mock(blocked_cut=None))
+        repairs, counts = repairer_of(partition), []
+        repairs.on_damage(ERROR)
+        await asyncio.sleep(LAST_PAUSE_MS / 1000)  # the longest pause has just begun
+        for partition.leader_epoch, partition.shell.blocked_cut in ((1, None), (2, 5), (2, 5), (3, 5)):
+            rounds.clear()
+            repairs.tick(0)
+            await asyncio.sleep(0.1)
+            counts.append(len(rounds))
+        await repairs.close()
+        return counts
+
+    assert in_virtual_time(scene()) == [0, 1, 0, 1]
