@@ -1,5 +1,6 @@
 """Worlds with frail streams, and with nodes that move: they end well, and show their deliberate bugs."""
 
+from collections.abc import Callable
 from types import ModuleType
 
 import pytest
@@ -17,6 +18,18 @@ def test_a_world_ends_well(worlds: ModuleType, fact: str) -> None:
     result = worlds.run(SEED)
     assert result.failure is None, f"replay: make replay WORLD={worlds.__name__.rpartition('.')[2]} SEED={SEED}"
     assert result.facts[fact]
+
+
+@pytest.mark.parametrize(
+    ("scene", "moves"),
+    [(addresses.run_with_moving_voters, 3), (addresses.run_with_voters_moving_during_an_admission, 2)],
+)
+def test_a_node_without_a_vote_is_found_after_all_voters_have_moved(
+    scene: Callable[[int], addresses.Result], moves: int
+) -> None:
+    result = scene(SEED)
+    assert result.failure is None
+    assert result.facts["new addresses"] == moves
 
 
 @pytest.mark.nightly

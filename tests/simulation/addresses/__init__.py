@@ -40,11 +40,38 @@ def run(seed: int, plan: tuple[Action, ...] | None = None, *, record: bool = Fal
     return world.run(seed, plan_of(seed) if plan is None else plan, options=options_of(seed), record=record)
 
 
+def _scripted_options(seed: int, nodes: int) -> Options:
+    """Give options with three voters, with which no fault of a script is skipped."""
+    options = replace(options_of(seed), nodes=nodes, voters=3, durability="commit", single_copies=False)
+    return replace(options, upgrading=False, outage=False, maintenance=False)
+
+
 def run_with_moving_voters(seed: int) -> Result:
     """Run a world in which all voters get new addresses at once, while a node without a vote runs on.
 
     That node cannot find the voters, so the controller must look for it. Drawn plans rarely come to that.
     """
-    options = replace(options_of(seed), nodes=4, upgrading=False, outage=False, maintenance=False)
+    options = _scripted_options(seed, nodes=4)
     plan = tuple(Action(WARM_UP_S + 1.0, "new_address", voter, value=0.6) for voter in range(1, options.voters + 1))
     return world.run(seed, plan, options=options)
+
+
+def run_with_voters_moving_during_an_admission(seed: int) -> Result:
+    """Run a world in which a voter loses its journal, and the others get new addresses before it is admitted again.
+
+    For consensus it is an observer meanwhile. It cannot find the voters, so the controller must look for it.
+    """
+    options = _scripted_options(seed, nodes=3)
+    plan = (Action(WARM_UP_S + 1.0, "wipe", 3, value=0.1), Action(WARM_UP_S + 5.0, "heal", 3))
+    scene = world.World(seed, plan, options=options)
+
+    def move_once_it_is_removed() -> None:
+        others = [scene.machines[voter] for voter in (1, 2)]
+        if all(one.is_serving and 3 not in one.broker.raft.voters for one in others):
+            for voter in (1, 2):
+                scene.faults.perform(Action(0.0, "new_address", voter, value=0.6))
+        elif not scene.is_healed:
+            scene.scheduler.after(0.01, move_once_it_is_removed)
+
+    scene.scheduler.after(WARM_UP_S + 1.0, move_once_it_is_removed)
+    return scene.run()

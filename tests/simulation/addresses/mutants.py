@@ -4,13 +4,14 @@ from functools import partial
 from typing import Any
 
 from penstock.internal.v1 import raft_pb2
+from penstock.node.cluster import peers
 from penstock.node.services.rpc import addressee_check
 from penstock.raft import transport
 from penstock.raft.addressee import HEADER, AddresseeMismatch, NodeAddressee
 from penstock.raft.cluster import RaftNode
 from penstock.raft.transport import RaftTransport
-from tests.mutation import Mutant, failures
-from tests.simulation.addresses import run, run_with_moving_voters
+from tests.mutation import Edit, Mutant, failures
+from tests.simulation.addresses import run, run_with_moving_voters, run_with_voters_moving_during_an_admission
 from tests.simulation.cluster import strangers
 
 _mutant = partial(Mutant, worlds=failures(run), budget=800)
@@ -62,6 +63,14 @@ MUTANTS = [
         "a node without a vote that runs on while the controller moves is not looked for",
         ((RaftNode, "look_for", lambda self, observers: None),),
         worlds=failures(run_with_moving_voters),
+        budget=10,
+    ),
+    _mutant(
+        "lost voters",
+        "addresses",
+        "a voter that waits for its admission while the controller moves is not looked for",
+        (Edit(peers, "lost_nodes", "if node.fenced}", "if node.fenced and not node.voter}"),),
+        worlds=failures(run_with_voters_moving_during_an_admission),
         budget=10,
     ),
     _mutant(
