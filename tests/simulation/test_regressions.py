@@ -4,6 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.mutation import Mutant, caught
+from tests.simulation.kept_mutants import MUTANTS
 from tests.simulation.runner.found import REGRESSIONS, read
 from tests.simulation.runner.worlds import NAMED
 
@@ -14,6 +16,12 @@ FILES = sorted(REGRESSIONS.glob("*.json"))
 def test_what_failed_once_fails_no_more(path: Path) -> None:
     found = read(path)
     assert found.run().failure is None, f"{found.shows}; replay: make replay PLAN={path}"
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+def test_a_regression_fails_with_its_bug_put_back(mutant: Mutant) -> None:
+    assert caught(mutant) is not None, "it proves nothing any more: give it a new plan, or replace it by a test"
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)

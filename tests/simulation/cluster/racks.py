@@ -8,18 +8,12 @@ FIRST_SEED = 100_000
 KEPT_WITHOUT = frozenset(
     {
         9500097,
-        179824130100001,
         179825404600005,
-        5659143,
         179822657600071,
-        416518300175,
-        797850866063,
         798250132111,
         9100149,
-        100021,
         8711975200087,
         19835693000117,
-        8095822300093,
     }
 )
 """The seeds of regressions that were found without racks, and would not show the same with them."""

@@ -55,6 +55,7 @@ TABLES = {
     "disasters": "tests.simulation.disasters.mutants",
     "mirror": "tests.simulation.mirror.mutants",
     "tolerances": "tests.simulation.tolerances.mutants",
+    "kept": "tests.simulation.kept_mutants",
 }
 
 

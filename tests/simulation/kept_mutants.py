@@ -1,0 +1,79 @@
+"""The bugs that kept worlds have found, put back. Each of these worlds must still fail with its bug.
+
+A change of timing anywhere can take a kept world past the situation that it was kept for. It then passes and proves
+nothing. A mutant has the name of its world, and counts only with the kind of violation that the world's file records.
+"""
+
+from penstock.client.mirror.promotion import PromotionJob
+from penstock.node.cluster import flapping_log, peers
+from penstock.node.cluster.links.table import LinkTable
+from penstock.node.coordinators.queue.queue import Queue
+from penstock.node.listeners.kafka.groups.members import KafkaGroupMembers
+from penstock.node.partitions.repair.repairer import Repairer
+from penstock.node.partitions.replicas import ReplicaManager
+from penstock.node.partitions.replication.leader import LeaderCore
+from penstock.node.requests.queues import leader_reads
+from penstock.protocol.keepalive import BETWEEN_NODES, overridden
+from penstock.storage import directory
+from penstock.storage.state_transaction import StateStoreTransaction
+from tests.mutation import Change, Edit, Mutant
+from tests.simulation.cluster.broken import cleanup
+from tests.simulation.runner.found import REGRESSIONS, read
+from tests.simulation.runner.replay import short
+from tests.simulation.store.memory import MemoryLog
+
+
+def _put_back(name: str, *changes: Change) -> Mutant:
+    found = read(REGRESSIONS / f"{name}.json")
+    kind = found.violation.partition(":")[0]
+
+    def violation(_seed: int) -> str | None:
+        failure = found.run().failure
+        return None if failure is None else short(failure)
+
+    return Mutant(name, "kept", found.shows, changes, worlds=violation, budget=1, shows=(kind,))
+
+
+def _has_work_but_for_calls(queue: Queue) -> bool:
+    return bool(queue.context.to_sweep or queue.context.unsent) and _has_work(queue)
+
+
+_has_work = vars(Queue)["has_work"].fget
+_WAITING_CALLS_ARE_NO_WORK = (Queue, "has_work", property(_has_work_but_for_calls))
+
+MUTANTS = [
+    _put_back(
+        "a-coordinator-closed-by-the-end-of-a-session",
+        Edit(ReplicaManager, "end_waits", " and not topic.internal", ""),
+    ),
+    _put_back("a-link-whose-connections-never-last", (LinkTable, "on_held", lambda *_, is_open: is_open)),
+    _put_back(
+        "a-stream-that-the-leader-gave-up",
+        (peers, "CHANNEL_OPTIONS", overridden(peers.CHANNEL_OPTIONS, BETWEEN_NODES)),
+    ),
+    _put_back(
+        "an-undone-migration-that-was-not-synced",
+        Edit(directory, "_undo_migration", "sync_directory(path)", "    sync_directory(path)"),
+    ),
+    _put_back(
+        "damaged-block-ends-uncommitted",
+        Edit(Repairer, "_step", "damaged.know(damage._replace(end=failure.start, why_unrepaired=why))", ""),
+    ),
+    _put_back(
+        "deleted-by-a-leader-that-was-replaced-while-alone",
+        Edit(LeaderCore, "_settle_start", "self._members()", "self._counted()"),
+    ),
+    _put_back("dry-run-overtaken-by-force", Edit(PromotionJob, "_not_checked", "_not_compared(copies, here)", '""')),
+    _put_back("failed-commit-on-a-full-disk-is-durable", (StateStoreTransaction, "_has_panicked", lambda self: False)),
+    _put_back(
+        "lock-file-outlives-the-format", Edit(directory, "_is_unused", "JOURNAL_FILE, LOCK_FILE", "JOURNAL_FILE,")
+    ),
+    _put_back("queue-waits-after-a-dropped-letter", _WAITING_CALLS_ARE_NO_WORK),
+    _put_back("queue-waits-after-too-many-letters", _WAITING_CALLS_ARE_NO_WORK),
+    _put_back("queue-waits-at-a-diverged-end", Edit(leader_reads, "_wait", "partition.check_position(", "(")),
+    _put_back("retention-counts-more-than-is-left", (MemoryLog, "look_at_oldest", cleanup.count_uncommitted)),
+    _put_back(
+        "static-member-ends-in-its-join", Edit(KafkaGroupMembers, "join", "not self._is_in_group(member)", "True")
+    ),
+    _put_back("two-needed-nodes-flap", (flapping_log, "RELAPSES", 1_000_000)),
+]
