@@ -126,7 +126,9 @@ LONG = (
     # Quick one by one, but too many for the few minutes of `make test`.
     "chaos/",
     "client/admin/",
+    "client/backup/test_expiry.py",
     "client/backup/test_foreign_objects.py",
+    "client/backup/test_pruning_safety.py",
     "client/backup/test_s3_faults.py",
     "client/bench/",
     "client/cli/",
@@ -240,6 +242,7 @@ NIGHTLY = (
     "client/cli/tools/test_dev.py::test_a_cluster_moves_to_other_ports_with_its_data",
     "cluster/backups/test_tiered_topics.py::test_a_restore_goes_on_with_its_own_backup_while_the_service_prunes",
     "cluster/backups/test_tiered_topics.py::test_health_tells_what_only_a_backup_can_find",
+    "simulation/test_regressions.py::test_what_failed_once_fails_no_more[two-needed-nodes-flap]",
     "cluster/mirrors/test_tiered_copies.py::test_a_topic_that_is_larger_than_the_store_is_restored_from_a_second_location",
     "cluster/mirrors/test_tiered_copies.py::test_each_size_of_a_topic_counts_a_record_once_wherever_it_is",
     "cluster/queues/test_queue_monitoring.py::test_a_queue_that_cannot_write_its_state_is_a_problem",

@@ -6,7 +6,7 @@ show, or the controller refused it for good (rule 5). Nothing is sent for a lead
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 
 from penstock.internal.v1 import controller_pb2, metadata_pb2
 from penstock.node.partitions.replication.events import IsrProposal
@@ -39,6 +39,7 @@ class AlterPartitionManager:
         self._fatal = fatal
         self._changes: dict[ReplicaShell, IsrProposal] = {}
         self._resignations: dict[ReplicaShell, int] = {}
+        self._refusals = Outage()
         self._due = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
@@ -88,16 +89,23 @@ class AlterPartitionManager:
                 continue
             outage.end(now_s())
             refused = [
-                f"partition {replica.name}: {result.detail}"
+                (replica, result)
                 for (replica, proposal), result in zip(changes, response.changes, strict=True)
                 if self._settle(replica, proposal, result)
             ]
             if refused:
-                count = f"{len(refused)} change{'s' * (len(refused) != 1)}"
-                LOG.info("the controller refused %s of in-sync replicas, first %s", count, refused[0])
+                self._log_refusals(refused, now_s())
             for replica, leader_epoch in resignations:
                 if self._resignations.get(replica) == leader_epoch:
                     del self._resignations[replica]
+
+    def _log_refusals(self, refused: Sequence[tuple[ReplicaShell, metadata_pb2.ChangeResult]], now_s: float) -> None:
+        """Log each kind of refusal at growing intervals. A follower that flaps causes one with each return."""
+        (replica, result), count = refused[0], f"{len(refused)} change{'s' * (len(refused) != 1)}"
+        level = logging.INFO if self._refusals.is_news(str(result.refusal), now_s) else logging.DEBUG
+        self._refusals.end(now_s)
+        text = "the controller refused %s of in-sync replicas, first partition %s: %s"
+        LOG.log(level, text, count, replica.name, result.detail)
 
     def _live_changes(self) -> list[tuple[ReplicaShell, IsrProposal]]:
         """Return the next changes to send, without scanning the rest: there may be one for each partition."""

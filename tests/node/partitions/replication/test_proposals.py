@@ -14,6 +14,7 @@ from penstock.node.partitions.replication.shell import ReplicaShell
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.storage import PartitionKey
+from tests.waiting import until
 
 PROPOSAL = IsrProposal(1, 5, 7, (1, 2, 3), ((3, 13),), ())
 
@@ -70,6 +71,17 @@ async def test_rule_5_what_the_view_will_show_releases_nothing(name: str) -> Non
 @pytest.mark.parametrize("name", ["INELIGIBLE_MEMBER", "INVALID"])
 async def test_rule_5_a_final_refusal_is_told_to_the_leader(name: str) -> None:
     assert await settled(Controller(metadata_pb2.Refusal.Value(f"REFUSAL_{name}"))) == [PROPOSAL]
+
+
+async def test_a_refusal_that_keeps_coming_is_not_logged_each_time(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO")
+    leader, controller = Leader(), Controller(*[metadata_pb2.REFUSAL_INELIGIBLE_MEMBER] * 5)
+    queue = AlterPartitionManager(controller, lambda error: pytest.fail(str(error)))
+    for count in range(1, 6):
+        queue.propose(cast("ReplicaShell", leader), PROPOSAL)
+        await until(lambda count=count: len(leader.refused) == count)
+    await queue.close()
+    assert caplog.messages == ["the controller refused 1 change of in-sync replicas, first partition 0 of 'orders': "]
 
 
 async def test_rule_5_without_an_answer_the_same_change_is_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
