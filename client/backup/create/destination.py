@@ -33,6 +33,7 @@ from penstock.client.backup.formats.tier_format import spare_of
 from penstock.client.backup.locations.object_store import is_same_location
 from penstock.client.backup.locations.repository import BackupRepository, incomplete, names_in
 from penstock.client.backup.plans.backup_plan import ResumePosition, former_partitions
+from penstock.client.backup.plans.expiry import last_without_successor
 from penstock.client.backup.tiers.tier_job import TierWriter
 from penstock.client.backup.tiers.tier_location import TierLocation
 from penstock.client.backup.tiers.tier_recovery import save_later_records
@@ -141,13 +142,20 @@ class BackupDestination:
             has_own_topic = any(topic.topic_id in topic_ids for topic in one.topics)
             return has_own_topic or (one.clusters[0] == cluster_uuid if one.clusters else not one.topics)
 
-        owner = await self.repository.owner()
-        if takes_over or (owner is not None and latest.indexes and not is_own(latest)):  # a restore has taken it over
+        if takes_over:
+            manifests = {one.name: one for one in (await self.repository.manifests())[0]}
+            is_claimed = await self.repository.owner() not in {None, cluster_uuid}  # the claim holds the latest one
+            for name in last_without_successor(manifests.values()):
+                if not is_own(manifests[name]) and not (is_claimed and name == latest.name):
+                    self.progress.note(await self.repository.hold(name, "it is the last one of a former cluster"))
             self._taken_over = latest.name
-            if owner is None and not is_own(latest):  # the claim holds it otherwise
-                self.progress.note(await self.repository.hold(latest.name, "it is the last one of a former cluster"))
             return latest
-        own = latest if is_own(latest) else await self.repository.latest_where(self._earlier[-OTHERS_PASSED:], is_own)
+        if is_own(latest):
+            self._taken_over = latest.taken_over
+            return latest
+        if latest.indexes and await self.repository.owner() is not None:  # a restore has taken its tiers over
+            return latest
+        own = await self.repository.latest_where(self._earlier[-OTHERS_PASSED:], is_own)
         self._taken_over = "" if own is None else own.taken_over
         return own
 

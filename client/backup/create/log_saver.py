@@ -269,18 +269,20 @@ class LogSaver:
 
         A compacted log is cut where it was before, so the segments that compaction has not touched stay the same.
         """
-        former = self._former.get(extent.log) if is_compacted(extent.topic) else None
-        ends = () if former is None else lasting_ends(former.stable.segments, extent.at.stable)
         batches = self._run.read_log(extent.named, extent.topic.topic_id, position, extent.at.stable)
-        return await self._write_segments(batches, ends=[one for one in ends if one > position.offset])
+        if not is_compacted(extent.topic):
+            return await self._write_segments(batches)
+        former = self._former[extent.log].stable.segments if extent.log in self._former else ()
+        ends = lasting_ends(former, extent.at.stable, is_compacted=True)
+        return await self._write_segments(batches, compacted_ends=[one for one in ends if one > position.offset])
 
     async def _write_segments(
         self,
         batches: AsyncGenerator[StoredBatch],
         change: Callable[[StoredBatch], StoredBatch] = lambda batch: batch,
-        ends: Iterable[int] = (),
+        compacted_ends: Iterable[int] | None = None,
     ) -> list[BackupSegment]:
-        segments, builder = list[BackupSegment](), BackupSegmentBuilder(ends)
+        segments, builder = list[BackupSegment](), BackupSegmentBuilder(compacted_ends)
         async with aclosing(batches):
             async for batch in batches:
                 await self._write_segment(builder.add(change(batch)), segments)

@@ -32,6 +32,8 @@ MEAN_SEGMENT_BYTES = 8 * 1024 * 1024
 """Once a segment has MIN_SEGMENT_BYTES, it ends after this many further bytes on average."""
 MAX_SEGMENT_BYTES = 16 * 1024 * 1024
 """A segment ends with the batch that exceeds this."""
+COMPACTED_SEGMENT_BYTES, COMPACTED_PARTS = 64 * 1024, 16
+"""A segment of a compacted log ends at this size, or at that of one such part of the log before it."""
 MAX_SPAN = 2**31
 """The most offsets that one batch may cover."""
 
@@ -69,12 +71,19 @@ def batches_in(content: bytes) -> Sequence[data_pb2.StoredBatch]:
     return data_pb2.RestoreBatchesRequest.FromString(content).batches
 
 
+def compacted_segment_bytes(bytes_before: int) -> int:
+    """Return the size for a segment of a compacted log. It is small, since one removed record changes all of it."""
+    return max(COMPACTED_SEGMENT_BYTES, bytes_before // COMPACTED_PARTS)
+
+
 class BackupSegmentBuilder:
     """A builder of segments from the batches of one log, which must continue each other."""
 
-    def __init__(self, ends: Iterable[int] = ()) -> None:
-        """A segment also ends with each batch that reaches one of these offsets."""
-        self._ends = sorted(ends, reverse=True)
+    def __init__(self, compacted_ends: Iterable[int] | None = None) -> None:
+        """For a compacted log, pass the offsets at which its former segments end. New ones end there too."""
+        self._is_compacted = compacted_ends is not None
+        self._ends = sorted(compacted_ends or (), reverse=True)
+        self._bytes_before = 0
         self._parts: list[bytes] = []
         self._size = 0
         self._start = 0
@@ -96,7 +105,7 @@ class BackupSegmentBuilder:
             is_drawn = self._size >= MIN_SEGMENT_BYTES and google_crc32c.value(payload) % MEAN_SEGMENT_BYTES < len(
                 payload
             )
-            if is_at_end or is_drawn or self._size >= MAX_SEGMENT_BYTES:
+            if is_at_end or is_drawn or self._size >= self._most_bytes():
                 finished = self._cut(last)
         if not self._parts:
             self._start = batch.base_offset
@@ -111,6 +120,12 @@ class BackupSegmentBuilder:
         self._keep(last)
         return self._cut(last)
 
+    def _most_bytes(self) -> int:
+        """A former segment is divided only if it is far too large, since the log before it shrinks."""
+        if not self._is_compacted:
+            return MAX_SEGMENT_BYTES
+        return min(MAX_SEGMENT_BYTES, compacted_segment_bytes(self._bytes_before) * (4 if self._ends else 1))
+
     def _passes_end(self, offset: int) -> bool:
         count = len(self._ends)
         while self._ends and self._ends[-1] <= offset:
@@ -123,7 +138,7 @@ class BackupSegmentBuilder:
 
     def _cut(self, last: data_pb2.StoredBatch) -> SegmentWithContent:
         content = b"".join(self._parts)
-        self._parts, self._size = [], 0
+        self._parts, self._size, self._bytes_before = [], 0, self._bytes_before + len(content)
         segment = BackupSegment(name_of(content), self._start, last.last_offset + 1, last.leader_epoch, len(content))
         return SegmentWithContent(segment, content)
 

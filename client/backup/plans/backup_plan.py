@@ -19,6 +19,7 @@ from penstock.client.backup.formats.backup_format import (
     BackupSegment,
     PartitionBackup,
     TopicBackup,
+    compacted_segment_bytes,
     path_of,
 )
 from penstock.client.backup.formats.tier_format import TierObjectName, parse_name
@@ -95,7 +96,7 @@ def takeover(
     return IncrementalBackupPlan(tuple(kept), ResumePosition(kept[-1].end, kept[-1].leader_epoch))
 
 
-def lasting_ends(segments: Sequence[BackupSegment], end: int) -> set[int]:
+def lasting_ends(segments: Sequence[BackupSegment], end: int, *, is_compacted: bool = False) -> set[int]:
     """Return the offsets at which a log's segments end again in the next backup, in which the log ends at `end`.
 
     A small segment is merged with the following ones once these are larger together. So a log has few small segments,
@@ -105,8 +106,11 @@ def lasting_ends(segments: Sequence[BackupSegment], end: int) -> set[int]:
         return {one.end for one in segments}
     last, ends = segments[-1], set[int]()
     later_bytes = last.size * (end - last.end) // (last.end - last.start)  # an estimate of the news
+    bytes_before = sum(one.size for one in segments)
     for segment in reversed(segments):
-        if segment.size >= min(later_bytes, MIN_SEGMENT_BYTES):
+        bytes_before -= segment.size
+        enough = compacted_segment_bytes(bytes_before) // 2 if is_compacted else MIN_SEGMENT_BYTES
+        if segment.size >= min(later_bytes, enough, MIN_SEGMENT_BYTES):
             ends.add(segment.end)
         later_bytes += segment.size
     return ends

@@ -141,17 +141,34 @@ class ClusterSuccession:
         self._ordered = ordered
         self._cluster_of = _clusters_of(ordered)
         self.by_cluster = defaultdict[str, list[BackupOutline]](list)
+        self._restored = defaultdict[str, set[str]](set)
+        """For each cluster, the topics that its own have continued."""
         for backup in ordered:
             self.by_cluster[self._cluster_of[backup]].append(backup)
+            self._restored[self._cluster_of[backup]].update(backup.ancestors)
 
     def after(self, older: BackupOutline) -> list[BackupOutline]:
         """Return the later backups that are of the same cluster as this one, or of a successor."""
         cluster = self._cluster_of[older]
+        own = () if older.clusters else {topic_id for one in self.by_cluster[cluster] for topic_id in one.topics}
+        by_lineage = {other for other, restored in self._restored.items() if not restored.isdisjoint(own)}
+
+        def follows(one: BackupOutline) -> bool:
+            is_restored = cluster in one.clusters or (len(one.clusters) > 1 and self._cluster_of[one] in by_lineage)
+            return self._cluster_of[one] == cluster or is_restored or older.name <= one.taken_over
+
+        return [one for one in self._ordered if one.name > older.name and follows(one)]
+
+    def lacking(self, topic_id: str, last: BackupOutline, later: Iterable[BackupOutline]) -> list[BackupOutline]:
+        """Return those of the backups `after` a topic's last one which prove that it was deleted or replaced.
+
+        One that has merely left it out proves nothing. Neither does a successor that was never given the topic.
+        """
+        without = [one for one in later if one.omitted is not None and topic_id not in one.omitted]
+        if any(self._cluster_of[one] == self._cluster_of[last] for one in without):
+            return without
         return [
-            one
-            for one in self._ordered
-            if one.name > older.name
-            and (self._cluster_of[one] == cluster or cluster in one.clusters or older.name <= one.taken_over)
+            one for one in without if topic_id in self._restored[self._cluster_of[one]] or last.name <= one.taken_over
         ]
 
 
@@ -159,7 +176,7 @@ def _clusters_of(ordered: Sequence[BackupOutline]) -> dict[BackupOutline, str]:
     """Return a label for the cluster of each backup.
 
     Manifests up to version 0.19 name none. Ids of topics are random, so such a backup is of the cluster that has one of
-    its topics later, or was restored with one. If it has no topic, it goes with the next backup.
+    its topics later. If it has no topic, it goes with the next backup.
     """
     clusters, by_topic, following = dict[BackupOutline, str](), dict[str, str](), ""
     for backup in reversed(ordered):
@@ -170,9 +187,14 @@ def _clusters_of(ordered: Sequence[BackupOutline]) -> dict[BackupOutline, str]:
         else:
             cluster = following or backup.name
         clusters[backup] = following = cluster
-        restored = backup.ancestors if len(backup.clusters) > 1 else ()
-        by_topic.update(dict.fromkeys((*backup.topics, *(backup.omitted or ()), *restored), cluster))
+        by_topic.update(dict.fromkeys((*backup.topics, *(backup.omitted or ())), cluster))
     return clusters
+
+
+def last_without_successor(manifests: Iterable[BackupManifest]) -> list[str]:
+    """Return the latest backup of each cluster that has no successor."""
+    succession = ClusterSuccession(sorted(map(outline_of, manifests), key=lambda backup: backup.name))
+    return sorted(own[-1].name for own in succession.by_cluster.values() if not succession.after(own[-1]))
 
 
 def is_continued(older: BackupManifest, newer: BackupManifest) -> bool:
@@ -219,10 +241,7 @@ def _period_of(backup: BackupOutline, length_ms: int, *, by_own_clock: bool) -> 
 def _topic_series(
     ordered: Sequence[BackupOutline], succession: ClusterSuccession
 ) -> dict[tuple[_Backups, _Backups], list[str]]:
-    """Group the topics by the backups that have them, and by the later ones that prove them to be gone.
-
-    A backup that has merely left a topic out proves nothing, and neither does one of another cluster.
-    """
+    """Group the topics by the backups that have them, and by the later ones that prove them to be gone."""
     having = defaultdict[str, list[BackupOutline]](list)
     for backup in ordered:
         for topic_id in backup.topics:
@@ -230,8 +249,8 @@ def _topic_series(
     later = {last: succession.after(last) for last in {backups[-1] for backups in having.values()}}
     groups = defaultdict[tuple[_Backups, _Backups], list[str]](list)
     for topic_id, backups in having.items():
-        lacking = tuple(one for one in later[backups[-1]] if one.omitted is not None and topic_id not in one.omitted)
-        groups[tuple(backups), lacking].append(topic_id)
+        lacking = succession.lacking(topic_id, backups[-1], later[backups[-1]])
+        groups[tuple(backups), tuple(lacking)].append(topic_id)
     return groups
 
 
@@ -256,10 +275,10 @@ def _kept_for_topic(topic_id: str, having: _Backups, series: _Series) -> Iterato
 
 
 def _has_more(topic: TopicOutline, earlier: TopicOutline | None, following: TopicOutline) -> bool:
-    """Return whether a backup has offsets or readers of a topic that both its neighbours lack."""
-    others = [following] if earlier is None else [earlier, following]
-    if any(all(reader not in one.readers for one in others) for reader in topic.readers):
+    """Return whether a backup is the last with a reader of a topic, or has offsets that both its neighbours lack."""
+    if not topic.readers <= following.readers:
         return True
+    others = [following] if earlier is None else [earlier, following]
     for partition, (offset, end) in enumerate(zip(topic.starts, topic.ends, strict=True)):
         spans = sorted((one.starts[partition], one.ends[partition]) for one in others if partition < len(one.starts))
         covered = offset

@@ -22,6 +22,7 @@ from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import NAMED as NAMED
 from penstock.client.backup.errors import BackupError, ObjectError, may_be_intact, some
 from penstock.client.backup.formats.backup_format import (
+    MAX_EARLIER,
     BackupManifest,
     GroupOffsetBackup,
     LostOffsets,
@@ -134,6 +135,8 @@ class RestoreJob:
         manifest = await (self._repository.find(name) if name else self._default_backup(wishes, before_ms))
         if not manifest.topics:
             self.say(await self._no_topic(manifest))
+        elif manifest.omitted and not (wishes.topics or wishes.renames):
+            await self._tell_omitted(manifest)
         return manifest
 
     async def _default_backup(self, options: RestoreOptions, before_ms: int | None) -> BackupManifest:
@@ -182,6 +185,16 @@ class RestoreJob:
         having = await self._repository.latest_where(await self._repository.names(), lambda one: bool(one.topics))
         advice = "No backup here has any" if having is None else f"The latest that has some: --backup {having.name}"
         return f"warning: backup {manifest.name} has no topic, so no record is restored. {advice}"
+
+    async def _tell_omitted(self, manifest: BackupManifest) -> None:
+        """Name an earlier backup with topics that this one has left out."""
+        omitted = {*(manifest.omitted or ())}
+        names = [name for name in await self._repository.names() if name < manifest.name][-MAX_EARLIER:]
+        having = await self._repository.latest_where(names, lambda one: any(t.topic_id in omitted for t in one.topics))
+        if having is not None:
+            topics = some([one.name for one in having.topics if one.topic_id in omitted])
+            advice = f"Restore them afterwards with --backup {having.name} --skip-existing"
+            self.say(f"warning: backup {manifest.name} has left out these topics: {topics}. {advice}")
 
     async def _holder(self) -> str:
         """Return the name under which restores into this cluster hold their backups."""

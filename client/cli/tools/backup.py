@@ -77,7 +77,9 @@ KeepHours = Annotated[
 Before = Annotated[
     str | None,
     typer.Option(
-        "--before", metavar="TIME", help="The last backup before a time, as 2026-01-31T14:00Z, or 2h for two hours ago."
+        "--before",
+        metavar="TIME",
+        help="The last backup before a time, as 2026-01-31T14:00Z, or -2h for two hours ago.",
     ),
 ]
 TakeOver = Annotated[

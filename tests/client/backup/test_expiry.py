@@ -145,6 +145,20 @@ def test_rule_119_a_backup_that_leaves_a_topic_out_replaces_none_of_its_backups(
     assert site.left[:-2] == having[1:]
 
 
+@pytest.mark.parametrize("older", [{}, {"clusters": (), "omitted": None}], ids=["today", "0.19"])
+def test_rule_119_a_topic_that_was_never_restored_keeps_its_backups_until_a_take_over(older):
+    site = with_orders(KeptBackups(1, days=2))
+    whole = site.back_up(**older)
+    site.back_up(only={"other"}, **older)
+    del site.topics["orders"]
+    site.lose("second", restores=True)
+    last = site.back_up(5, every_ms=DAY_MS)
+    assert site.plan.for_topics == {whole.name: "orders"}
+    site.taken_over = last.name
+    site.back_up(2, every_ms=DAY_MS)
+    assert whole not in site.left
+
+
 def test_a_backup_of_an_older_version_proves_no_deletion():
     site = with_orders(KeptBackups(1))
     last = site.back_up()
@@ -155,7 +169,7 @@ def test_a_backup_of_an_older_version_proves_no_deletion():
 @pytest.mark.parametrize("loss", ["trim", "queue", "shorter log"])
 def test_rule_119_the_backup_before_a_loss_stays_for_the_promised_days(loss):
     site = with_orders()
-    site.back_up(300), site.write("orders", 10, ["queue"] * (loss == "queue"))
+    site.write("orders", 0, ["queue"]), site.back_up(300), site.write("orders", 10)
     last, topic = site.back_up(), site.topics["orders"]
     changes = {"trim": {"starts": topic.ends}, "queue": {"readers": set()}, "shorter log": {"ends": (105,)}}
     site.topics["orders"] = topic._replace(**changes[loss])
@@ -226,7 +240,10 @@ def test_all_that_the_options_promise_stays_and_the_rest_goes(kept, events):
                 assert backup in site.left or not is_promised(backup, knowing, kept, as_the_last=is_last)
         assert not plans.expiry(site.left, kept).expired
     site.back_up(3, every_ms=DAY_MS)
-    assert len([one for one in site.left if one.clusters[0] in site.clusters]) == max(kept)
+    assert len([one for one in site.left if one.clusters[0] == site.clusters[0]]) == max(kept)
+    site.taken_over = site.made[-1].name
+    site.back_up(3, every_ms=DAY_MS)
+    assert len(site.left) == max(kept)
 
 
 @given(st.integers(0, 3), st.lists(st.sampled_from(["write", "back up", "trim"]), max_size=30))
@@ -249,14 +266,14 @@ def test_records_that_one_trim_deletes_stay_for_the_day(hours, events):
 
 # ---- deliberate bugs
 
-ANY_CLUSTER = "(self._cluster_of[one] == cluster or"
+ANY_CLUSTER = "return self._cluster_of[one] == cluster or"
 MUTANTS = {
     "any cluster replaces a backup": SourceMutant(
         test_rule_118_a_new_cluster_replaces_no_backup_of_a_lost_one,
         plans.ClusterSuccession,
         "after",
         ANY_CLUSTER,
-        "(1 or",
+        "return 1 or",
     ),
     "only topics count": SourceMutant(
         test_rule_118_a_cluster_without_topics_is_not_replaced_either, plans, "expiry", "[*own, *successors]", "ordered"
@@ -291,10 +308,17 @@ MUTANTS = {
     ),
     "an omitted topic counts as deleted": SourceMutant(
         test_rule_119_a_backup_that_leaves_a_topic_out_replaces_none_of_its_backups,
-        plans,
-        "_topic_series",
+        plans.ClusterSuccession,
+        "lacking",
         " and topic_id not in one.omitted",
         "",
+    ),
+    "a topic that was never restored counts as deleted": SourceMutant(
+        lambda: test_rule_119_a_topic_that_was_never_restored_keeps_its_backups_until_a_take_over({}),
+        plans.ClusterSuccession,
+        "lacking",
+        "topic_id in self._restored[self._cluster_of[one]]",
+        "True",
     ),
     "a trim is no loss": SourceMutant(
         lambda: test_rule_119_the_backup_before_a_loss_stays_for_the_promised_days("trim"),

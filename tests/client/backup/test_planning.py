@@ -1,5 +1,7 @@
 """What backups take over from each other, and what pruning leaves: by logs that grow and lose their oldest records."""
 
+import random
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -12,9 +14,11 @@ from penstock.client.backup.plans.backup_plan import (
     ResumePosition,
     chosen,
     former_partitions,
+    lasting_ends,
     pruning,
     takeover,
 )
+from penstock.internal.v1.data_pb2 import StoredBatch
 from tests.client.backup.world import CONFIG, Log, backup, content_of, stored
 
 APPENDS = st.lists(st.tuples(st.integers(1, 20), st.integers(1, 3000)), max_size=8)
@@ -103,6 +107,25 @@ def test_a_little_news_is_stored_about_once_and_in_few_segments(monkeypatch) -> 
         assert len(former.topics[0].partitions[0].segments) <= 10
         log.append(1, 100)
     assert sum(map(len, store.values())) < 1_300_000
+
+
+def test_a_compacted_log_is_stored_again_only_where_records_were_removed(monkeypatch) -> None:
+    for name, size in (("MIN", 1 << 21), ("MEAN", 1 << 23), ("MAX", 1 << 24)):
+        monkeypatch.setattr(backup_format, f"{name}_SEGMENT_BYTES", size)
+    monkeypatch.setattr("penstock.client.backup.plans.backup_plan.MIN_SEGMENT_BYTES", 1 << 21)
+    rng, sizes, segments = random.Random(1), {}, []
+    batches = [rng.randbytes(16_000) for _ in range(250)]
+    for _ in range(38):  # as many as the shipped service keeps
+        builder = backup_format.BackupSegmentBuilder(lasting_ends(segments, len(batches), is_compacted=True))
+        cuts = [builder.add(StoredBatch(base_offset=at, last_offset=at, batch=one)) for at, one in enumerate(batches)]
+        cuts = [cut for cut in (*cuts, builder.finish()) if cut is not None]
+        assert [one.batch for cut in cuts for one in backup_format.batches_in(cut.content)] == batches
+        segments = [cut.segment for cut in cuts]
+        sizes |= {one.name: one.size for one in segments}
+        changed = rng.randrange(250)
+        batches[changed] = batches[changed][1000:]
+        batches.append(rng.randbytes(1000))
+    assert (len(segments) < 50, sum(sizes.values()) < 2.5 * 4_000_000) == (True, True)
 
 
 def test_a_small_last_segment_is_read_again_only_if_more_follows_than_it_has() -> None:

@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import random
+import re
 from itertools import count
 
 import pytest
@@ -93,7 +94,7 @@ def test_another_clusters_backups_go_after_a_take_over(tmp_path, penstock):
         assert f"use --backup {lost[-1]}" in penstock(cluster, "restore", place, code=1)["said"]
         penstock(cluster, "create", place, "--take-over")
         own = [penstock(cluster, "create", place, "--keep", 2)["backup"] for _ in range(2)]
-        assert names(place) == own
+        assert (names(place), penstock(None, "list", place)["held"]) == ([lost[-1], *own], lost[-1:])
 
 
 @pytest.mark.parametrize("config", [{}, TIERED], ids=["plain", "tiered"])
@@ -117,6 +118,8 @@ def test_what_is_deleted_trimmed_or_left_out_comes_back_runs_later(tmp_path, pen
         assert (
             f"--backup {last['deleted']}" in penstock(cluster, "restore", place, "--topics", "deleted", code=1)["said"]
         )
+        said = penstock(cluster, "restore", place, "--skip-existing", "--dry-run")["said"]
+        assert re.search(f"has left out these topics: .*omitted.* --backup {last['omitted']}", said)
         for topic, name in last.items():
             before = f"@{time_of(name) + 1}"
             assert penstock(None, "verify", place, "--before", before)["backups"] == [name]
@@ -129,8 +132,11 @@ def test_a_time_is_refused_if_it_is_none_or_no_backup_is_before_it(tmp_path, pen
     (tmp_path / "backups/2027-01-01T14-05-00.000Z.json").write_text("")
     said = penstock(None, "verify", tmp_path, "--before", "2027-01-01 15:00+01:00", code=1)["said"]
     assert "no backup from before 2027-01-01T14-00-00.000Z; the first is 2027-01-01T14-05-00.000Z" in said
+    assert "no backup from before" in penstock(None, "verify", tmp_path, "--before", "-9999d", code=1)["said"]
     assert "--before" in penstock(None, "verify", tmp_path, "--before", "teatime", code=2)["said"]
-    assert "leave --backup out" in penstock(None, "verify", tmp_path, "--before", "1h", "--backup", "2", code=2)["said"]
+    assert (
+        "leave --backup out" in penstock(None, "verify", tmp_path, "--before", "-1h", "--backup", "2", code=2)["said"]
+    )
 
 
 async def run_once(admin, place, kept, **options):

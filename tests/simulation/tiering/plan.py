@@ -113,6 +113,7 @@ def in_small(seed):
     least, fanout, day_ms = rng.choice((1, 300, 1_000, 3_000)), rng.choice((2, 2, 3, 8)), rng.choice((1_500, 4_000))
     limits = (
         *((module, "MIN_SEGMENT_BYTES", least) for module in (backup_format, backup_plan)),
+        (backup_format, "COMPACTED_SEGMENT_BYTES", least // 2 + 100),
         (backup_format, "MEAN_SEGMENT_BYTES", least + 300),
         (backup_format, "MAX_SEGMENT_BYTES", 2 * least + 500),
         (tier_format, "BLOCK_BYTES", rng.choice((200, 1_000))),
