@@ -3,7 +3,7 @@ PYTHON ?= python3
 VENV ?= .venv
 BIN := $(VENV)/bin
 
-.PHONY: help demo example test-quick test test-long test-nightly test-subject test-properties suites fuzz chaos bench simulate replay shrink fresh keep mutants model check format proto proto-check blocking docs reference record-release lock test-sanitized test-pythons test-newest test-lowest clean
+.PHONY: help demo example test-quick test test-long test-nightly test-subject test-properties repeat suites fuzz chaos bench simulate replay shrink fresh keep mutants model check format proto proto-check blocking docs reference record-release lock test-sanitized test-pythons test-newest test-lowest clean
 .DEFAULT_GOAL := help
 
 help: ## this list
@@ -110,6 +110,9 @@ suites: $(VENV)/.installed-test ## run other projects' Kafka clients, tools and 
 # $(call option,flag,value): --flag value, if there is a value.
 option = $(if $(2),--$(1) $(2))
 RUNNER := $(BIN)/python -m tests.simulation.runner
+
+repeat: $(VENV)/.installed-test $(TOXIPROXY) ## the tests that this branch has added or changed, again and again in changing order, on a busy processor: TESTS='tests/storage -k name' ROUNDS=N (10) MINUTES=N LOAD=N JOBS=N SEED=N BASE=commit
+	@exec $(KEEP_BYTECODE) PYTHONPYCACHEPREFIX=$(abspath $(VENV))/bytecode $(BIN)/python -m tests.repeat $(call option,rounds,$(ROUNDS)) $(call option,minutes,$(MINUTES)) $(call option,load,$(LOAD)) $(call option,jobs,$(JOBS)) $(call option,seed,$(SEED)) $(call option,base,$(BASE)) $(if $(TESTS),-- $(TESTS))
 
 chaos: $(VENV)/.installed-test $(TOXIPROXY) ## faults against real nodes: SCENARIO=name SEED=N SEEDS=A:B DURATION=s FAULTS=a,b RESULTS=file OUT=folder
 	@$(BIN)/penstock-chaos run $(call option,scenario,$(SCENARIO)) $(call option,seed,$(SEED)) $(call option,seeds,$(SEEDS)) $(call option,duration,$(DURATION)) $(call option,faults,$(FAULTS)) $(call option,results,$(RESULTS)) $(call option,out,$(OUT))

@@ -18,7 +18,7 @@ from tests.systems import needs
 TESTS = Path(__file__).parent
 LONG_TIMEOUT_S = 900
 """Of a long test without one of its own. A busy machine takes ten times as long as an idle one."""
-CHOICES = ("quick", "long", "nightly", "properties", "subject")
+CHOICES = ("quick", "long", "nightly", "properties", "subject", "all_tiers")
 """The options of which a run takes one at most."""
 WHOLE_COLLECTION = pytest.StashKey[dict[str, str]]()
 """The tier of every test that there is, if this run has imported all files."""
@@ -39,6 +39,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     add("--nightly", action="store_true", help="run the tests that CI leaves out, and only those (make test-nightly)")
     add("--properties", action="store_true", help="run the property tests of all tiers (make test-properties)")
     add("--subject", choices=subjects.SUBJECTS, help="run one subject's tests of all tiers (make test-subject)")
+    add("--all-tiers", action="store_true", help="run all that is selected, whatever its tier (make repeat)")
     add("--shard", type=_shard, metavar="K/N", help="run only one of N parts that take about equally long")
     add("--record-durations", action="store_true", help="write the durations of this tier into tests/durations.json")
 
@@ -47,7 +48,7 @@ def pytest_configure(config: pytest.Config) -> None:
     """Refuse options that contradict each other, and lower the priority of the process that only computes."""
     chosen = [name for name in CHOICES if config.getoption(name)]
     if len(chosen) > 1:
-        raise pytest.UsageError(f"use only one of --{' and --'.join(chosen)}")
+        raise pytest.UsageError(f"use only one of --{' and --'.join(chosen).replace('_', '-')}")
     worker = getattr(config, "workerinput", {}).get("workerid")
     if config.option.record_durations and worker is None:
         if set(chosen) - set(tiers.TIERS) or _has_filter(config) or any("::" in name for name in config.args):
@@ -70,6 +71,8 @@ def pytest_report_header(config: pytest.Config) -> str:
         return f"tests: those of the subject {config.option.subject}"
     if config.option.properties:
         return "tests: only the property tests"
+    if config.option.all_tiers:
+        return "tests: those of all tiers"
     if chosen := [name for name in CHOICES if config.getoption(name)]:
         return f"tests: only the {chosen[0]} ones"
     if _is_selection(config):
@@ -115,11 +118,13 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         chosen, left_out = left_out, chosen
     slowest_first = durations.expected({_file(item.path) for item in chosen}, _tiers(config))
     turns = {file: turn for turn, file in enumerate(slowest_first)}
-    items[:] = sorted(chosen, key=lambda item: turns[_file(item.path)])
+    items[:] = chosen if _is_shuffled(config) else sorted(chosen, key=lambda item: turns[_file(item.path)])
     config.hook.pytest_deselected(items=left_out)
 
 
 def _is_wanted(option: Any, test: str, tier: str, marks: set[str], *, is_selection: bool) -> bool:
+    if option.all_tiers:
+        return True
     if option.subject:
         return option.subject in subjects.of(test, tier)
     if option.properties:
@@ -146,7 +151,14 @@ def _tier(config: pytest.Config) -> str:
 
 
 def _tiers(config: pytest.Config) -> tuple[str, ...]:
-    return tiers.TIERS if config.option.subject or config.option.properties else (_tier(config),)
+    is_of_all = config.option.subject or config.option.properties or config.option.all_tiers
+    return tiers.TIERS if is_of_all else (_tier(config),)
+
+
+def _is_shuffled(config: pytest.Config) -> bool:
+    """Say whether pytest-random-order has been asked for an order. It marks the seed that nobody has given."""
+    seed = config.getoption("random_order_seed", "default:")
+    return bool(config.getoption("random_order_enabled", default=False)) or not seed.startswith("default:")
 
 
 def _is_long_run(config: pytest.Config) -> bool:
