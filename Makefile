@@ -3,7 +3,7 @@ PYTHON ?= python3
 VENV ?= .venv
 BIN := $(VENV)/bin
 
-.PHONY: help demo example test-quick test test-long test-nightly test-subject test-properties repeat suites fuzz chaos bench simulate replay shrink fresh keep mutants model check format proto proto-check blocking docs reference record-release lock test-sanitized test-pythons test-newest test-lowest clean
+.PHONY: help demo example test-quick test test-long test-nightly test-subject test-properties repeat suites fuzz chaos bench simulate replay shrink fresh keep mutants model check format proto proto-check kafka-layouts blocking docs reference record-release lock test-sanitized test-pythons test-newest test-lowest clean
 .DEFAULT_GOAL := help
 
 help: ## this list
@@ -167,10 +167,13 @@ proto: $(VENV)/.installed-dev ## generate the stubs, the fields of topic setting
 	@$(BIN)/python proto/generate_settings.py
 	@$(BIN)/python -m penstock.node.listeners.kafka.schemas.generate
 
-proto-check: $(VENV)/.installed-dev ## is the committed code that of the .proto files and schemas? buf lint
+proto-check: $(VENV)/.installed-dev ## is the committed code that of the .proto files and layouts? buf lint
 	@$(BIN)/python proto/generate.py --check
 	@$(BIN)/python proto/generate_settings.py --check
 	@$(BIN)/python -m penstock.node.listeners.kafka.schemas.generate --check
+
+kafka-layouts: $(VENV)/.installed-dev ## take the layouts of Kafka's messages from its pinned jar anew (needs Maven): APIS='DescribeQuorum' adds some
+	@$(BIN)/python -m penstock.node.listeners.kafka.schemas.extract $(APIS)
 
 blocking: $(VENV)/.installed-dev ## generate the blocking client's methods anew, from those of the asyncio client
 	@$(BIN)/python client/blocking/generate.py

@@ -88,7 +88,8 @@ def test_the_wheel_declares_its_programs_and_its_license(wheel: Path) -> None:
     assert "penstock = penstock.__main__:main" in programs
     assert "penstockd = penstock.node.main:main" in programs
     assert "penstock-chaos = penstock.chaos.__main__:main" in programs
-    assert any(name.endswith("licenses/LICENSE") for name in contents(wheel))
+    (only,) = [name for name in contents(wheel) if name.endswith(("LICENSE", "NOTICE"))]
+    assert only.endswith(".dist-info/licenses/LICENSE")
 
 
 @pytest.mark.long

@@ -2,7 +2,6 @@
 
 from pathlib import Path
 
-from penstock.node.listeners.kafka.schemas.generate import load
 from penstock.node.listeners.kafka.server.versions import APIS
 from tests.node.listeners.kafka.generated import SCHEMAS
 
@@ -17,5 +16,5 @@ def test_the_table_of_apis_is_the_nodes() -> None:
 
 def test_every_api_has_the_oldest_version_that_kafka_4_serves() -> None:
     """So a program that is too old for a node, as kaf's `group commit` is, fails with Kafka too."""
-    kafkas = {api.name: load(SCHEMAS / f"{api.name}Request.json").versions.first for api in APIS.values()}
+    kafkas = {api.name: SCHEMAS[f"{api.name}Request"].versions.first for api in APIS.values()}
     assert {api.name: api.first for api in APIS.values()} == kafkas

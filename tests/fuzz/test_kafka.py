@@ -6,7 +6,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.node.listeners.kafka.schemas.generate import load
 from penstock.node.listeners.kafka.server.frames import (
     ROOM_BYTES,
     FrameReader,
@@ -25,7 +24,7 @@ REQUESTS = [name for name in MESSAGES if name.endswith("Request")]
 @pytest.mark.hypothesis
 @pytest.mark.parametrize("name", REQUESTS)
 def test_each_message(name: str) -> None:
-    schema, layouts, ours = load(SCHEMAS / f"{name}.json"), both_ways(name), committed(name)
+    schema, layouts, ours = SCHEMAS[name], both_ways(name), committed(name)
     classes = layouts.readers[schema.versions.last].__globals__
 
     @given(st.data(), st.sampled_from(sorted(ours.readers)))

@@ -1,5 +1,5 @@
-"""Kafka's schema files of the messages that Penstock speaks, and the generator of `messages/`.
+"""The layouts of the Kafka messages that Penstock speaks, and the programs that make `messages/` from them.
 
-The JSON files are Kafka's own, unchanged, from the jar org.apache.kafka:kafka-clients, folder common/message; its
-LICENSE and NOTICE are beside them. `python -m penstock.node.listeners.kafka.schemas.generate` writes the code anew.
+`layouts.txt` has the facts of the wire format, and `layouts.py` defines its form. `extract.py` writes it from a release
+of Kafka (`make kafka-layouts`), and `generate.py` writes the code (`make proto`). A node imports none of this.
 """

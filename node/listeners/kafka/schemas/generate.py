@@ -1,123 +1,16 @@
-"""Write `messages/`, a module for each schema file, or with --check compare with the committed modules.
+"""Write `messages/`, a module for each API of `layouts.txt`, or with --check compare with the committed modules.
 
 A request is only read and a response only written; data inside of other messages goes both ways.
 """
 
-import json
-import re
 import sys
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from itertools import groupby
 from pathlib import Path
-from typing import Any
 
-# ---- the schema files: JSON with comments, with a range of versions at each field
-
-ENDLESS = 32_767
-
-
-@dataclass(frozen=True)
-class VersionRange:
-    """A range of versions; empty if the last one is below the first."""
-
-    first: int
-    last: int
-
-    def __contains__(self, version: int) -> bool:
-        return self.first <= version <= self.last
-
-    @classmethod
-    def parse(cls, text: str | None) -> "VersionRange":
-        """Read "3+", "3-5", "3" or "none"."""
-        if not text or text == "none":
-            return cls(ENDLESS, -1)
-        if text.endswith("+"):
-            return cls(int(text[:-1]), ENDLESS)
-        first, _, last = text.partition("-")
-        return cls(int(first), int(last or first))
-
-
-@dataclass(frozen=True)
-class FieldSpec:
-    """A field of a message. `item` is its type without the brackets of an array."""
-
-    name: str
-    item: str
-    is_array: bool
-    versions: VersionRange
-    nullable: VersionRange
-    tagged: VersionRange
-    tag: int
-    default: str
-
-    def is_plain(self, version: int) -> bool:
-        """Whether this version has the field as an untagged one."""
-        return version in self.versions and version not in self.tagged
-
-    def is_tagged(self, version: int) -> bool:
-        """Whether this version has the field as a tagged one."""
-        return version in self.versions and version in self.tagged
-
-
-@dataclass(frozen=True)
-class MessageSpec:
-    """A request, a response or a piece of data. `structs` are by name, nested ones before those that have them."""
-
-    name: str
-    key: int
-    versions: VersionRange
-    flexible: VersionRange
-    structs: dict[str, tuple[FieldSpec, ...]]
-
-
-def load(path: Path) -> MessageSpec:
-    """Read a schema file."""
-    found = json.loads(re.sub(r"^\s*//.*$", "", path.read_text(), flags=re.MULTILINE))
-    structs: dict[str, tuple[FieldSpec, ...]] = {}
-    for common in found.get("commonStructs", ()):
-        _collect(common["name"], common["fields"], structs)
-    _collect(found["name"], found["fields"], structs)
-    valid, flexible = VersionRange.parse(found["validVersions"]), VersionRange.parse(found["flexibleVersions"])
-    return MessageSpec(found["name"], found.get("apiKey", -1), valid, flexible, structs)
-
-
-def apart(message: MessageSpec, other: MessageSpec) -> MessageSpec:
-    """Return the message with longer names for those structs that differ from their namesakes in `other`."""
-    clashing = [name for name, fields in message.structs.items() if other.structs.get(name, fields) != fields]
-    names = {name: message.name + name for name in clashing}
-    structs = {
-        names.get(name, name): tuple(replace(field, item=names.get(field.item, field.item)) for field in fields)
-        for name, fields in message.structs.items()
-    }
-    return replace(message, structs=structs)
-
-
-def snake(name: str) -> str:
-    """Convert a Kafka name to snake case: ThrottleTimeMs becomes throttle_time_ms."""
-    found = re.sub(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])", "_", name).lower()
-    return found + "_" if found in {"count", "index"} else found  # methods of tuples
-
-
-def _collect(name: str, fields: list[dict[str, Any]], structs: dict[str, tuple[FieldSpec, ...]]) -> None:
-    for field in fields:
-        if "fields" in field:
-            _collect(field["type"].removeprefix("[]"), field["fields"], structs)
-    structs[name] = tuple(map(_field, fields))
-
-
-def _field(found: dict[str, Any]) -> FieldSpec:
-    return FieldSpec(
-        name=snake(found["name"]),
-        item=found["type"].removeprefix("[]"),
-        is_array=found["type"].startswith("[]"),
-        versions=VersionRange.parse(found["versions"]),
-        nullable=VersionRange.parse(found.get("nullableVersions")),
-        tagged=VersionRange.parse(found.get("taggedVersions")),
-        tag=found.get("tag", -1),
-        default=str(found.get("default", "")),
-    )
-
+from penstock.node.listeners.kafka.schemas import layouts
+from penstock.node.listeners.kafka.schemas.layouts import FieldSpec, MessageSpec, snake
 
 # ---- readers and writers of structs: versions with the same layout share one
 
@@ -330,12 +223,11 @@ def _width(letters: str) -> int:
 
 # ---- the modules
 
-HERE = Path(__file__).parent
-MESSAGES = HERE.parent / "messages"
+MESSAGES = Path(__file__).parents[1] / "messages"
 READ, WRITE = "read", "write"
 _TYPES = {"string": "str", "bytes": "bytes", "bool": "bool", "uuid": "bytes", "float64": "float"}
 
-HEAD = '''"""{names} of Kafka, generated by schemas/generate.py: do not edit. What the fields mean is in schemas/."""
+HEAD = '''"""{names} of Kafka, generated by schemas/generate.py: do not edit. Its protocol guide explains them."""
 
 # ruff: noqa
 # mypy: disable-error-code="no-untyped-def, no-untyped-call"
@@ -381,15 +273,28 @@ def module(messages: list[tuple[MessageSpec, tuple[str, ...]]]) -> str:
     return "\n\n".join([HEAD.format(names=names) + structs, *classes.values(), *functions, "".join(ends)])
 
 
+def apart(message: MessageSpec, other: MessageSpec) -> MessageSpec:
+    """Return the message with longer names for those structs that differ from their namesakes in `other`."""
+    clashing = [name for name, fields in message.structs.items() if other.structs.get(name, fields) != fields]
+    names = {name: message.name + name for name in clashing}
+    structs = {
+        names.get(name, name): tuple(replace(field, item=names.get(field.item, field.item)) for field in fields)
+        for name, fields in message.structs.items()
+    }
+    return replace(message, structs=structs)
+
+
 def modules() -> dict[str, str]:
     """Return the code of all modules by file name."""
     found = {"__init__.py": '"""Kafka\'s messages, a module for each API, generated by schemas/generate.py."""\n'}
-    for path in sorted(HERE.glob("*Request.json")):
-        name = path.name.removesuffix("Request.json")
-        request, response = load(path), load(HERE / f"{name}Response.json")
-        found[f"{snake(name)}.py"] = module([(request, (READ,)), (apart(response, request), (WRITE,))])
-    for path in sorted(HERE.glob("ConsumerProtocol*.json")):
-        found[f"{snake(path.stem)}.py"] = module([(load(path), (READ, WRITE))])
+    messages = layouts.committed()
+    for name, message in messages.items():
+        if name.endswith("Request"):
+            api = name.removesuffix("Request")
+            response = apart(messages[f"{api}Response"], message)
+            found[f"{snake(api)}.py"] = module([(message, (READ,)), (response, (WRITE,))])
+        elif not name.endswith("Response"):
+            found[f"{snake(name)}.py"] = module([(message, (READ, WRITE))])
     return found
 
 
@@ -421,7 +326,7 @@ def main() -> int:
         return 0
     stale = sorted(name for name in fresh.keys() | committed.keys() if fresh.get(name) != committed.get(name))
     if stale:
-        print("node/listeners/kafka/messages differs from the schemas; run `make proto`:", *stale, sep="\n  ")
+        print("node/listeners/kafka/messages differs from layouts.txt; run `make proto`:", *stale, sep="\n  ")
     return 1 if stale else 0
 
 

@@ -3,20 +3,18 @@
 import functools
 import importlib
 import types
-from pathlib import Path
 
-from penstock.node.listeners.kafka.schemas import generate
-from penstock.node.listeners.kafka.schemas.generate import load
+from penstock.node.listeners.kafka.schemas import generate, layouts
 from penstock.node.listeners.kafka.wire import MessageCodec
 
-SCHEMAS = Path(generate.__file__).parent
-MESSAGES = sorted(path.stem for path in SCHEMAS.glob("*.json"))
+SCHEMAS = layouts.committed()
+MESSAGES = sorted(SCHEMAS)
 
 
 @functools.cache
 def both_ways(name: str) -> MessageCodec:
     """The layouts of a message, such as "FetchRequest", with readers and writers."""
-    code = generate.module([(load(SCHEMAS / f"{name}.json"), (generate.READ, generate.WRITE))])
+    code = generate.module([(SCHEMAS[name], (generate.READ, generate.WRITE))])
     module = types.ModuleType(f"generated_{name}")
     exec(compile(code, f"<{name}>", "exec"), module.__dict__)
     return module.__dict__[generate.snake(name).upper()]

@@ -11,7 +11,7 @@ from kio.serial import entity_reader, entity_writer
 from kio.static.constants import EntityType
 
 from penstock.node.listeners.kafka.schemas import generate
-from penstock.node.listeners.kafka.schemas.generate import FieldSpec, MessageSpec, load
+from penstock.node.listeners.kafka.schemas.layouts import FieldSpec, MessageSpec
 from penstock.node.listeners.kafka.wire import KafkaDecodeError, WriteBuffer
 from tests.node.listeners.kafka.generated import MESSAGES, SCHEMAS, both_ways, committed
 
@@ -75,7 +75,7 @@ def written(layouts, version: int, message) -> bytes:
 @pytest.mark.parametrize("name", MESSAGES)
 def test_each_message_there_and_back(name):
     """Ours to kio and back: the same bytes, and the same message in them."""
-    schema, layouts, ours = load(SCHEMAS / f"{name}.json"), both_ways(name), committed(name)
+    schema, layouts, ours = SCHEMAS[name], both_ways(name), committed(name)
     classes = layouts.readers[schema.versions.last].__globals__
     functions = {**layouts.readers, **layouts.writers}
     versions = sorted({function: version for version, function in functions.items()}.values())  # one of each layout
