@@ -16,7 +16,7 @@ from hypothesis.internal.constants_ast import Constants
 from penstock import _system
 from tests.refusing import REFUSING
 
-pytest_plugins = ["tests.garbage", "tests.nodes", "tests.selection", "tests.skips"]
+pytest_plugins = ["tests.sharing", "tests.garbage", "tests.nodes", "tests.selection", "tests.skips"]
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A job that a script starts in the background ignores SIGINT, and so would every program that the tests interrupt.

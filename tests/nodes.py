@@ -18,7 +18,7 @@ from penstock.client.local.plan import ClusterPlan, make_plan
 from penstock.client.local.ports import free_ports
 from penstock.raft.journal import RaftJournal
 from penstock.storage import Store
-from tests import forks
+from tests import forks, sharing
 from tests.refusing import REFUSING
 
 BEHIND_A_DEAD_PROXY = {"http_proxy": f"http://{REFUSING}", "no_proxy": ""}
@@ -34,9 +34,18 @@ class _NodeProcess(DetachedProcess):
     def spawn(cls, command: Sequence[str], log: Path) -> Self:
         """See DetachedProcess."""
         if tuple(command[: len(PENSTOCKD)]) != PENSTOCKD or not forks.IS_POSSIBLE:
-            return super().spawn(command, log)
-        pid = forks.start(command[len(PENSTOCKD) - 1 :], log, **BEHIND_A_DEAD_PROXY)
-        return cls(pid, _system.process_start(pid) or "")
+            process = super().spawn(command, log)
+        else:
+            pid = forks.start(command[len(PENSTOCKD) - 1 :], log, **BEHIND_A_DEAD_PROXY)
+            process = cls(pid, _system.process_start(pid) or "")
+        sharing.note_start(process.pid, log.parents[1])
+        return process
+
+    def send(self, number: signal.Signals) -> bool:
+        """See DetachedProcess. Fails a test that would disturb a shared cluster (see tests.sharing)."""
+        if self.is_alive():
+            sharing.check_signal(self.pid, number)
+        return super().send(number)
 
 
 @pytest.fixture(scope="session", autouse=True)

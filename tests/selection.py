@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests import durations, scheduling, subjects, tiers
+from tests import durations, scheduling, sharing, subjects, tiers
 from tests.systems import needs
 
 TESTS = Path(__file__).parent
@@ -118,7 +118,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         chosen, left_out = left_out, chosen
     slowest_first = durations.expected({_file(item.path) for item in chosen}, _tiers(config))
     turns = {file: turn for turn, file in enumerate(slowest_first)}
-    items[:] = chosen if _is_shuffled(config) else sorted(chosen, key=lambda item: turns[_file(item.path)])
+    if not _is_shuffled(config):
+        # Tests with clusters of their own come last in their file, so that the shared one is started only once.
+        chosen.sort(key=lambda item: (turns[_file(item.path)], sharing.has_own_cluster(item)))
+    items[:] = chosen
     config.hook.pytest_deselected(items=left_out)
 
 

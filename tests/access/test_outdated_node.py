@@ -23,7 +23,7 @@ from tests.kafka.access.raw_client import RawClient
 from tests.nodes import formatted, running
 from tests.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.own_cluster]
 NEWER = "penstock_made_since"
 
 

@@ -52,6 +52,7 @@ def test_an_owner_sees_the_sizes_of_its_topic(command: Command, token: str) -> N
     assert topic["partitions"][0]["record_count"] == 0
 
 
+@pytest.mark.own_cluster
 def test_a_topic_that_forbids_restarts_is_named_and_overruled(
     command: Command, token: str, cluster: DevCluster
 ) -> None:

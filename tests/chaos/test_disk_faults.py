@@ -24,6 +24,8 @@ from penstock.client.local.ports import free_ports
 from tests.chaos.processes import POLL_S, ProcessCluster, create_topic
 from tests.nodes import formatted, running
 
+pytestmark = pytest.mark.own_cluster
+
 BY_NAME: dict[str, Fault] = {fault.name: fault for fault in FAULTS}
 NODES = (1, 2, 3)
 PATIENCE_S = 60.0

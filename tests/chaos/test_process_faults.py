@@ -2,7 +2,6 @@
 
 import asyncio
 import random
-import signal
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -22,6 +21,8 @@ from penstock.client.local.ports import free_ports
 from tests.chaos.processes import ProcessCluster, create_topic, running_cluster, site_of
 from tests.chaos.workload.running import until
 
+pytestmark = pytest.mark.own_cluster
+
 SHAPE = Shape(nodes=(1, 2, 3), voters=(1, 2, 3), hosts=("c1",))
 BY_NAME: dict[str, Fault] = {fault.name: fault for fault in (*FAULTS, *groups.FAULTS)}
 STORMY = (Group("stormy", ("tossed",)),)
@@ -37,9 +38,6 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevCluster]:
 async def site(cluster: DevCluster) -> Site:
     """All run, and all is well."""
     site = site_of(cluster)
-    for node_id in cluster.node_ids:
-        cluster.signal(node_id, signal.SIGCONT)  # where a failed test has left it frozen
-    cluster.start()
     await until_healthy(site.cluster, cluster.node_ids)
     return site
 

@@ -148,6 +148,7 @@ def test_requests_of_other_sites_are_refused(site: Site) -> None:
     assert user.ask("SummarizeTopics", console.SummarizeTopicsRequest()).status == 401
 
 
+@pytest.mark.own_cluster
 def test_the_overview_says_what_is_wrong_and_what_helps(keeper: Page, site: Site, orders: str) -> None:
     site.cluster.kill(2)
     try:
@@ -266,6 +267,7 @@ def test_a_node_shows_the_throttle_and_the_reservation_of_a_restart(keeper: Page
     expect(row(keeper, "About", "Throttle of moves")).to_contain_text("2 MiB/s, for all nodes")
 
 
+@pytest.mark.own_cluster
 def test_what_a_dead_node_has_is_unknown(keeper: Page, site: Site) -> None:
     root = site.root
     move = topics.PartitionReassignment(topic_id=placed(site, "stranded", [2]), partition=0, replicas=[1])
@@ -290,6 +292,7 @@ def test_what_a_dead_node_has_is_unknown(keeper: Page, site: Site) -> None:
         site.cluster.wait_serving()
 
 
+@pytest.mark.own_cluster
 def test_the_nodes_are_listed_without_a_controller(page: Page, site: Site) -> None:
     second = site._replace(url=f"http://127.0.0.1:{site.cluster.plan.nodes[1].console_port}")
     log_in(page, second, "keeper", PASSWORD)

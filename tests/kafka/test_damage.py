@@ -12,6 +12,7 @@ confluent_kafka = pytest.importorskip("confluent_kafka")
 pytestmark = LEAVES_SOCKETS_OPEN
 
 
+@pytest.mark.own_cluster
 async def test_it_gets_all_records_before_the_loss_and_then_an_error(kafka: DevCluster) -> None:
     await write_and_damage(kafka, "lost", dict.fromkeys(kafka.node_ids, 7))
     kafka.start()

@@ -44,6 +44,7 @@ def moved(client: RawClient, replicas: list[int] | None, *, topic: str = "moved"
     return answer.responses[0].partitions[0].error_code
 
 
+@pytest.mark.own_cluster
 def test_a_partition_gets_other_replicas_and_their_first_one_as_its_leader(client: RawClient) -> None:
     assert partition(client, 0) == (1, [1, 2, 3])
     assert elected(client, PREFERRED, 0, 1) == [84, 84]
@@ -67,6 +68,7 @@ def test_a_move_that_cannot_be_is_refused_alone(client: RawClient, replicas: lis
     assert partition(client, 1) == before
 
 
+@pytest.mark.own_cluster
 def test_the_number_of_replicas_stays_if_the_caller_says_so(client: RawClient) -> None:
     before = partition(client, 1)
     for replicas, code in (([1, 2], 38), ([1], 38), (before[1], 0)):
@@ -108,6 +110,7 @@ def apply(client: RawClient, topic: str, settings: dict[str, str], replicas: lis
 
 
 @pytest.mark.parametrize(("before", "after"), [([1, 2], [1, 2, 3]), ([1, 2, 3], [1, 2])], ids=["grows", "shrinks"])
+@pytest.mark.own_cluster
 def test_another_number_of_replicas_sets_nothing(client: RawClient, before: list[int], after: list[int]) -> None:
     name, declared = f"from-{len(before)}", {"segment.ms": "600000", "retention.ms": "5000"}
     client.call("CreateTopics", topics=[(name, -1, -1, [(0, before)], [])], timeout_ms=30_000)
@@ -117,6 +120,7 @@ def test_another_number_of_replicas_sets_nothing(client: RawClient, before: list
 
 
 @pytest.mark.parametrize("minimum", [1, 2])
+@pytest.mark.own_cluster
 def test_a_minimum_that_was_set_by_grpc_stays_set(kafka: DevCluster, client: RawClient, minimum: int) -> None:
     name = f"chosen-{minimum}"
     with Admin(kafka.plan.nodes[0].client) as admin:

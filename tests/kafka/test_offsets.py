@@ -58,6 +58,7 @@ def test_each_place_without_tiered_storage(client: RawClient, timestamp: int, ex
     assert found(client, timestamp) == expected
 
 
+@pytest.mark.own_cluster
 def test_a_place_that_is_committed_with_its_epoch_is_no_divergence(kafka):
     """The epoch of the last leader has no record."""
     node, at = kafka.plan.nodes[1], TopicPartition("elected", 0)

@@ -118,6 +118,7 @@ async def test_rule_68_a_key_whose_tombstone_the_mirror_missed_is_found(clusters
     assert result.sentences()[0].startswith("offset 0: key 'gone' has a value here, but none at the source")
 
 
+@pytest.mark.own_cluster
 async def test_an_accepted_gap_may_span_a_change_of_the_sources_leader(nodes, sites):
     """The epoch that was read last ends below the source's start. That is no divergence."""
     there = nodes[0].bootstrap
@@ -133,6 +134,7 @@ async def test_an_accepted_gap_may_span_a_change_of_the_sources_leader(nodes, si
     assert (result.verdict, result.start, result.equal_records) == (CheckVerdict.EQUAL, 3, 1)
 
 
+@pytest.mark.own_cluster
 async def test_a_copy_that_ends_with_such_a_gap_can_be_promoted(nodes, sites):
     there = nodes[0].bootstrap
     async with opened(there) as (admin, _):

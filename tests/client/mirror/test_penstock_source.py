@@ -197,6 +197,7 @@ async def test_sizes_and_what_cannot_move(cluster, world):
     assert "`penstock backup`" in sentence
 
 
+@pytest.mark.own_cluster
 async def test_divergence_is_told_from_retention(cluster, world):
     """Three leaderships write: `all` has records of each, `late` only of the last, `holed` none of the second."""
     admin, source = world

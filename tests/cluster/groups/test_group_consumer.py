@@ -186,6 +186,7 @@ def _take_over(boot: str, group: str, name: str, done: threading.Event) -> None:
         done.set()
 
 
+@pytest.mark.own_cluster
 async def test_the_death_of_the_coordinator_costs_no_rebalance(boot: str, calm_cluster: DevCluster) -> None:
     name, group = await topic(boot, 2, records=1), new_group()
     heard = Heard()

@@ -362,6 +362,7 @@ async def test_an_offset_is_found_with_its_time(nodes: Nodes) -> None:
 # ---- coordinators that go
 
 
+@pytest.mark.own_cluster
 async def test_the_death_of_a_coordinator_causes_no_rebalance(nodes: Nodes) -> None:
     topic = await nodes.topic(partitions=2, records=9)
     one, other = (Member(nodes, "lasting", name, [topic.name]) for name in ("one", "other"))
@@ -393,8 +394,10 @@ async def test_the_death_of_a_coordinator_causes_no_rebalance(nodes: Nodes) -> N
             nodes.cluster.wait_serving([place])
 
 
+@pytest.mark.own_cluster
 async def test_a_node_that_stops_sends_its_members_to_the_next_coordinator(nodes: Nodes) -> None:
     topic = await nodes.topic()
+    await nodes.commit("sent-on", {(topic.topic_id, 0): 0})  # waits until the group has a coordinator
     place = await nodes.coordinator("sent-on")
     stream = nodes.groups[place].Join()
     start = pb.JoinStart(group_id="sent-on", member_id="m")

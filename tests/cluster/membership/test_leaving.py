@@ -45,6 +45,7 @@ def test_nodes_show_their_version_and_commit(cluster: DevCluster, capsys: pytest
     assert f"with Penstock {with_commit(__version__)}" in cluster.log_path(1).read_text()
 
 
+@pytest.mark.own_cluster
 def test_a_node_may_restart_only_while_the_others_carry_on(
     cluster: DevCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -70,6 +71,7 @@ def test_a_node_may_restart_only_while_the_others_carry_on(
     assert "no node 9 is registered" in penstock("cluster", "restart-check", "9", code=1)["error"]["message"]
 
 
+@pytest.mark.own_cluster
 async def test_a_drain_is_undone_while_the_node_runs_and_is_written_to(
     cluster: DevCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -125,6 +127,7 @@ async def test_health_says_whether_a_restore_runs_whichever_node_it_sends_to(clu
         await admin.delete_topic("restored")
 
 
+@pytest.mark.own_cluster
 async def test_a_node_is_replaced_drained_and_decommissioned_while_its_partitions_are_written_to(
     cluster: DevCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -27,6 +27,7 @@ def replicas_of(penstock: Commands, topic: str) -> list[list[int]]:
     return [one["replicas"] for one in found["partitions"]]
 
 
+@pytest.mark.own_cluster
 async def test_a_topic_moves_while_it_is_written_to(cluster: DevCluster, capsys: pytest.CaptureFixture[str]) -> None:
     penstock = Commands(cluster, capsys)
 
@@ -64,6 +65,7 @@ def test_the_throttle_is_set_shown_and_reset(cluster: DevCluster, capsys: pytest
     assert penstock("cluster", "throttle", "--reset") == {"copy_bytes_per_second": None}
 
 
+@pytest.mark.own_cluster
 def test_a_move_that_does_not_end_is_shown_and_turned_back(
     cluster: DevCluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -122,6 +124,7 @@ def code_of(arguments: tuple[str, ...]) -> int:
     return 2 if not arguments or "1,b" in arguments else 1
 
 
+@pytest.mark.own_cluster
 def test_leaders_go_back_by_command_and_a_node_that_is_down_gets_nothing(
     cluster: DevCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:

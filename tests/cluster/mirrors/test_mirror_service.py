@@ -194,6 +194,7 @@ async def test_states_are_merged_and_listed_by_any_node(nodes: Nodes) -> None:
     assert [event.committed.client_id for event in events if event.HasField("committed")] == ["penstock-mirror"]
 
 
+@pytest.mark.own_cluster
 async def test_an_end_is_told_only_when_it_is_committed(cluster: DevCluster, nodes: Nodes) -> None:
     """Rule 64."""
     async with Admin(cluster.bootstrap) as admin:
@@ -213,6 +214,7 @@ async def test_an_end_is_told_only_when_it_is_committed(cluster: DevCluster, nod
     assert await mirrored.copy(node_id=leader) == pb.CopiedBatchesResult(end_offset=2, log_start_offset=0)
 
 
+@pytest.mark.own_cluster
 async def test_state_and_marks_survive_their_coordinator(cluster: DevCluster, nodes: Nodes) -> None:
     await healthy(cluster)
     coordinator = await nodes.coordinator(MIRRORS_KEY)

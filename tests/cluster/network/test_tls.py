@@ -55,6 +55,7 @@ def fetch(url: str, context: ssl.SSLContext) -> bytes:
 
 
 @pytest.mark.long
+@pytest.mark.own_cluster
 async def test_certificates_are_renewed_and_a_node_is_killed_under_load(secured: Secured) -> None:
     cluster, credentials = secured.cluster, secured.credentials
     kafka = confluent_kafka.Producer(secured.kafka() | {"enable.idempotence": True, "linger.ms": 5})

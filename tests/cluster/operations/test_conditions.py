@@ -92,6 +92,7 @@ async def test_a_slow_disk(nodes: DevCluster, disks: Disks) -> None:
     assert "DISK_SLOW: the disk of broker 2 is slow" in nodes.log_path(2).read_text()
 
 
+@pytest.mark.own_cluster
 async def test_a_node_with_a_slow_disk_stops_without_an_error(nodes: DevCluster, disks: Disks) -> None:
     """It gives up its leaderships, and the commits that note this end after it has begun to close its store."""
     disk = disks.preload(2).disk
@@ -113,6 +114,7 @@ async def test_a_node_with_a_slow_disk_stops_without_an_error(nodes: DevCluster,
     assert "Traceback" not in last_words
 
 
+@pytest.mark.own_cluster
 async def test_a_node_that_hardly_runs(nodes: DevCluster) -> None:
     async with asyncio.timeout(PATIENCE_S):
         while "BROKER_OVERLOADED" not in nodes.log_path(2).read_text():
@@ -137,6 +139,7 @@ async def test_a_wrong_clock(nodes: DevCluster, disks: Disks) -> None:
                 await asyncio.sleep(POLL_S)
 
 
+@pytest.mark.own_cluster
 async def test_a_wrong_clock_of_the_controller_is_not_blamed_on_the_others(nodes: DevCluster, disks: Disks) -> None:
     async with Admin(nodes.bootstrap) as admin, asyncio.timeout(PATIENCE_S):
         disks.preload(2).clock.skew(0.0)

@@ -36,6 +36,14 @@ LEFT_OUT = {
     "penstock topic reassignments --watch": "it goes on until it is interrupted",
     "penstock consume orders --from-beginning --decode": "it goes on until it is interrupted",
 }
+MOVING = (
+    "penstock broker compact-store",
+    "penstock topic reassign ",
+    "penstock cluster balance",
+    "penstock cluster add-voter",
+    "penstock cluster remove-voter",
+)
+"""These follow each other in a cluster of their own."""
 FOLLOWED = {ROOT / "docs" / "tutorial.md", ROOT / "docs/operations/start.md"}
 """Their commands build on each other: tests/docs/test_tutorial.py and test_production.py follow them."""
 CODES = {"penstock schema check order.avsc --subject orders-value": {0, 1}, "penstock cluster restart-check": {0, 10}}
@@ -90,11 +98,25 @@ def folder(cluster: DevCluster, tmp_path_factory: pytest.TempPathFactory) -> Ite
         yield path
 
 
-@pytest.mark.parametrize("line", documented())
+@pytest.mark.parametrize("line", [line for line in documented() if not line.startswith(MOVING)])
 def test_a_command_of_the_manual_works(
     line: str, folder: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"s3cret\n")))
+    check(line, folder, capsys)
+
+
+@pytest.mark.own_cluster
+def test_the_commands_of_the_manual_that_stop_or_move_something_work(
+    folder: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    lines = [line for line in documented() if line.startswith(MOVING)]
+    assert len(lines) >= len(MOVING)
+    for line in lines:
+        check(line, folder, capsys)
+
+
+def check(line: str, folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
     typed, _, file = re.sub(r" /(backups|tmp)\b", rf" {folder}/\1", line).partition(" > ")
     code = run(shlex.split(typed)[1:])
     out, err = capsys.readouterr()

@@ -52,6 +52,7 @@ def commit(cluster: DevCluster, name: str) -> None:
         transaction.send("orders", name.encode())
 
 
+@pytest.mark.own_cluster
 def test_transactional_ids_warn_then_refuse_then_make_room(
     cluster: DevCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

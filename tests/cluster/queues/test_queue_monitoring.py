@@ -145,6 +145,7 @@ async def test_a_coordinator_that_fails_is_reported(tmp_path, monkeypatch):
 
 
 @pytest.mark.long
+@pytest.mark.own_cluster
 async def test_what_holds_queues_up_is_reported_until_it_is_mended(cluster):
     """A queue that only has new leaders meanwhile is not reported."""
     async with (

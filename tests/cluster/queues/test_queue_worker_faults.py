@@ -51,6 +51,7 @@ async def ride_out(cluster, fault, mend):
         assert (statistics.processed, statistics.lost) == (300, 0)
 
 
+@pytest.mark.own_cluster
 async def test_a_killed_coordinator_costs_no_job_a_delivery(cluster):
     def start(node):
         cluster.start([node])
@@ -59,6 +60,7 @@ async def test_a_killed_coordinator_costs_no_job_a_delivery(cluster):
     await ride_out(cluster, cluster.kill, start)
 
 
+@pytest.mark.own_cluster
 async def test_nor_does_a_silent_one(cluster):
     def wake(node):
         cluster.signal(node, signal.SIGCONT)
@@ -67,6 +69,7 @@ async def test_nor_does_a_silent_one(cluster):
     await ride_out(cluster, lambda node: cluster.signal(node, signal.SIGSTOP), wake)
 
 
+@pytest.mark.own_cluster
 async def test_a_worker_that_nobody_answers_cancels_its_handler_by_its_own_clock(cluster, caplog):
     async with raw_queue(cluster, letters=False) as queue, worker(queue, lease_ms=3000) as consumer:
         await queue.send(b"1")
@@ -93,6 +96,7 @@ async def test_a_worker_that_nobody_answers_cancels_its_handler_by_its_own_clock
         await queue.until(done=1)
 
 
+@pytest.mark.own_cluster
 async def test_a_stop_keeps_its_deadline_while_no_node_answers(cluster):
     """The request timeout is so long that any wait for it would outlast the test's patience."""
     async with raw_queue(cluster, letters=False) as queue:

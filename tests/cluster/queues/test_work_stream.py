@@ -200,6 +200,7 @@ async def test_the_python_worker_goes_on_with_take_where_no_stream_opens(cluster
         assert not streams
 
 
+@pytest.mark.own_cluster
 async def test_a_stream_outlives_the_coordinator_that_it_is_passed_on_to(cluster):
     async with raw_queue(cluster, letters=False, lease=seconds(3600)) as queue:
         await queue.send(*numbers(20))

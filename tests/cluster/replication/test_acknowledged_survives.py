@@ -1,7 +1,6 @@
 """Kill -9 of any node, and of all at once, during produce: nothing acknowledged is lost, nothing is there twice."""
 
 import asyncio
-from collections.abc import Iterator
 
 import pytest
 
@@ -43,12 +42,6 @@ async def kill_during_produce(cluster: DevCluster, role: str) -> None:
 
 
 @pytest.mark.parametrize("role", ["leader", "follower", "controller", "all"])
+@pytest.mark.own_cluster
 async def test_kill_9_during_produce(cluster: DevCluster, role: str) -> None:
     await kill_during_produce(cluster, role)
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _heal(cluster: DevCluster) -> Iterator[None]:
-    """Leave no node down for whoever comes next."""
-    yield
-    cluster.start()

@@ -71,6 +71,7 @@ def test_rule_30_a_clock_that_falls_behind_stamps_nothing_old(cluster, behind, t
     assert stamped_by_node_1(cluster, topic) == pytest.approx(time.time() * 1000, abs=SLACK_MS)
 
 
+@pytest.mark.own_cluster
 def test_rule_30_nor_does_one_that_is_behind_from_the_start(cluster, behind):
     cluster.kill(1)
     behind.touch()
@@ -79,6 +80,7 @@ def test_rule_30_nor_does_one_that_is_behind_from_the_start(cluster, behind):
     assert stamped_by_node_1(cluster, "create") == pytest.approx(time.time() * 1000, abs=SLACK_MS)
 
 
+@pytest.mark.own_cluster
 def test_rule_30_nor_after_a_start_beside_only_one_other_node(cluster, behind):
     for node_id in (1, 2, 3):
         cluster.kill(node_id)

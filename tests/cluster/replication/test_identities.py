@@ -71,6 +71,7 @@ async def node_in(role: str, admin: Admin) -> int:
 
 
 @pytest.mark.parametrize(("role", "is_clone"), [("controller", True), ("voter", False), ("observer", True)])
+@pytest.mark.own_cluster
 async def test_a_twin_ends_and_is_reported(nodes: DevCluster, tmp_path: Path, role: str, is_clone: bool) -> None:
     async with Admin(nodes.bootstrap) as admin:
         node_id = await node_in(role, admin)
@@ -99,6 +100,7 @@ async def test_a_twin_ends_and_is_reported(nodes: DevCluster, tmp_path: Path, ro
         await healthy(nodes)
 
 
+@pytest.mark.own_cluster
 async def test_a_voter_on_an_old_disk_ends_and_comes_back_with_a_new_one(nodes: DevCluster, tmp_path: Path) -> None:
     async with Admin(nodes.bootstrap) as admin:
         node_id = await node_in("voter", admin)

@@ -5,6 +5,8 @@ import shutil
 import signal
 import subprocess
 
+import pytest
+
 from penstock.client import Admin, Producer, TopicPartition
 from penstock.client.local.cluster import DevCluster
 from tests.cluster.reading import create_topic, healthy, leaders_of, read_all
@@ -30,6 +32,7 @@ def values(found: dict[TopicPartition, list[tuple[int, bytes]]]) -> list[int]:
     return sorted(int(value) for rows in found.values() for _, value in rows)
 
 
+@pytest.mark.own_cluster
 async def test_a_lost_disk_is_filled_again_and_then_carries_the_topic_alone_with_another(cluster: DevCluster) -> None:
     async with Admin(cluster.bootstrap) as admin:
         await create_topic(admin, "refill", 3)
@@ -50,6 +53,7 @@ async def test_a_lost_disk_is_filled_again_and_then_carries_the_topic_alone_with
     assert values(await read_all(cluster.bootstrap, "refill")) == list(range(1200))
 
 
+@pytest.mark.own_cluster
 async def test_a_leader_paused_past_its_session_is_replaced_and_acknowledges_nothing_stale(cluster: DevCluster) -> None:
     async with Admin(cluster.bootstrap) as admin:
         await create_topic(admin, "paused", 1)

@@ -37,6 +37,7 @@ async def left(admin: Admin, node_id: int) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.own_cluster
 async def test_a_rolling_restart_loses_nothing_and_leaders_move_before_their_node_stops(cluster: DevCluster) -> None:
     async with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap, linger_ms=1) as producer:
         await admin.create_topic("rolling", partitions=PARTITIONS, replication_factor=3)

@@ -3,6 +3,8 @@
 import asyncio
 import signal
 
+import pytest
+
 from penstock.client import Admin, OutcomeUnknownError, Producer
 from penstock.client.local.cluster import DevCluster
 from penstock.protocol.errors import PenstockError
@@ -31,6 +33,7 @@ async def publish(cluster: DevCluster, topic: str, value: bytes) -> int:
         return (await (await producer.send(topic, value))).offset
 
 
+@pytest.mark.own_cluster
 async def test_a_produce_that_timed_out_is_of_unknown_outcome(calm_cluster: DevCluster) -> None:
     cluster = calm_cluster
     unknown = b""
@@ -56,6 +59,7 @@ async def test_a_produce_that_timed_out_is_of_unknown_outcome(calm_cluster: DevC
     assert there in ([b"before", b"after"], [b"before", unknown, b"after"])
 
 
+@pytest.mark.own_cluster
 async def test_too_few_in_sync_refuse_before_anything_happens(calm_cluster: DevCluster) -> None:
     cluster = calm_cluster
     async with Admin(cluster.bootstrap) as admin:

@@ -71,6 +71,7 @@ async def follow(consumer: Consumer, seen: dict[int, list[bytes]]) -> None:
             rows.append(record.value)
 
 
+@pytest.mark.own_cluster
 async def test_a_node_compacts_its_store_while_records_come_and_go(cluster: DevCluster) -> None:
     node_id = 2
     seen: dict[int, list[bytes]] = {}
@@ -121,6 +122,7 @@ async def test_a_node_compacts_its_store_while_records_come_and_go(cluster: DevC
     check(writer, await read_all(cluster.bootstrap, "kept"))
 
 
+@pytest.mark.own_cluster
 async def test_who_cannot_be_spared_stays(cluster: DevCluster) -> None:
     await healthy(cluster)
     async with Admin(cluster.bootstrap) as admin:

@@ -67,6 +67,7 @@ async def all_are_whole(cluster: DevCluster) -> bool:
     return code == 0 and [node["damaged"] for node in json.loads(out)["nodes"]] == [[], [], []]
 
 
+@pytest.mark.own_cluster
 async def test_three_replicas_that_are_damaged_in_other_places_end_up_whole(cluster: DevCluster) -> None:
     await write_and_damage(cluster, "mended", {1: 3, 2: 9, 3: 15})
     cluster.start()
@@ -103,6 +104,7 @@ async def read_around_the_loss(cluster: DevCluster) -> list[int]:
     return offsets
 
 
+@pytest.mark.own_cluster
 async def test_records_without_a_copy_are_reported_over_a_restart_until_they_are_given_up(cluster: DevCluster) -> None:
     await write_and_damage(cluster, "lost", dict.fromkeys(cluster.node_ids, 7))
     code, text = check_stopped(cluster, 1)

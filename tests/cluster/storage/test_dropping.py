@@ -64,6 +64,7 @@ async def refusal_at(bootstrap: str, topic: str, offset: int) -> OffsetOutOfRang
     return None
 
 
+@pytest.mark.own_cluster
 async def test_a_trim_inside_a_batch_is_exact_on_every_replica_and_under_the_next_leader(cluster: DevCluster) -> None:
     async with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap) as producer:
         await create_topic(admin, "trimmed", 1)
@@ -109,6 +110,7 @@ async def test_a_trim_inside_a_batch_is_exact_on_every_replica_and_under_the_nex
         assert await offsets(cluster.bootstrap, "trimmed") == [30]
 
 
+@pytest.mark.own_cluster
 async def test_trimming_while_its_leader_is_killed(cluster: DevCluster) -> None:
     """The call outlives the leader: what it answers is true of the next one."""
     async with Admin(cluster.bootstrap, timeout_ms=60_000) as admin, Producer(cluster.bootstrap) as producer:
@@ -228,6 +230,7 @@ async def publish(bootstrap: str, topic: str, request_id: str) -> int:
 
 
 @pytest.mark.parametrize("loses_disk", [True, False])
+@pytest.mark.own_cluster
 async def test_a_replica_that_comes_late_begins_at_the_trimmed_log_and_knows_its_producers(
     cluster: DevCluster, *, loses_disk: bool
 ) -> None:

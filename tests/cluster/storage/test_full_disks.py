@@ -18,6 +18,8 @@ from tests.cluster.writing import Writer, check
 from tests.nodes import formatted, running
 from tests.waiting import poll_until
 
+pytestmark = pytest.mark.own_cluster
+
 NODES = (1, 2, 3)
 DISK_BYTES = 64 * 1024 * 1024
 TOPIC, FILLER_TOPIC = "orders", "filler"
@@ -106,6 +108,9 @@ async def test_all_disks_full_refuse_writes_and_serve_reads(nodes: DevCluster, d
     """Of each partition the last member stays and leads; metadata still changes; room alone brings everything back."""
     cluster = nodes
     async with Admin(cluster.bootstrap) as admin:
+        await create_topic(admin, TOPIC, partitions=3)
+        async with Producer(cluster.bootstrap) as producer:
+            await asyncio.gather(*[await producer.send(TOPIC, b"%d" % n, partition=n % 3) for n in range(300)])
         await admin.create_topic(FILLER_TOPIC, partitions=3, replication_factor=1)  # one partition on each node
         await healthy(cluster)
         before = await read_all(cluster.bootstrap, TOPIC)

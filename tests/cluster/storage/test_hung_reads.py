@@ -55,6 +55,7 @@ async def first_value(cluster: DevCluster, topic: str, timeout_s: float) -> byte
         return records[0].value if records else None
 
 
+@pytest.mark.own_cluster
 async def test_other_topics_go_on_and_the_node_stops(cluster: DevCluster) -> None:
     await fill(cluster, "hung", MARK)
     await fill(cluster, "other", b"first")
@@ -71,6 +72,7 @@ async def test_other_topics_go_on_and_the_node_stops(cluster: DevCluster) -> Non
     assert "stopped" in cluster.log_tail(1).splitlines()[-1]
 
 
+@pytest.mark.own_cluster
 async def test_a_stop_does_not_wait_for_ever_for_a_writer_that_hangs(cluster: DevCluster) -> None:
     await asyncio.to_thread(cluster.stop)
     impatient = DevCluster(cluster.home, cluster.plan, (sys.executable, "-c", IMPATIENT))

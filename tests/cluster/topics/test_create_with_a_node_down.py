@@ -13,6 +13,7 @@ from tests.cluster.reading import POLL_S, healthy
 DOWN = 2
 
 
+@pytest.mark.own_cluster
 def test_replicas_on_a_node_that_is_down_are_planned_shown_and_filled_when_it_is_back(
     calm_cluster: DevCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -48,6 +49,7 @@ def test_replicas_on_a_node_that_is_down_are_planned_shown_and_filled_when_it_is
     assert [[log["record_count"] for log in one["logs"]] for one in topic["partitions"]] == [[1, 1, 1]] * 4
 
 
+@pytest.mark.own_cluster
 def test_a_topic_that_was_deleted_while_a_node_was_down_leaves_nothing_there(
     calm_cluster: DevCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:

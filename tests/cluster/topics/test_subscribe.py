@@ -208,6 +208,7 @@ def test_readers_that_stand_still_take_little_memory(nodes: list[Node], calm_clu
     assert len(values_of(still[0])) > 24 * 16 - 50
 
 
+@pytest.mark.own_cluster
 def test_reading_goes_on_when_a_leader_dies(nodes: list[Node], calm_cluster: DevCluster) -> None:
     topic = nodes[0].new_topic(partitions=6, records=600)
     stream = nodes[0].subscribe(topics=[topic], max_records=20)
@@ -224,6 +225,7 @@ def test_reading_goes_on_when_a_leader_dies(nodes: list[Node], calm_cluster: Dev
     assert sorted(seen) == list(range(900))
 
 
+@pytest.mark.own_cluster
 def test_a_node_that_stops_sends_its_subscribers_to_another(nodes: list[Node], calm_cluster: DevCluster) -> None:
     """Also in groups that it coordinates itself: the next coordinator would wait for members that have not left."""
     topics = [nodes[0].new_topic(records=50)]
@@ -250,6 +252,7 @@ def test_a_node_that_stops_sends_its_subscribers_to_another(nodes: list[Node], c
         calm_cluster.wait_serving([3])
 
 
+@pytest.mark.own_cluster
 def test_who_acknowledges_what_a_dead_node_sent_learns_that_the_stream_is_over(
     nodes: list[Node], calm_cluster: DevCluster
 ) -> None:

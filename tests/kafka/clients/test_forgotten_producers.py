@@ -1,6 +1,7 @@
 """Idempotent producers of Kafka's that were idle for so long that the nodes have forgotten them."""
 
 import confluent_kafka
+import pytest
 from aiokafka import AIOKafkaProducer
 
 from penstock.client import blocking
@@ -21,6 +22,7 @@ def forget_all_producers(cluster: DevCluster) -> None:
     cluster.wait_serving()
 
 
+@pytest.mark.own_cluster
 async def test_producers_that_were_forgotten_go_on(kafka: DevCluster) -> None:
     with blocking.Admin(kafka.bootstrap) as admin:
         for topic in ("aiokafka", "confluent-kafka"):

@@ -81,6 +81,7 @@ def test_quotas_are_set_as_in_kafka(kafka, java):
 
 
 @pytest.mark.long
+@pytest.mark.own_cluster
 def test_partitions_are_moved_as_in_kafka(kafka, java, tmp_path):
     """The steps of Kafka's manual: write a plan, carry it out, look whether it is complete, elect its leaders."""
     server = f"--bootstrap-server {kafka.bootstrap}"

@@ -25,6 +25,7 @@ def write(kafka: DevCluster, topic: str, values: range) -> None:
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
+@pytest.mark.own_cluster
 def test_each_member_survives_its_coordinator(kafka: DevCluster, tmp_path: Path, protocol: str) -> None:
     topic, log = f"{protocol}-members", tmp_path / "members.log"
     program = Path(__file__).with_name("ConsumerGroup.java")

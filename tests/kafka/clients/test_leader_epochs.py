@@ -24,6 +24,7 @@ def epoch_end(port, topic, epoch):
     return partition.leader_epoch, partition.end_offset
 
 
+@pytest.mark.own_cluster
 def test_rule_3_who_waited_at_an_empty_log_gets_the_first_records_of_the_next_leader(kafka):
     """Told that no such epoch exists, librdkafka would go on at the end."""
     bootstrap, port = kafka.plan.nodes[0].bootstrap, kafka.plan.nodes[1].kafka_port
@@ -47,6 +48,7 @@ def test_rule_3_who_waited_at_an_empty_log_gets_the_first_records_of_the_next_le
     assert epoch_end(port, "idle", epoch) == (epoch, 2)  # clients go on there, and below the start at the end
 
 
+@pytest.mark.own_cluster
 async def test_rule_3_the_election_of_an_empty_replica_is_a_divergence(kafka):
     bootstrap, partition = kafka.plan.nodes[0].bootstrap, TopicPartition("emptied", 0)
     async with (

@@ -4,6 +4,7 @@ import time
 from collections import Counter
 
 import confluent_kafka
+import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from tests.kafka.clients.python_clients import TIMEOUT_S
@@ -12,6 +13,7 @@ RECORDS = 20_000
 KILLED_AT = (RECORDS // 4, RECORDS // 2)
 
 
+@pytest.mark.own_cluster
 def test_no_record_is_lost_or_doubled(kafka):
     admin = AdminClient({"bootstrap.servers": kafka.bootstrap})
     admin.create_topics([NewTopic("steady", 3, 3)])["steady"].result(TIMEOUT_S)

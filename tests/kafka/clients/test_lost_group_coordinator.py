@@ -25,6 +25,7 @@ def wait_unlisted(cluster: DevCluster, node_id: int) -> None:
             until(lambda admin=admin: node_id not in admin.list_topics(timeout=TIMEOUT_S).brokers)
 
 
+@pytest.mark.own_cluster
 async def test_offsets_reach_the_next_coordinator(kafka: DevCluster) -> None:
     async with Admin(kafka.bootstrap) as admin:
         await admin.create_topic(NAME, 1)

@@ -82,6 +82,7 @@ async def test_members_of_every_protocol_share_a_group_that_grows_and_shrinks(ka
     assert not share.conflicts
 
 
+@pytest.mark.own_cluster
 async def test_a_killed_coordinator_disturbs_no_member_and_loses_no_commit(kafka: DevCluster) -> None:
     share = await shared(kafka, "killed")
     produce(kafka, "killed", range(400))
@@ -229,6 +230,7 @@ async def test_kafkas_administrators_list_describe_move_and_delete_groups(
     assert "g-listed" not in {group.group_id for group in admin.list_consumer_groups().result().valid}
 
 
+@pytest.mark.own_cluster
 async def test_members_that_assign_by_themselves_agree_without_the_server(kafka: DevCluster) -> None:
     share = await shared(kafka, "opaque")
     produce(kafka, "opaque", range(80))

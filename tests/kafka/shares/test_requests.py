@@ -152,6 +152,7 @@ async def test_a_fetch_whose_client_has_gone_on_takes_nothing(kafka):
         assert acquired(await waiting) == {}
 
 
+@pytest.mark.own_cluster
 async def test_a_client_that_leaves_during_a_fetch_has_acknowledged_and_uses_up_no_delivery(kafka):
     for _ in range(50):
         async with share_of(kafka, 2) as share:

@@ -203,6 +203,7 @@ async def test_a_topic_that_cannot_be_made_is_not_deleted(penstock: Penstock) ->
     assert err.count("\n") == 1
 
 
+@pytest.mark.own_cluster
 async def test_it_goes_on_when_a_node_is_killed(penstock: Penstock, admin: Admin) -> None:
     """The last test of the shared cluster: it ends a node."""
     process = penstock.start("e2e", *SHORT, "--rate", "100", "--records", "300", "--format", "json")
