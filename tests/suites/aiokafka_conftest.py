@@ -51,6 +51,18 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.xdist_group("pattern"))
 
 
+@pytest.fixture(autouse=True)
+def _group_of_its_own(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """This test has the group of test_commit_failed_scenarios, which fails here and leaves its member behind."""
+    if request.node.name == "test_coordinator_ensure_active_group_on_expired_membership":
+        usual = request.module.GroupCoordinator
+
+        def coordinator(*arguments: object, **options: object) -> object:
+            return usual(*arguments, **options | {"group_id": "expired-membership"})
+
+        monkeypatch.setattr(request.module, "GroupCoordinator", coordinator)
+
+
 @pytest.fixture(scope="class")
 def loop() -> Iterator[asyncio.AbstractEventLoop]:
     made = asyncio.new_event_loop()
