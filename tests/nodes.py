@@ -87,11 +87,12 @@ def running(cluster: DevCluster, *node_ids: int) -> Iterator[DevCluster]:
 def fresh_cluster(
     request: pytest.FixtureRequest, folders: pytest.TempPathFactory, nodes: int = 3, **limits: int
 ) -> Iterator[DevCluster]:
-    """Run a new cluster. Its files, 128 MB a node, are removed unless a test has failed."""
+    """Run a new cluster. Its files, 128 MB a node, are removed unless a test has failed while it ran."""
     cluster = formatted(folders.mktemp("cluster"), make_plan(free_ports(2 * nodes), limits=limits))
+    failures = request.session.testsfailed
     with running(cluster):
         yield cluster
-    if not request.session.testsfailed:
+    if request.session.testsfailed == failures:
         shutil.rmtree(cluster.home)
 
 

@@ -39,7 +39,8 @@ def _cluster(
     plan = make_plan(ports[:6], limits=limits)
     nodes = tuple(replace(node, kafka_port=port) for node, port in zip(plan.nodes, ports[6:], strict=True))
     cluster = formatted(tmp_path_factory.mktemp("kafka"), replace(plan, nodes=nodes))
+    failures = request.session.testsfailed
     with running(cluster):
         yield cluster
-    if not request.session.testsfailed:
+    if request.session.testsfailed == failures:
         shutil.rmtree(cluster.home)
