@@ -24,10 +24,25 @@ _WRONG_SHAPE = (ValueError, LookupError, TypeError, AttributeError)
 _UNCHANGED = {"type": "enum", "name": "(default)", "symbols": []}
 """A dummy first branch for a reader's union whose default is of a later branch. fastavro would convert the default to
 the type of the first branch. This type leaves it as it is, and matches no type of a writer."""
+DECLARED_PRECISION = "(precision)"
+"""The attribute that has a decimal's precision in a schema for reading."""
+_ALL_DIGITS = {"precision": 425_000_000}
+"""fastavro rounds a decimal to its precision, which not every writer checks. So it reads with the highest precision
+that Python has on all platforms."""
 
 
 def parse(schema: SchemaText, defaults_for: Literal["writing", "reading"] | None = None) -> Any:
-    """Parse a schema for fastavro. A schema that data was written with needs no defaults. Raises InvalidSchemaError."""
+    """Parse a schema for fastavro. A schema that data was written with needs no defaults. Raises InvalidSchemaError.
+
+    Unless it is for writing, decimals are read with all their digits, and have their precision in DECLARED_PRECISION.
+    """
+    form = _form_of(schema, defaults_for)
+    if defaults_for != "writing":
+        form.widen_decimals()
+    return form.marked(form.root)
+
+
+def _form_of(schema: SchemaText, defaults_for: Literal["writing", "reading"] | None) -> "_FastavroForm":
     try:
         *used, root = [json.loads(text) for text in dict.fromkeys(_texts(schema))]
         if defaults_for and not used:  # only the registry's schemas have references
@@ -37,7 +52,7 @@ def parse(schema: SchemaText, defaults_for: Literal["writing", "reading"] | None
             form.convert_defaults()
     except (*_WRONG_SHAPE, RecursionError) as error:
         raise InvalidSchemaError(Reason.INVALID_SCHEMA, f"the text is no Avro schema: {error}") from error
-    return form.marked(form.root)
+    return form
 
 
 def parse_with_marks(schema: SchemaText) -> tuple[Any, dict[str, Any]]:
@@ -49,7 +64,8 @@ def parse_with_marks(schema: SchemaText) -> tuple[Any, dict[str, Any]]:
 
 def set_defaults(schema: Any) -> None:
     """Convert the defaults in a record that fastavro has parsed to the values that it would read."""
-    schema.update(parse(SchemaText("avro", json.dumps(schema)), "reading"))
+    form = _form_of(SchemaText("avro", json.dumps(schema)), "reading")
+    schema.update(form.marked(form.root))
 
 
 def _texts(schema: SchemaText) -> Iterator[str]:
@@ -75,6 +91,8 @@ class _FastavroForm:
     def __init__(self, used: list[Any], root: Any, *, is_reader: bool) -> None:
         self._is_reader = is_reader
         self._named: dict[str, Any] = {}
+        self._primitives: list[dict[str, Any]] = []
+        """The forms of primitive types that have attributes."""
         # If the application has had fastavro parse the schema, its named types are under "__named_schemas".
         attributes = root if isinstance(root, dict) else {}
         self._written = {name: (one, "") for name, one in attributes.get("__named_schemas", {}).items()}
@@ -95,7 +113,10 @@ class _FastavroForm:
             return [self._of(branch, namespace) for branch in schema]
         kind = schema if isinstance(schema, str) else schema["type"]
         if kind in types.PRIMITIVES:
-            return schema if isinstance(schema, str) else _without_invalid_decimal(schema)
+            if isinstance(schema, str):
+                return schema
+            self._primitives.append(dict(_without_invalid_decimal(schema)))
+            return self._primitives[-1]
         if isinstance(schema, str) or kind not in (*_RECORDS, *_INSIDE, "enum", "fixed"):
             return self._of(*(self._written.get(_full_name(kind, namespace)) or self._written[kind]))
         if kind in _INSIDE:
@@ -109,6 +130,11 @@ class _FastavroForm:
             inner = name.rpartition(".")[0]
             form["fields"] = [{**one, "type": self._of(one["type"], inner)} for one in schema.get("fields", ())]
         return form
+
+    def widen_decimals(self) -> None:
+        """Keep fastavro from rounding the decimals that it reads."""
+        for form in filter(_is_decimal, (*self._primitives, *self._named.values())):
+            form.update({DECLARED_PRECISION: form["precision"]} | _ALL_DIGITS)
 
     def convert_defaults(self) -> None:
         """Convert the defaults to Python values, such as a number to a datetime. An invalid default stays as it is."""
@@ -138,7 +164,7 @@ class _FastavroForm:
         read = library("fastavro.read", "Avro").LOGICAL_READERS.get(f"{kind}-{form.get('logicalType')}")
         if read and isinstance(value, int | str | bytes):
             with contextlib.suppress(ValueError, OverflowError):  # the empty string is a usual default of a uuid
-                return read(value, form, None)
+                return read(value, form | _ALL_DIGITS, None)
         return float(value) if kind in {"float", "double"} else value
 
     def _value_in_union(self, union: list[Any], value: Any, must_fit: bool) -> Any:
@@ -163,8 +189,11 @@ def _simple_type(form: dict[str, Any]) -> types.Type:
 
 def _without_invalid_decimal(form: dict[str, Any]) -> dict[str, Any]:
     """Return an invalid decimal as its plain type, as the specification says. fastavro would fail on each value."""
-    is_decimal = form.get("logicalType") == "decimal" and form["type"] in ("bytes", "fixed")
-    return {**form, "logicalType": None} if is_decimal and not types.decimal_of(_simple_type(form)) else form
+    return {**form, "logicalType": None} if _is_decimal(form) and not types.decimal_of(_simple_type(form)) else form
+
+
+def _is_decimal(form: dict[str, Any]) -> bool:
+    return form.get("logicalType") == "decimal" and form["type"] in ("bytes", "fixed")
 
 
 # ---- The codec.

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 import fastavro
 import pyarrow as pa
 
-from penstock.client.schemas.avro import parse
+from penstock.client.schemas.avro import DECLARED_PRECISION, parse
 from penstock.client.schemas.avro_limits import checked_end, named_types, needs_check
 from penstock.client.schemas.codec import SchemaText
 from penstock.client.tables.arrow_types import MAX_DECIMAL_DIGITS, MAX_DEPTH, TEXT, FieldCounter, in_slices
@@ -159,8 +159,8 @@ class AvroDecoder:
     def _scalar(self, form: dict[str, Any]) -> tuple[Any, pa.DataType]:
         kind, logical = form["type"], form.get("logicalType")
         if logical == "decimal" and kind in ("bytes", "fixed"):
-            if form["precision"] <= MAX_DECIMAL_DIGITS:
-                return form, pa.decimal128(form["precision"], form.get("scale", 0))
+            if form[DECLARED_PRECISION] <= MAX_DECIMAL_DIGITS:
+                return form, pa.decimal128(form[DECLARED_PRECISION], form.get("scale", 0))
             self._has_text = True
             return form, TEXT
         plain = {**form, "logicalType": None} if kind in ("enum", "fixed") else kind
