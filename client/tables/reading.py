@@ -67,7 +67,8 @@ def read_table(bootstrap: Bootstrap, topic: str, **options: Unpack[TableOptions]
       compared with the timestamp of each record. The `offsets` of a piece also hold in a restored or mirrored topic, up
       to where that took over. In any other topic they raise OffsetOutOfRangeError. So does a `since` that would skip
       records which a restore had left out of the topic that was read.
-    - `latest`: only the last record of each key in the range, unless that is a tombstone.
+    - `latest`: only the last record of each key in the range, unless that is a tombstone. Keys of several versions of
+      their schema are compared as the newest one reads them. A warning says if that is impossible.
     - `partitions`: the partitions to read, by default all.
     - `value_format`, `key_format`: "schema", "json", "text" or "bytes". With "auto", values have a schema or are JSON
       objects, and keys have a schema if the subject `TOPIC-key` exists, or else are text.
@@ -132,6 +133,7 @@ def check_libraries() -> None:
 
 
 def _pieces(bootstrap: Bootstrap, topic: str, config: TableConfig) -> Generator[TablePiece, None, None]:
+    from penstock.client.tables.key_versions import KeyMatcher  # noqa: PLC0415 - it imports the codecs
     from penstock.client.tables.merging import SourcedTable, TableSource  # noqa: PLC0415 - it imports pyarrow
     from penstock.client.tables.rows import TableBuilder  # noqa: PLC0415 - it imports pyarrow
 
@@ -140,10 +142,12 @@ def _pieces(bootstrap: Bootstrap, topic: str, config: TableConfig) -> Generator[
             scan.open()
             if scans_left == MAX_SCANS - 1:
                 scan.warn_of_unread()
-            builder = TableBuilder(topic, config, scan.schema_ids(), scan.schema)
+            subjects = scan.schema_ids()
+            builder = TableBuilder(topic, config, subjects, scan.schema)
             chunks = scan.chunks()
             if config.latest:
-                chunks = latest_of(chunks, scan.starts, config)
+                same_keys = KeyMatcher(topic, subjects.get(f"{topic}-key", ()), scan.schema).same_keys
+                chunks = latest_of(chunks, scan.starts, config, same_keys if builder.has_key_schemas else None)
                 chunks = chain([next(chunks)], chunks)  # the first chunk comes when all records are read
                 if scan.ends.may_lack_tombstones and scans_left:
                     continue

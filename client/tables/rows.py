@@ -483,6 +483,8 @@ class TableBuilder:
         key_versions, key_format = subjects.get(f"{topic}-key", ()), config.key_format
         if key_format == "auto":  # a binary key can look as if it had a schema
             key_format = "schema" if key_versions else "text"
+        self.has_key_schemas = key_format == "schema"
+        """Whether keys are decoded with schemas."""
         self._declared = checked_columns(config)
         self._keys = _ColumnDecoder("key", key_format, key_versions, fetch)
         self._values = _ColumnDecoder(
