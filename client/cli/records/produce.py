@@ -442,7 +442,7 @@ def produce(  # noqa: PLR0913  the options of the command
     from_line: Annotated[int, typer.Option(min=1, metavar="N", help="Leave out what comes before line N.")] = 1,
     from_record: Annotated[int, typer.Option(min=1, metavar="N", help="Leave out the first N-1 records.")] = 1,
     encode: Annotated[
-        bool, typer.Option("--encode", help="Keys and values are JSON: encode them with the topic's latest schemas.")
+        bool, typer.Option("--encode", help="Encode JSON, or rows of CSV, with the topic's latest schemas.")
     ] = False,
     partition: Annotated[int | None, typer.Option(min=0, help="Send all records to this partition.")] = None,
     acks: Annotated[
@@ -513,7 +513,8 @@ def produce(  # noqa: PLR0913  the options of the command
     target = ProduceDestination(settings, topic_name, partition, options)
     entries = source.entries(progress)
     if encode:
-        entries = encoded(entries, asyncio.run(_encoders(settings, topic_name)), progress)
+        encoders = asyncio.run(_encoders(settings, topic_name))
+        entries = encoded(entries, encoders, progress, has_value_column=value_column is not None)
     if settings.dry_run:
         return show_first(target, entries, progress)
     producer = ConsoleProducer(target, entries, progress, size_of(source.files))

@@ -160,3 +160,47 @@ def test_what_cannot_be_shown_exactly_stays_bytes(
     first, second, third = (json.loads(line)["value"] for line in topic.decoded("--format", "jsonl"))
     assert first == third != (head + good).decode()
     assert second.encode() == head + odd
+
+
+SALE = {"customer": "string", "amount": ["null", "int"], "price": "double", "paid": "boolean"}
+SALES = {
+    "avro": json.dumps({"type": "record", "name": "Sale", "fields": [{"name": n, "type": t} for n, t in SALE.items()]}),
+    "json": '{"properties": {"amount": {"type": "integer"}, "price": {"type": "number"}, "paid": {"type": "boolean"}}}',
+    "protobuf": """syntax = "proto3";
+        message Sale { string customer = 1; optional int32 amount = 2; double price = 3; optional bool paid = 4; }""",
+}
+
+
+@pytest.mark.parametrize(("form", "reading"), [("avro", "csv"), ("json", "auto"), ("protobuf", "csv")])
+def test_cells_get_the_types_of_their_fields_until_one_does_not_fit(topic: Topic, form: str, reading: str) -> None:
+    topic.register(SALES[form], form)
+    rows = ["customer,amount,price,paid", "017,2,12.50,true", "018,,3.2,FALSE", '019,1,"3,20",true']
+    code, said = topic.produce(rows, "--input", reading, "--key", "customer", "--encode")
+    assert [{"amount": None} | json.loads(line) for line in topic.decoded()] == [
+        {"customer": "017", "amount": 2, "price": 12.5, "paid": True},
+        {"customer": "018", "amount": None, "price": 3.2, "paid": False},
+    ]
+    assert code == 1
+    assert all(part in said for part in ("line 4", "column 'price' has '3,20'", "--from-line 4")), said
+
+
+def test_one_cell_can_be_the_key_or_the_value(topic: Topic) -> None:
+    topic.register('"long"', "avro", "key")
+    topic.register('["null", "boolean", {"type": "array", "items": "int"}]', "avro")
+    options = "--input", "csv", "--key", "id", "--value-column", "x", "--encode"
+    code, said = topic.produce(["id,x", "007,TRUE", "8,[1]", "9,maybe"], *options)
+    assert topic.decoded("--property", "print.key=true") == ["7\ttrue", "8\t[1]"]
+    assert (code, "its cell has 'maybe'" in said) == (1, True)
+
+
+def test_a_point_that_may_group_thousands_gets_a_remark(topic: Topic) -> None:
+    topic.register(SALES["avro"], "avro")
+    for row, has_remark in (("1.250;1;2.5;1", False), ("c,1,1.250,1", False), ("c;1;1.250;1", True)):
+        code, said = topic.produce([row[-2].join(SALE), row], "--input", "csv", "--encode")
+        assert (code, "'1.250' in column 'price'" in said, "thousands" in said) == (0, has_remark, has_remark)
+
+
+def test_strings_of_json_do_not_become_numbers(topic: Topic) -> None:
+    topic.register(SALES["avro"], "avro")
+    line = '{"customer": "c", "amount": "2", "price": 1, "paid": true}'
+    assert topic.produce([line], "--input", "auto", "--encode")[0] == 1

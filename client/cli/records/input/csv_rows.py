@@ -287,6 +287,7 @@ def entries(
         head = find_head(iter(lines), columns.names, separator, progress, skip_lines or 0)
     if head is None:
         return
+    progress.separator = head.separator
     is_guess = not columns.given and skip_lines is None
     if is_guess and (data_like := _like_data(head.names)):
         progress.notes["names"] = f"line {head.line} was read as names, but has {data_like[:_SHOWN]!r}: {_OR_DATA}"

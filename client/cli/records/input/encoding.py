@@ -1,20 +1,63 @@
-"""Encodes the JSON of `penstock produce --encode` with the topic's schemas, and finds records that lack them."""
+"""Encodes the JSON or CSV of `produce --encode` with the topic's schemas, and finds records that lack them."""
 
 import contextlib
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 
 from penstock.client import Admin, InvalidSchemaError, UnknownSchemaError
 from penstock.client.cli.records.input.entries import InputError, InputProgress, InputRecord
-from penstock.client.schemas.codec import head_of
+from penstock.client.schemas.codec import SchemaText, head_of
 from penstock.client.schemas.json_values import json_encoder
 from penstock.client.schemas.registry import SchemaRegistryClient
 from penstock.protocol.printable import printable, shell_word
 from penstock.protocol.reasons import Reason
 
-Encoders = Mapping[str, Callable[[bytes], bytes]]
-"""The encoder of "key" and of "value", if the topic has a schema for it. It raises ValueError."""
+_MAY_GROUP_THOUSANDS = re.compile(r"\s*[+-]?[1-9][0-9]{0,2}\.[0-9]{3}\s*")
+
+
+class InputEncoder:
+    """The encoder of keys or values with one schema. Its methods raise ValueError."""
+
+    def __init__(self, schema_id: int, schema: SchemaText) -> None:
+        from penstock.client.schemas.cells import CellParser  # noqa: PLC0415 - it imports the codecs
+
+        self._head, self._encode, self._cells = head_of(schema_id), json_encoder(schema), CellParser(schema)
+
+    def of_json(self, text: bytes) -> bytes:
+        """Encode a JSON text."""
+        return self._head + self._encode(text)
+
+    def of_key(self, key: bytes) -> bytes:
+        """Encode a key, which is JSON or bare text."""
+        return _encoded_key(self.of_json, key)
+
+    def of_cell(self, usual: Callable[[bytes], bytes], cell: bytes) -> bytes:
+        """Encode a cell of CSV that is a whole key or value: in the usual way if it fits, or else by its type."""
+        try:
+            return usual(cell)
+        except ValueError:
+            if cell.lstrip()[:1] in (b"{", b"["):
+                raise
+        return self.of_json(self._cells.json_of_cell(cell.decode()))
+
+    def of_row(self, line: int, progress: InputProgress, text: bytes) -> bytes:
+        """Encode a row of CSV, which is a JSON object of strings."""
+        row = json.loads(text)
+        data = self.of_json(self._cells.json_of_row(row))
+        # Spreadsheets write semicolons where the comma is the decimal mark.
+        for name, cell in row.items() if progress.separator == ";" and "thousands" not in progress.notes else ():
+            if _MAY_GROUP_THOUSANDS.fullmatch(cell) and self._cells.column(name).parsers:
+                progress.notes["thousands"] = (
+                    f"line {line} has {cell!r} in column {name!r}, which was read with a decimal point: "
+                    "if points in this input group thousands, remove them"
+                )
+        return data
+
+
+Encoders = Mapping[str, InputEncoder]
+"""The encoder of "key" and of "value", if the topic has a schema for it."""
 
 
 async def latest_ids(admin: Admin, topic: str) -> dict[str, int]:
@@ -34,18 +77,14 @@ async def encoders_of(admin: Admin, topic: str) -> Encoders:
     registry, encoders = SchemaRegistryClient(caller.open_session(), caller.timeout_ms), {}
     for part, schema_id in ids.items():
         try:
-            encoders[part] = _framed(head_of(schema_id), json_encoder(await registry.schema(schema_id)))
+            encoders[part] = InputEncoder(schema_id, await registry.schema(schema_id))
         except ValueError as error:
             raise InvalidSchemaError(Reason.INVALID_SCHEMA, f"schema {schema_id} cannot be used: {error}") from error
     return encoders
 
 
-def _framed(head: bytes, encode: Callable[[bytes], bytes]) -> Callable[[bytes], bytes]:
-    return lambda text: head + encode(text)
-
-
 def encoded(
-    entries: Iterable[InputRecord | None], encoders: Encoders, progress: InputProgress
+    entries: Iterable[InputRecord | None], encoders: Encoders, progress: InputProgress, *, has_value_column: bool
 ) -> Iterator[InputRecord | None]:
     """Encode keys and values, and skip blank lines. Raises InputError for the first one that does not fit."""
     for entry in entries:
@@ -54,21 +93,19 @@ def encoded(
         elif entry.key is None and entry.value is not None and not entry.value.strip():
             progress.skipped += 1
         else:
-            key, value = (
-                _encoded(entry.line, part, data, encoders) for part, data in zip(_PARTS, entry[1:3], strict=True)
-            )
+            line, key, value, is_csv = entry.line, entry.key, entry.value, progress.separator is not None
+            if key is not None and (keys := encoders.get("key")):
+                key = _encoded(line, "key", key, partial(keys.of_cell, keys.of_key) if is_csv else keys.of_key)
+            if value is not None and (values := encoders.get("value")):
+                of_cell, of_row = partial(values.of_cell, values.of_json), partial(values.of_row, line, progress)
+                of_csv = of_cell if has_value_column else of_row
+                value = _encoded(line, "value", value, of_csv if is_csv else values.of_json)
             yield entry._replace(key=key, value=value)
 
 
-_PARTS = ("key", "value")
-
-
-def _encoded(line: int, part: str, data: bytes | None, encoders: Encoders) -> bytes | None:
-    encode = encoders.get(part)
-    if data is None or encode is None:
-        return data
+def _encoded(line: int, part: str, data: bytes, encode: Callable[[bytes], bytes]) -> bytes:
     try:
-        return encode(data) if part == "value" else _encoded_key(encode, data)
+        return encode(data)
     except ValueError as error:
         how = (
             "is no JSON" if isinstance(error, json.JSONDecodeError | UnicodeDecodeError) else "does not fit its schema"

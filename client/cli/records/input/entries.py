@@ -57,6 +57,8 @@ class InputProgress:
     """Names of the files, if each is an entry."""
     notes: dict[str, str] = field(default_factory=dict)
     """Warnings about input that may have been misread, by kind. An empty note is not shown."""
+    separator: str | None = None
+    """What separates the cells, once the input is known to be CSV."""
 
     def place(self, line: int) -> str:
         """Return an entry's location for messages: its line, or its file."""
