@@ -1,13 +1,14 @@
 """The programs of docs/recipes.md, as they stand, on real nodes."""
 
 import asyncio
+import json
 import random
 import sqlite3
 import subprocess
 import sys
 from collections import defaultdict
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import AsyncExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -32,8 +33,8 @@ asyncio.run(main())
 """
 
 
-def recipe(text: str, name: str):
-    exec(text, names := {})
+def recipe(text: str, name: str, **names: object):
+    exec(text, names)
     return names[name]
 
 
@@ -80,6 +81,49 @@ async def test_the_outbox_has_each_row_once_through_kills(
         for record in await stored(cluster.bootstrap, "events", partition):
             by_key[int(record.key)].append(int(record.value))
     assert by_key == {key: list(range(key, rows, 10)) for key in range(10)}
+
+
+async def test_the_outboxs_program_publishes_its_order(node: str, tmp_path: Path, monkeypatch) -> None:
+    await create(node, "placed", 1)
+    monkeypatch.chdir(tmp_path)
+    main = asyncio.create_task(recipe(OUTBOX.replace('"events"', '"placed"'), "main", BOOTSTRAP=node)())
+    try:
+        await until(lambda: main.done() or Path("shop.db").exists())  # it has placed its order before it first waits
+        with closing(sqlite3.connect("shop.db")) as database:
+            await until(lambda: main.done() or not database.execute("SELECT id FROM outbox").fetchall())
+            assert not main.done(), main.exception()
+            assert database.execute("SELECT * FROM orders").fetchall() == [(1, "customer-17", "two apples")]
+    finally:
+        await end_tasks([main])
+    events = [(record.key, record.value) for record in await stored(node, "placed")]
+    assert events == [(b"customer-17", b'{"order": 1, "item": "two apples"}')]
+
+
+def test_an_order_is_not_stored_without_its_event() -> None:
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.execute(recipe(OUTBOX, "ORDERS"))
+        with pytest.raises(sqlite3.OperationalError, match="outbox"):
+            recipe(OUTBOX, "place_order")(database, "customer-17", "two apples")
+        assert database.execute("SELECT * FROM orders").fetchall() == []
+
+
+async def test_several_relays_store_each_row_once_and_in_order(node: str, tmp_path: Path) -> None:
+    await create(node, "relayed", 1)
+    relay, place_order = (recipe(OUTBOX.replace('"events"', '"relayed"'), name) for name in ("relay", "place_order"))
+    batches, tasks = [], []
+    async with AsyncExitStack() as stack:
+        shop, *databases = (stack.enter_context(closing(sqlite3.connect(tmp_path / "shop.db"))) for _ in range(3))
+        shop.executescript(f"PRAGMA synchronous = OFF; {recipe(OUTBOX, 'ORDERS')}; {recipe(OUTBOX, 'OUTBOX')}")
+        producers = [await stack.enter_async_context(Producer(node, on_batch=batches.append)) for _ in databases]
+        stack.push_async_callback(end_tasks, tasks)
+        tasks += map(asyncio.create_task, map(relay, databases, producers))  # both begin with the same rows
+        for _ in range(3):
+            for _ in range(20):
+                place_order(shop, "customer-17", "an apple")
+            await until(lambda: not shop.execute("SELECT id FROM outbox").fetchall())
+        await until(lambda: any(batch.duplicate for batch in batches))
+        assert not any(task.done() for task in tasks)
+    assert [json.loads(record.value)["order"] for record in await stored(node, "relayed")] == list(range(1, 61))
 
 
 async def test_the_outbox_keeps_the_rows_of_a_producer_that_is_closed_during_its_flush(node: str, monkeypatch) -> None:
