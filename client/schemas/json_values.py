@@ -295,6 +295,8 @@ def _avro_scalar(kind: str, logical: str, value: Any) -> Any:
     if not isinstance(value, str):
         return value
     if logical.startswith(("timestamp-m", "local-timestamp-m")):
+        if value.isdecimal() and len(value) > len("20260131"):  # fromisoformat finds the year 1701 in 1701011200000
+            raise ValueError(f"{value!r:.40} is no time like 2026-01-31T12:00:00")
         moment = datetime.fromisoformat(value)
         return moment if moment.tzinfo or logical.startswith("local") else moment.replace(tzinfo=UTC)
     readers: dict[str, Callable[[str], Any]] = {"date": date.fromisoformat, "time": time.fromisoformat, "uuid": UUID}

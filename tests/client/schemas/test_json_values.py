@@ -67,3 +67,8 @@ def test_protobuf_takes_only_objects_and_rounds_no_integer() -> None:
     assert encode(b'{"id": 1.234567890123456789e18}') == encode(b'{"id": "1234567890123456789"}')
     with pytest.raises(ValueError, match="no JSON object"):
         encode(b"[]")
+
+
+def test_a_string_of_digits_is_not_searched_for_a_time() -> None:
+    with pytest.raises(ValueError, match="is no time"):
+        through(TIMESTAMP, '"1701011200000"')

@@ -38,8 +38,8 @@ class InputEncoder:
         try:
             return usual(cell)
         except ValueError:
-            if cell.lstrip()[:1] in (b"{", b"["):
-                raise
+            if self._cells.whole.parsers and cell.lstrip()[:1] in (b"{", b"["):
+                raise  # it says what is wrong inside the JSON
         return self.of_json(self._cells.json_of_cell(cell.decode()))
 
     def of_row(self, line: int, progress: InputProgress, text: bytes) -> bytes:
