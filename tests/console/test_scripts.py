@@ -124,6 +124,15 @@ def test_avro(page: Page) -> None:
     assert page.evaluate(script, written) == [expected for _, _, expected in AVRO]
 
 
+def test_an_avro_decimal_beyond_its_precision_is_not_rounded(page: Page) -> None:
+    script = """async () => {
+        const { avroReader } = await import("/static/decoding/avro.js");
+        const schema = { type: "bytes", logicalType: "decimal", precision: 4, scale: 2 };
+        return avroReader(schema, [])(Uint8Array.from([6, 0x01, 0xe2, 0x40]), 0);
+    }"""
+    assert page.evaluate(script) == "1234.56"
+
+
 def test_an_avro_value_cannot_fill_the_memory(page: Page) -> None:
     """A list of nothing needs no bytes, however long it says it is."""
     script = """async () => {
