@@ -666,6 +666,22 @@ class Admin:
         resets = groups.before_end(await dry_run("earliest"), await dry_run("latest"), point.offsets)
         return resets if validate_only else await groups.commit_resets(resets, partial(self.alter_offsets, group_id))
 
+    async def delete_offsets(
+        self,
+        group_id: str,
+        *,
+        topics: Iterable[str] | None = None,
+        partitions: Iterable[TopicPartition] | None = None,
+        validate_only: bool = False,
+    ) -> dict[TopicPartition, CommittedOffset]:
+        """Delete a group's committed offsets in all partitions of `topics`, and in `partitions`. Return what they were.
+
+        The group may have members that read other topics. If one subscribes to a topic of these, nothing is deleted:
+        this raises GroupNotEmptyError. `validate_only` returns what would be deleted. Raises OutcomeUnknownError if the
+        answer was lost. A node of an older version refuses with UNSUPPORTED.
+        """
+        return await groups.delete_offsets(self._caller, group_id, topics, partitions, validate_only=validate_only)
+
     # -- queues
 
     async def create_queue(  # noqa: PLR0913  the settings of a queue

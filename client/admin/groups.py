@@ -432,6 +432,36 @@ async def reset_offsets(
     return [reset_of(reset) for reset in answer.resets]
 
 
+async def delete_offsets(
+    caller: AdminCaller,
+    group_id: str,
+    topics: Iterable[str] | None,
+    partitions: Iterable[TopicPartition] | None,
+    *,
+    validate_only: bool,
+) -> dict[TopicPartition, CommittedOffset]:
+    """See `Admin.delete_offsets`."""
+    caller.open_session()
+    if topics is None and partitions is None:
+        raise InvalidRequestError(Reason.INVALID_ARGUMENT, "name the topics or partitions whose offsets to delete")
+    if isinstance(topics, str):  # each of its letters would be a topic
+        raise InvalidRequestError(Reason.INVALID_ARGUMENT, f"topics must be a list, such as [{topics!r}]")
+    names, chosen = list(topics or ()), await _partitions(caller, partitions or ())
+    if not names and not chosen:
+        return {}
+    request = pb.DeleteOffsetsRequest(group_id=group_id, topics=names, partitions=chosen, validate_only=validate_only)
+    try:
+        answer = await caller.change(
+            lambda c: c.groups.DeleteOffsets, request, pb.DeleteOffsetsResponse, repeatable=validate_only
+        )
+    except PenstockError as error:
+        if error.reason is not Reason.UNSUPPORTED:
+            raise
+        text = "deleting offsets needs nodes of version 0.20: upgrade them, or use Kafka's tools. Nothing was deleted"
+        raise PenstockError(Reason.UNSUPPORTED, text) from error
+    return {TopicPartition(one.topic, one.partition): committed_of(one.committed) for one in answer.offsets}
+
+
 def before_end(starts: Sequence[OffsetReset], ends: Sequence[OffsetReset], count: int) -> list[OffsetReset]:
     """Return resets to `count` offsets before each log's end, given the resets to the starts and to the ends."""
     return [

@@ -442,6 +442,24 @@ class Admin(BlockingClient):
             self._inner.reset_offsets(group_id, to, topics=topics, partitions=partitions, validate_only=validate_only)
         )
 
+    def delete_offsets(
+        self,
+        group_id: str,
+        *,
+        topics: Iterable[str] | None = None,
+        partitions: Iterable[TopicPartition] | None = None,
+        validate_only: bool = False,
+    ) -> dict[TopicPartition, CommittedOffset]:
+        """Delete a group's committed offsets in all partitions of `topics`, and in `partitions`. Return what they were.
+
+        The group may have members that read other topics. If one subscribes to a topic of these, nothing is deleted:
+        this raises GroupNotEmptyError. `validate_only` returns what would be deleted. Raises OutcomeUnknownError if the
+        answer was lost. A node of an older version refuses with UNSUPPORTED.
+        """
+        return self._run(
+            self._inner.delete_offsets(group_id, topics=topics, partitions=partitions, validate_only=validate_only)
+        )
+
     def create_queue(  # noqa: PLR0913  the settings of a queue
         self,
         name: str,

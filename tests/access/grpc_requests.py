@@ -250,6 +250,10 @@ REQUESTS: dict[str, Callable[[World], Requests]] = {
     "GroupService/ResetOffsets of all": lambda w: committed(
         w, group.ResetOffsetsRequest, earliest=consumer.EarliestOffset()
     ),
+    "GroupService/DeleteOffsets": lambda w: committed(w, group.DeleteOffsetsRequest, topics=[w.topic]),
+    "GroupService/DeleteOffsets of a partition": lambda w: committed(
+        w, group.DeleteOffsetsRequest, partitions=[{"topic_id": w.commit.topic_id}]
+    ),
     "GroupService/DeleteGroup": lambda w: committed(w, group.DeleteGroupRequest),
     "QueueService/Take": lambda w: queue.TakeRequest(queue=w.has_queue(), topics=[w.topic]),
     "QueueService/Work": lambda w: [queue.TakeRequest(queue=w.has_queue(), topics=[w.topic])],

@@ -98,6 +98,8 @@ GroupService/DescribeGroup                | DESCRIBE group            | refused 
 GroupService/ListGroupHistory             | DESCRIBE group, DESCRIBE topic | refused | refused | denied | shows
 GroupService/ResetOffsets                 | READ group, READ topic    | refused | refused | denied  | changes
 GroupService/ResetOffsets of all          | READ group, READ topic    | refused | refused | denied  | changes
+GroupService/DeleteOffsets                | DELETE group, READ topic  | refused | refused | denied  | changes
+GroupService/DeleteOffsets of a partition | DELETE group, READ topic  | refused | refused | denied  | changes
 GroupService/DeleteGroup                  | DELETE group              | refused | refused | denied  | changes
 QueueService/Take                         | READ group, READ topic    | refused | refused | denied  | changes
 QueueService/Work                         | READ group, READ topic    | refused | refused | denied  | changes

@@ -73,6 +73,7 @@ DETAILS: dict[str, Expected] = {
     "TrimPartitions": lambda w: [partition(w, before_offset=1, start_offset=1)],
     "ReassignPartitions": lambda w: [partition(w, replicas=[1])],
     "ResetOffsets": lambda w: [partition(w, group=w.group, previous_offset=1, offset=0)],
+    "DeleteOffsets": lambda w: [partition(w, group=w.group, previous_offset=1, deleted=True)],
     "DeleteGroup": lambda w: [{"group": w.group, "deleted": True}],
     "AbortTransaction": lambda w: [{"transactional_id": w.transactional_id}],
     "CreateQueue": lambda w: [{"queue": w.group, "created": True, "topics": [w.topic]}],

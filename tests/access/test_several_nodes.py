@@ -42,6 +42,7 @@ PASSED_ON = {
     "AccessService/AlterUser",
     "GroupService/CommitOffsets",
     "GroupService/DeleteGroup",
+    "GroupService/DeleteOffsets",
     "GroupService/DescribeGroup",
     "GroupService/ResetOffsets",
     "ProducerService/Publish",

@@ -2,15 +2,18 @@
 
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from enum import StrEnum
+from functools import partial
 from typing import Annotated, Any, NamedTuple, cast
 
 import typer
+from typer.core import TyperGroup
 
 from penstock.client import (
     Admin,
+    CommittedOffset,
     GroupDescription,
     GroupEvent,
     GroupRebalanced,
@@ -47,8 +50,21 @@ from penstock.client.cli.settings import Format, Settings, command
 ASKED_AT_ONCE = 8
 """How many groups are described in parallel."""
 
+
+class _GroupCommands(TyperGroup):
+    """The verbs of `penstock group`. As in Kafka's tool, `--delete-offsets` may stand anywhere in place of its verb."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        if "--delete-offsets" in args and args[0].startswith("-"):
+            args = ["delete-offsets", *(one for one in args if one != "--delete-offsets")]
+        return super().parse_args(ctx, args)
+
+
 app = typer.Typer(
-    help="Inspect consumer groups, move and delete their offsets.", no_args_is_help=True, rich_markup_mode=None
+    cls=_GroupCommands,
+    help="Inspect consumer groups, move and delete their offsets.",
+    no_args_is_help=True,
+    rich_markup_mode=None,
 )
 
 Name = Annotated[str | None, typer.Argument(metavar="GROUP", help="The group's id.", show_default=False)]
@@ -413,6 +429,54 @@ def _change(one: OffsetReset) -> str | None:
 
 def _reason(one: OffsetReset) -> str | None:
     return None if one.error is None else one.error.reason.name
+
+
+# ---- `penstock group delete-offsets`: deletes a group's offsets of some topics.
+
+
+@command(app, "delete-offsets", "bootstrap", "timeout", "dry_run", "yes")
+def delete_offsets(
+    settings: Settings,
+    name: Name = None,
+    group: GroupOption = None,
+    topic: Annotated[
+        list[str] | None, typer.Option(metavar="TOPIC[:P,...]", help="A topic, or some of its partitions. Repeatable.")
+    ] = None,
+) -> int:
+    """Delete a group's committed offsets of some topics. No member may subscribe to these topics.
+
+    \b
+    Examples:
+      penstock group delete-offsets billing --topic orders --dry-run
+      penstock group --delete-offsets --group billing --topic orders:0,1 --yes
+    """
+    group_id, scope = one_group(name, group), parse_topics(topic)
+    if not topic:
+        raise typer.BadParameter("name a topic; `penstock group delete` deletes all offsets", param_hint="--topic")
+
+    async def once(admin: Admin) -> int:
+        deleting = partial(admin.delete_offsets, group_id, topics=scope.topics, partitions=scope.partitions)
+        offsets = await deleting(validate_only=True)
+        if offsets and not settings.dry_run:
+            topics = ", ".join(dict.fromkeys(one.topic for one in offsets))
+            where = f"{counted(len(offsets), 'partition')} of {topics}"
+            confirm(settings, f"Delete the offsets of group {group_id} in {where}?")
+            offsets = await deleting()
+        _show_deleted(settings, group_id, offsets)
+        return EXIT_OK
+
+    return ask(settings, once)
+
+
+def _show_deleted(settings: Settings, group: str, offsets: Mapping[TopicPartition, CommittedOffset]) -> None:
+    rows = [(*partition, committed.offset) for partition, committed in offsets.items()]
+    listed = [dict(zip(("topic", "partition", "former_offset"), row, strict=True)) for row in rows]
+    table = OutputTable(("topic", "partition", "former"), rows)
+    verb = "could delete" if settings.dry_run else "deleted"
+    summary = f"group {group}: {verb} the offsets of {counted(len(rows), 'partition')}"
+    parts: list[OutputTable | str] = [summary, table] if rows else [f"group {group} has no offsets there"]
+    document = {"group_id": group, "partitions": listed, "dry_run": settings.dry_run}
+    show(settings, document, *([table] if settings.format is Format.TSV else parts))
 
 
 # ---- `penstock group history`: a group's commits and its rebalances with their causes.

@@ -210,6 +210,15 @@ def _reset_offsets(request: group.ResetOffsetsRequest, response: Any, image: Met
         yield from in_doubt([detail], from_status(one.error)) if one.HasField("error") else [detail]
 
 
+def _deleted_offsets(request: group.DeleteOffsetsRequest, response: Any, image: MetadataImage) -> Iterator[Detail]:
+    if response is None:
+        yield {"group": request.group_id}
+        return
+    for one in response.offsets:
+        fields = {"group": request.group_id, "previous_offset": one.committed.offset, "deleted": True}
+        yield partition_detail(image, one.topic_id, one.partition, **fields)
+
+
 def _places(name: str, offsets: Iterable[queue.QueueOffset], key: str) -> list[Detail]:
     return [{"queue": name, "topic": one.topic, "partition": one.partition, key: one.offset} for one in offsets]
 
@@ -264,6 +273,7 @@ DESCRIPTIONS: dict[type[Message], Describe] = {
     topic.TrimPartitionsRequest: _trimmed,
     twin.RestoreBatchesRequest: _restored_batches,
     group.ResetOffsetsRequest: _reset_offsets,
+    group.DeleteOffsetsRequest: _deleted_offsets,
     group.DeleteGroupRequest: lambda request, *_: [{"group": request.group_id, "deleted": True}],
     transaction.AbortTransactionRequest: _asked("transactional_id"),
     queue.CreateQueueRequest: lambda request, *_: [

@@ -135,6 +135,15 @@ def _fetch(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
 
 def _reset(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
     yield RequiredPermission(READ, GROUP, request.group_id)
+    yield from _chosen_topics(request, image)
+
+
+def _delete_offsets(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
+    yield RequiredPermission(DELETE, GROUP, request.group_id)
+    yield from _chosen_topics(request, image)
+
+
+def _chosen_topics(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
     for name in dict.fromkeys(request.topics):
         yield RequiredPermission(READ, TOPIC, name)
     yield from _topics(READ, (partition.topic_id for partition in request.partitions), image)
@@ -302,6 +311,7 @@ _SERVICES: dict[str, dict[str, MethodAccessRule]] = {
         "ListGroupHistory": MethodAccessRule(_field(DESCRIBE, GROUP, "group_id")),
         "ResetOffsets": MethodAccessRule(_reset, is_change=True),
         "DeleteGroup": MethodAccessRule(_field(DELETE, GROUP, "group_id"), is_change=True),
+        "DeleteOffsets": MethodAccessRule(_delete_offsets, is_change=True),
     },
     "penstock.v1.TransactionService": {
         "InitTransactions": MethodAccessRule(_field(WRITE, TRANSACTIONAL_ID, "transactional_id")),

@@ -44,6 +44,7 @@ from penstock.node.services.coordination.group_router import (
     client_assigned_members,
     client_assigned_summary,
 )
+from penstock.node.services.coordination.offset_deletion import check_unsubscribed
 from penstock.node.services.coordination.router import CoordinatorRpcSpec
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.services.rpc.paging import DEFAULT_PAGE, MAX_PAGE, decode_token, encode_token, page
@@ -113,7 +114,9 @@ async def reset_offsets(
 
 
 def _chosen(
-    request: pb.ResetOffsetsRequest, image: MetadataImage, committed: Mapping[GroupPartition, object]
+    request: pb.ResetOffsetsRequest | pb.DeleteOffsetsRequest,
+    image: MetadataImage,
+    committed: Mapping[GroupPartition, object],
 ) -> set[GroupPartition]:
     """Return the selected partitions. Raises UNKNOWN_TOPIC or UNKNOWN_PARTITION before anything is changed."""
     chosen = set()
@@ -340,6 +343,7 @@ _DESCRIBE = CoordinatorRpcSpec("DescribeGroup", Effect.NONE)
 _HISTORY = CoordinatorRpcSpec("ListGroupHistory", Effect.NONE)
 _RESET = CoordinatorRpcSpec("ResetOffsets", Effect.UNREPEATABLE)
 _DELETE = CoordinatorRpcSpec("DeleteGroup", Effect.UNREPEATABLE)
+_DELETE_OFFSETS = CoordinatorRpcSpec("DeleteOffsets", Effect.UNREPEATABLE)
 _UNARY = tuple(name for name in DESCRIPTOR.services_by_name["GroupService"].methods_by_name if name != "Join")
 
 
@@ -390,7 +394,7 @@ class GroupService:
 
     def peer_handler(self) -> grpc.GenericRpcHandler:
         """Return the calls that other nodes forward."""
-        passed_on = (_COMMIT, _STAGE, _FETCH, _DESCRIBE, _HISTORY, _RESET, _DELETE)
+        passed_on = (_COMMIT, _STAGE, _FETCH, _DESCRIBE, _HISTORY, _RESET, _DELETE, _DELETE_OFFSETS)
         listing: Any = grpc.unary_unary_rpc_method_handler(
             self._list_client_assigned, pb.ListGroupsRequest.FromString, pb.ListGroupsResponse.SerializeToString
         )
@@ -476,18 +480,19 @@ class GroupService:
         partitions = {GroupPartition(item.topic_id, item.partition) for item in request.partitions}
         if request.settled:
             await coordinator.settled(request.group_id, partitions or None, SETTLED_SHARE * left_s)
-        offsets, topics = coordinator.offsets(request.group_id, partitions or None), self._image.topics
-        return pb.FetchOffsetsResponse(
-            offsets=[
-                pb.GroupOffset(
-                    topic_id=partition.topic_id,
-                    topic=topics[partition.topic_id].name,
-                    partition=partition.partition,
-                    committed=offsets[partition],
-                )
-                for partition in in_order(offsets, topics)
-            ]
-        )
+        return pb.FetchOffsetsResponse(offsets=self._listed(coordinator.offsets(request.group_id, partitions or None)))
+
+    def _listed(self, offsets: Mapping[GroupPartition, pb.CommittedOffset]) -> list[pb.GroupOffset]:
+        topics = self._image.topics
+        return [
+            pb.GroupOffset(
+                topic_id=partition.topic_id,
+                topic=topics[partition.topic_id].name,
+                partition=partition.partition,
+                committed=offsets[partition],
+            )
+            for partition in in_order(offsets, topics)
+        ]
 
     # ---- administration
 
@@ -594,6 +599,29 @@ class GroupService:
         self._group(request.group_id)
         version = await coordinator.delete(request.group_id, validate_only=request.validate_only)
         return pb.DeleteGroupResponse(metadata_version=version)
+
+    async def DeleteOffsets(self, request: pb.DeleteOffsetsRequest, context: Context) -> pb.DeleteOffsetsResponse:  # noqa: N802
+        """Delete committed offsets of topics that no member subscribes to: all that are named, or none."""
+        if not request.topics and not request.partitions:
+            raise PenstockError(Reason.INVALID_ARGUMENT, "name the topics or partitions whose offsets to delete")
+        rpc = _DELETE_OFFSETS._replace(effect=Effect.NONE) if request.validate_only else _DELETE_OFFSETS
+        return await self._calls.answer(
+            rpc, request, context, lambda coordinator, left: self._delete_offsets(request, coordinator, left)
+        )
+
+    async def _delete_offsets(
+        self, request: pb.DeleteOffsetsRequest, coordinator: GroupCoordinator, left_s: float
+    ) -> pb.DeleteOffsetsResponse:
+        group_id, deadline = request.group_id, loop_s() + SETTLED_SHARE * left_s
+        self._group(group_id)
+        # This only proves the leadership. A replaced coordinator may find nothing to delete, and so write nothing.
+        await coordinator.settled(group_id, frozenset(), deadline - loop_s())
+        chosen = _chosen(request, self._image, {})
+        check_unsubscribed(self._group(group_id), chosen, coordinator)
+        response = pb.DeleteOffsetsResponse(offsets=self._listed(coordinator.offsets(group_id, chosen)))
+        if not request.validate_only:
+            await coordinator.delete_offsets(group_id, chosen, deadline - loop_s())
+        return response
 
     def _group(self, group_id: str) -> ConsumerGroupMetadata:
         """Return the group's metadata. Raises UNKNOWN_GROUP."""

@@ -92,6 +92,11 @@ class GroupServiceStub(object):
                 request_serializer=penstock_dot_v1_dot_group__service__pb2.DeleteGroupRequest.SerializeToString,
                 response_deserializer=penstock_dot_v1_dot_group__service__pb2.DeleteGroupResponse.FromString,
                 _registered_method=True)
+        self.DeleteOffsets = channel.unary_unary(
+                '/penstock.v1.GroupService/DeleteOffsets',
+                request_serializer=penstock_dot_v1_dot_group__service__pb2.DeleteOffsetsRequest.SerializeToString,
+                response_deserializer=penstock_dot_v1_dot_group__service__pb2.DeleteOffsetsResponse.FromString,
+                _registered_method=True)
 
 
 class GroupServiceServicer(object):
@@ -176,6 +181,13 @@ class GroupServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def DeleteOffsets(self, request, context):
+        """Deletes committed offsets of topics to which no member of the group subscribes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_GroupServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -233,6 +245,11 @@ def add_GroupServiceServicer_to_server(servicer, server):
                     servicer.DeleteGroup,
                     request_deserializer=penstock_dot_v1_dot_group__service__pb2.DeleteGroupRequest.FromString,
                     response_serializer=penstock_dot_v1_dot_group__service__pb2.DeleteGroupResponse.SerializeToString,
+            ),
+            'DeleteOffsets': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteOffsets,
+                    request_deserializer=penstock_dot_v1_dot_group__service__pb2.DeleteOffsetsRequest.FromString,
+                    response_serializer=penstock_dot_v1_dot_group__service__pb2.DeleteOffsetsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -535,6 +552,33 @@ class GroupService(object):
             '/penstock.v1.GroupService/DeleteGroup',
             penstock_dot_v1_dot_group__service__pb2.DeleteGroupRequest.SerializeToString,
             penstock_dot_v1_dot_group__service__pb2.DeleteGroupResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeleteOffsets(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.v1.GroupService/DeleteOffsets',
+            penstock_dot_v1_dot_group__service__pb2.DeleteOffsetsRequest.SerializeToString,
+            penstock_dot_v1_dot_group__service__pb2.DeleteOffsetsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -58,6 +58,8 @@ class GroupServiceStub:
     """Moves the committed offsets of a group without members."""
     DeleteGroup: _grpc.UnaryUnaryMultiCallable[_group_service_pb2.DeleteGroupRequest, _group_service_pb2.DeleteGroupResponse]
     """Deletes a group without members, and its offsets."""
+    DeleteOffsets: _grpc.UnaryUnaryMultiCallable[_group_service_pb2.DeleteOffsetsRequest, _group_service_pb2.DeleteOffsetsResponse]
+    """Deletes committed offsets of topics to which no member of the group subscribes."""
 
 @_typing.type_check_only
 class GroupServiceAsyncStub(GroupServiceStub):
@@ -89,6 +91,8 @@ class GroupServiceAsyncStub(GroupServiceStub):
     """Moves the committed offsets of a group without members."""
     DeleteGroup: _aio.UnaryUnaryMultiCallable[_group_service_pb2.DeleteGroupRequest, _group_service_pb2.DeleteGroupResponse]  # type: ignore[assignment]
     """Deletes a group without members, and its offsets."""
+    DeleteOffsets: _aio.UnaryUnaryMultiCallable[_group_service_pb2.DeleteOffsetsRequest, _group_service_pb2.DeleteOffsetsResponse]  # type: ignore[assignment]
+    """Deletes committed offsets of topics to which no member of the group subscribes."""
 
 class GroupServiceServicer(metaclass=_abc_1.ABCMeta):
     """Manages consumer groups: their members, assignments and committed offsets. Each group has a coordinator: the leader
@@ -183,5 +187,13 @@ class GroupServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_group_service_pb2.DeleteGroupResponse, _abc.Awaitable[_group_service_pb2.DeleteGroupResponse]]:
         """Deletes a group without members, and its offsets."""
+
+    @_abc_1.abstractmethod
+    def DeleteOffsets(
+        self,
+        request: _group_service_pb2.DeleteOffsetsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_group_service_pb2.DeleteOffsetsResponse, _abc.Awaitable[_group_service_pb2.DeleteOffsetsResponse]]:
+        """Deletes committed offsets of topics to which no member of the group subscribes."""
 
 def add_GroupServiceServicer_to_server(servicer: GroupServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -219,6 +219,18 @@ async def reset_offsets(caller):
     return Write(groups.ResetOffsetsRequest(group_id=group_id, offset=1), _has_offset(caller, group_id, 1))
 
 
+@plays()
+async def delete_offsets(caller):
+    group_id = await _group(caller)
+
+    async def has_effect():
+        found = await caller.find(groups.FetchOffsetsRequest(group_id=group_id, settled=True), Reason.UNKNOWN_GROUP)
+        return found is None or not found.offsets
+
+    partitions = [{"topic_id": caller.shared.topic_id}]
+    return Write(groups.DeleteOffsetsRequest(group_id=group_id, partitions=partitions), has_effect)
+
+
 @plays(2)
 async def delete_group(caller):
     group_id = await _group(caller)

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
+from contextlib import nullcontext
 from typing import cast
 
 import pytest
@@ -15,9 +16,11 @@ from penstock.node.coordinators.group.client_assigned.core import (
     SyncGroupResult,
 )
 from penstock.node.coordinators.group.coordinator import GroupCoordinator
+from penstock.node.listeners.kafka.groups.consumer_protocol import write_subscription
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.requests.offset_lookup import LeaderOffsetFetcher
 from penstock.node.services.coordination.group_service import reset_offsets
+from penstock.node.services.coordination.offset_deletion import check_unsubscribed
 from penstock.protocol.errors import PenstockError, from_status
 from penstock.protocol.reasons import Reason
 from penstock.v1 import group_service_pb2 as pb
@@ -34,9 +37,9 @@ async def node() -> AsyncIterator[Node]:
     node.coordinators.close()
 
 
-async def member(coordinator: GroupCoordinator) -> None:
+async def member(coordinator: GroupCoordinator, request: ClassicJoinRequest = REQUEST) -> None:
     """Let a member join and sync. Time does not pass, so the test ends the wait for others."""
-    joining = asyncio.create_task(coordinator.client_assigned.join("g", REQUEST))
+    joining = asyncio.create_task(coordinator.client_assigned.join("g", request))
     await asyncio.sleep(0)
     core = coordinator.client_assigned.find("g")
     assert core is not None
@@ -72,6 +75,26 @@ async def test_rule_20_only_its_members_commit_for_a_client_assigned_group(node:
     with pytest.raises(PenstockError) as caught:
         await coordinator.delete("g", validate_only=True)
     assert caught.value.reason is Reason.GROUP_NOT_EMPTY
+
+
+@pytest.mark.parametrize(
+    ("protocol_type", "metadata", "why"),
+    [
+        ("consumer", write_subscription(["other", "another"], {"t": [0]}), None),
+        ("consumer", write_subscription(["other", "t"], {}), "subscribe to topic 't'"),
+        ("consumer", write_subscription(["other"], {})[:10], "do not say"),
+        ("consumer", b"\0\0\xff\xff\xff\xff", "do not say"),
+        ("connect", write_subscription(["other"], {}), "do not say"),
+    ],
+)
+async def test_members_protect_the_offsets_of_the_topics_that_they_may_read(
+    node: Node, protocol_type: str, metadata: bytes, why: str | None
+) -> None:
+    coordinator = await leading(node, image_of())
+    request = REQUEST._replace(protocol_type=protocol_type, protocols=(AssignmentProtocol("p", metadata),))
+    await member(coordinator, request)
+    with pytest.raises(PenstockError, match=why) if why else nullcontext():
+        check_unsubscribed(node.image.groups["g"], {PARTITION}, coordinator)
 
 
 class Leaders:
