@@ -193,9 +193,7 @@ def _within(
         return bounds
     if request.WhichOneof("to") == "shift":
         if old_commit is None:
-            return PenstockError(
-                Reason.INVALID_ARGUMENT, "cannot shift: the group has no committed offset for this partition"
-            )
+            return PenstockError(Reason.INVALID_ARGUMENT, "cannot shift: nothing is committed for this partition")
         return min(max(old_commit.offset + request.shift, bounds.start), bounds.end)
     if request.offset < 0:
         return PenstockError(Reason.INVALID_ARGUMENT, f"offset {request.offset} is negative")

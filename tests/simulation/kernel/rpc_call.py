@@ -247,7 +247,7 @@ class Call:
     async def write(self, request: Any) -> None:
         """Send a message; returns when there was room for it."""
         if self._poller is not None:
-            raise cygrpc.UsageError("The iterator and read/write APIs may not be mixed on a single RPC.")
+            raise cygrpc.UsageError("a call is used either as an iterator or with read and write")
         await self._write(request)
 
     async def _write(self, request: Any) -> None:

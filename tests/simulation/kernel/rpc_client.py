@@ -140,7 +140,7 @@ class _StreamCall(Call):
             self._raise_for_status()
             return EOF
         if self._iterator is not None:
-            raise cygrpc.UsageError("The iterator and read/write APIs may not be mixed on a single RPC.")
+            raise cygrpc.UsageError("a call is used either as an iterator or with read and write")
         self._reads = True
         message = await self._read()
         if message is EOF:
@@ -154,7 +154,7 @@ class _StreamCall(Call):
 
     def __aiter__(self) -> AsyncIterator[Any]:
         if self._reads:
-            raise cygrpc.UsageError("The iterator and read/write APIs may not be mixed on a single RPC.")
+            raise cygrpc.UsageError("a call is used either as an iterator or with read and write")
         if self._iterator is None:
             self._iterator = self._responses()
         return self._iterator
