@@ -9,7 +9,8 @@ import json
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from datetime import UTC, date, datetime, time, timedelta
+from datetime import UTC, date, datetime, timedelta
+from datetime import time as time_of_day
 from decimal import Decimal
 from functools import cache, partial
 from json.encoder import encode_basestring
@@ -173,7 +174,7 @@ def _date(cell: str) -> str:
 
 def _time(cell: str) -> str:
     with suppress(ValueError):
-        if ":" in cell and (moment := time.fromisoformat(cell.strip())).tzinfo is None:
+        if ":" in cell and (moment := time_of_day.fromisoformat(cell.strip())).tzinfo is None:
             return f'"{moment}"'
     raise ValueError("is no time of day like 12:00:00, without a zone")
 

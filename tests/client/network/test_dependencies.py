@@ -31,9 +31,9 @@ OF_THE_MACHINE = {
 }
 """The modules with the real dependencies, what probes ports, and what looks after forks and exits."""
 BESIDE_THE_LOOP = (
-    "backup/folder_store.py",
-    "backup/s3_loop.py",
-    "backup/s3_store.py",
+    "backup/locations/folder_store.py",
+    "backup/locations/s3_loop.py",
+    "backup/locations/s3_store.py",
     "consumer/deduplication.py",
     "consumer/marks.py",
     "consumer/processing/daemon_pool.py",
