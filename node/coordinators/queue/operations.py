@@ -102,6 +102,7 @@ def describe(queue: Queue, now_ms: int, wall_ms: int, *, with_details: bool) -> 
     if 2 * len(queue.retried) >= MAX_RETIRED:
         text = f"has {len(queue.retried):,} notes of retired dead letters. If a restore has made them, it may have left"
         summary.warnings.append(f"{text} some out, and a retry may then repeat jobs that are done")
+    summary.warnings.extend(_blocked_keys(queue) if with_details else ())
     if queue.dead_letter_error is not None:
         summary.dead_letter_error.CopyFrom(to_status(queue.dead_letter_error))
     sums = dict.fromkeys(_SUMMED, 0)
@@ -121,6 +122,16 @@ def describe(queue: Queue, now_ms: int, wall_ms: int, *, with_details: bool) -> 
     summary.workers = len(workers)
     response.workers.extend(workers if with_details else ())
     return response
+
+
+def _blocked_keys(queue: Queue) -> list[str]:
+    """Return a warning if failing jobs block keys. Without a dead-letter topic, workers keep them for ever."""
+    if queue.info.settings.dead_letter_topic:
+        return []
+    count = sum(partition.blocked_keys() for _, partition in _named(queue) if partition.delayed)
+    keys = "1 key that is" if count == 1 else f"{count:,} keys that are"
+    advice = "Without a dead-letter topic, a job that always fails stays until it is dropped or its worker skips it"
+    return [f"has {keys} blocked by a job that was put back. {advice}"] if count else []
 
 
 def _counts(partition: QueuePartition) -> dict[str, int]:

@@ -479,6 +479,10 @@ class QueuePartition:
         hashed = entry.key_hash
         return not hashed or (self._keys[hashed][0] == entry.offset and hashed not in self._leased_keys)  # rule 51
 
+    def blocked_keys(self) -> int:
+        """Return how many keys have jobs that wait for one which a worker has put back with a delay."""
+        return sum(len(offsets) > 1 and self.entries[offsets[0]].backoff_ms > 0 for offsets in self._keys.values())
+
     def state_of(self, entry: Entry) -> str:
         """Return an entry's state as it is shown to operators."""
         waiting = "delayed" if entry.timer_ms else "waiting" if self._may_give(entry) else "blocked"
