@@ -160,6 +160,9 @@ class CommitFailedError(PenstockError):
 class LeaseLostError(CommitFailedError):
     """The lease of a job had ended before it was settled or extended. Another worker may get the job, or have it."""
 
+    jobs: tuple[tuple[str, int, int], ...] = ()
+    """The topic, partition and offset of each such job, as in `job[:3]`. After a commit, at most the first 10,000."""
+
 
 class InstanceFencedError(PenstockError):
     """Another process has joined with the same instance_id. This consumer cannot read any more."""

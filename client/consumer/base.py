@@ -65,6 +65,7 @@ class ConsumerBase(Generic[V, K]):
         ordered: bool | None = None,
         lease_ms: int | None = None,
         rack: str | None = None,
+        auto_extend_ms: int | None = None,
     ) -> None:
         super().__init__()
         if auto_offset_reset is not None:
@@ -97,6 +98,7 @@ class ConsumerBase(Generic[V, K]):
             "ordered": ordered,
             "lease_ms": lease_ms,
             "rack": rack,
+            "auto_extend_ms": auto_extend_ms,
         }
         non_queue_options, self.queue_config = split_queue(options, ConsumerConfig())
         common_options, self.group_config = split(non_queue_options)

@@ -50,6 +50,7 @@ class ConsumerOptions(GroupOptions, total=False):
     queue: str | None
     ordered: bool | None
     lease_ms: int | None
+    auto_extend_ms: int | None
     isolation: Isolation
     auto_offset_reset: Literal["earliest", "latest", "error"] | None
     on_divergence: Literal["error", "continue"]

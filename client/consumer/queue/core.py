@@ -127,11 +127,7 @@ class WorkerCore:
 
     def wanted(self, free: int, most_held: int, now_ms: int) -> int:
         """Return how many jobs to take now for `free` idle handlers. The call carries the unsent settlements."""
-        if now_ms < self._pause_until_ms and _is_held(self._suspects[-1], now_ms):
-            self.due_ms = min(self.due_ms, self._pause_until_ms)
-            return 0
-        if self.has_waiting_suspect and self.is_busy(now_ms):
-            self.due_ms = min(self.due_ms, now_ms + UNSTARTED_MS)
+        if self.holds_back(now_ms):
             return 0
         ahead = min(self.ahead(now_ms), most_held, MAX_TAKEN_JOBS)
         lacking = free + ahead - self.unstarted
@@ -141,25 +137,46 @@ class WorkerCore:
             return 0
         return max(0, min(lacking, most_held - self.held + len(self._unsent), MAX_TAKEN_JOBS))
 
+    def holds_back(self, now_ms: int) -> bool:
+        """Return whether no jobs are taken now, so that a suspect runs alone."""
+        if now_ms < self._pause_until_ms and _is_held(self._suspects[-1], now_ms):
+            self.due_ms = min(self.due_ms, self._pause_until_ms)
+            return True
+        if self.has_waiting_suspect and self.is_busy(now_ms):
+            self.due_ms = min(self.due_ms, now_ms + UNSTARTED_MS)
+            return True
+        return False
+
+    def is_pressed(self, now_ms: int) -> bool:
+        """Return whether the oldest started job has less than a quarter of its lease left.
+
+        An application that polls may be collecting a batch, and settle nothing until it has more jobs. From here on,
+        holding those back would cost it the leases that it has.
+        """
+        oldest = next(iter(self._started.values()), None)
+        return oldest is not None and 4 * (oldest.until_ms - now_ms) < oldest.duration_ms
+
     def is_busy(self, now_ms: int) -> bool:
         """Return whether a suspect should wait, because it and the jobs here could cost each other a delivery."""
         youngest = next(reversed(self._started.values()), None)
         return self.unstarted > 0 or (youngest is not None and now_ms < youngest.began_ms + PAUSE_MS)
 
-    def add_suspect(self, job: Job, size: int, now_ms: int) -> None:
+    def add_suspect(self, job: Job, size: int, now_ms: int, *, is_extended: bool = True) -> None:
         """Take a job that may kill its worker, and no others until it is settled or has run for a while.
 
-        While the worker holds another suspect, a suspect in its last delivery goes back untouched.
+        While the worker holds another suspect, a suspect in its last delivery goes back untouched. Both that and the
+        wait for its end are only for a job that `is_extended` in the background, because that has a time limit.
         """
         self._suspects = [lease for lease in self._suspects if _is_held(lease, now_ms)]
-        if self._suspects and job.lease.is_last:
+        is_last = job.lease.is_last and is_extended
+        if self._suspects and is_last:
             self.settle(job.lease, UNTOUCHED, now_ms, ALONE_MS // 2)
             self.send_ms = 0
             self._pause_until_ms = now_ms + LINGER_MS  # older nodes ignore the delay
         else:
             self._suspects.append(job.lease)
             self.add([job], size, now_ms)
-            self._pause_until_ms = NEVER_MS if job.lease.is_last else now_ms + ALONE_MS
+            self._pause_until_ms = NEVER_MS if is_last else now_ms + ALONE_MS
 
     def add(self, jobs: Sequence[Job], size: int, now_ms: int) -> None:
         """Add the jobs of an answer of `size` bytes."""

@@ -13,6 +13,7 @@ from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
 
 STARTS = {"earliest": pb.QUEUE_START_EARLIEST, "latest": pb.QUEUE_START_LATEST}
+MAX_AUTO_EXTEND_MS = 7 * 86_400_000
 _SHARED = ("topics", "client_id", "max_poll_interval_ms")
 """The settings of groups that queues have too."""
 _OF_LOGS = ("auto_offset_reset", "on_divergence", "check_crc", "max_response_bytes", "rack")
@@ -30,6 +31,7 @@ class QueueConfig:
     lease_ms: int | None = None
     ordered: bool | None = None
     start: Any = None
+    auto_extend_ms: int | None = None
 
     def __post_init__(self) -> None:
         """Refuse what cannot work."""
@@ -44,6 +46,8 @@ class QueueConfig:
         between("max_poll_interval_ms", self.max_poll_interval_ms, 100, MAX_POLL_INTERVAL_MS)
         if self.lease_ms is not None:
             between("lease_ms", self.lease_ms, limits.MIN_LEASE_MS, limits.MAX_LEASE_MS)
+        if self.auto_extend_ms is not None:
+            between("auto_extend_ms", self.auto_extend_ms, 1, MAX_AUTO_EXTEND_MS)
         if not (self.ordered is None or isinstance(self.ordered, bool)):
             raise invalid(f"ordered is {self.ordered!r}, not True, False or None")
         if self.start is not None and self.start not in STARTS:
@@ -65,7 +69,7 @@ def split_queue(options: Mapping[str, Any], plain: object) -> tuple[dict[str, An
     Raises InvalidRequestError for a queue's settings without a queue, and for settings that do not apply to a queue.
     """
     other_options = dict(options)
-    queue_options = {name: other_options.pop(name) for name in ("queue", "lease_ms", "ordered")}
+    queue_options = {name: other_options.pop(name, None) for name in ("queue", "lease_ms", "ordered", "auto_extend_ms")}
     if queue_options["queue"] is None:
         if given := [name for name, value in queue_options.items() if value is not None]:
             raise invalid(f"{', '.join(given)} can be set for a queue only: give queue=..., or leave that out")

@@ -66,6 +66,8 @@ TIMER_MS = 1_000
 """The longest timer that is set, because an event loop's timers stand still while the machine sleeps."""
 OLD_SETTINGS_MS = 10_000
 """How often a worker asks for its queue's settings if the coordinator is too old to send them with the jobs."""
+MAX_NAMED_JOBS = 10_000
+"""How many lost jobs are remembered for the error of the next commit."""
 _LOG = logging.getLogger("penstock.client")
 
 
@@ -110,6 +112,8 @@ class QueueReader:
         self.has_dead_letter_topic = False
         """Whether the queue has a dead-letter topic, according to the last Take."""
         self.max_deliveries = 1
+        self.is_ordered = config.ordered
+        """Whether the queue is ordered, or None until `ask_settings` has found out."""
         self.is_coordinator_old = False
         """It is older than 0.15: it sends neither of these settings, and ignores the delay of an untouched job."""
         self._ask_settings_ms = 0
@@ -152,8 +156,8 @@ class QueueReader:
         """An error for the next poll to raise. No jobs are taken until then."""
         self._refusal: BaseException | None = None
         """The error with which settlements were refused, for the next flush to raise."""
-        self._lost: tuple[Lease, int] | None = None
-        """The first lease since the last commit whose settlement came too late, and the number of such leases."""
+        self._lost: tuple[list[Lease], int] | None = None
+        """The first leases since the last commit whose settlements came too late, and the number of such leases."""
         self._context = contexts.fresh()
         """The context of the calls and their log lines, which concern all jobs."""
         session.connections.cluster.on_gone.append(self._start_afresh)
@@ -247,6 +251,8 @@ class QueueReader:
                 self._fetch_schema(missing.schema_id)
                 jobs = []
             now_ms = self.now_ms()
+            if not jobs and self._taking is None and self._holds_back(now_ms):
+                poll.is_answered = True  # there is no Take to wait for
             if jobs or now_ms >= poll.until_ms + (0 if poll.is_answered else ANSWER_MS):
                 return jobs
             self._polls[poll] = None
@@ -269,6 +275,7 @@ class QueueReader:
     def _hand_out(self, most: int) -> list[Record[Any, Any]]:
         """Return up to `most` jobs. A decoding error is raised only if it concerns the first job."""
         core, now_ms, jobs = self.core, self.now_ms(), list[Record[Any, Any]]()
+        extend_for_ms = self.config.auto_extend_ms
         while len(jobs) < most and (job := core.first(now_ms)) is not None:
             try:
                 decoded = job if self._decoding is None else self._decoding.decode(job)
@@ -276,10 +283,10 @@ class QueueReader:
                 if jobs:
                     break
                 if isinstance(error, UndecodableRecordError):
-                    core.start(now_ms)  # the application gets it in the error
+                    core.start(now_ms)  # the application gets it in the error, and may never settle it
                     self.plan()
                 raise
-            core.start(now_ms)
+            core.start(now_ms, extend_for_ms)
             if decoded is None:
                 core.settle(job.lease, DONE, now_ms)
             else:
@@ -330,13 +337,13 @@ class QueueReader:
     async def extend(self, jobs: Iterable[JobOrMany]) -> None:
         """See Consumer.extend."""
         self.take_by_hand()
-        leases = self._leases_of(jobs)
-        if settled := next((lease for lease in leases if lease.is_settled), None):
-            raise invalid(f"{settled} is settled, and has no lease to extend")
-        leases = [lease if lease.is_lost else self.core.extend(lease) for lease in leases]
+        given = self._leases_of(jobs)
+        leases = [lease if lease.is_lost else self.core.extend(lease) for lease in given if not lease.is_settled]
+        if given and not leases:
+            raise invalid(f"{given[0]} is settled, and has no lease to extend")
         await self._flush(self._timeout_ms)
         if lost := [lease for lease in leases if lease.is_lost]:
-            raise _lost_error(lost[0], len(lost))
+            raise _lost_error(lost, len(lost))
 
     async def commit(self) -> None:
         """See Consumer.commit."""
@@ -428,13 +435,20 @@ class QueueReader:
         if self._handlers is not None:
             return self._handlers.wanted(now_ms), TAKE_WAIT_MS
         polls = [poll for poll in self._polls if now_ms < poll.until_ms or not poll.is_answered]
-        if not polls or self.core.unstarted:
+        if not polls or self.core.unstarted or self._holds_back(now_ms):
             return 0, 0
         count = sum(poll.jobs or 1 for poll in polls)
         if any(poll.jobs is None for poll in polls):
             count += min(POLL_RECORDS - 1, self.core.ahead(now_ms))
         wait_ms = max(poll.until_ms for poll in polls) - now_ms
         return min(count, limits.MAX_TAKEN_JOBS), max(0, min(wait_ms, TAKE_WAIT_MS))
+
+    def _isolates(self, now_ms: int) -> bool:
+        """Return whether suspects are kept apart from other jobs now."""
+        return self._handlers is not None or not self.core.is_pressed(now_ms)
+
+    def _holds_back(self, now_ms: int) -> bool:
+        return self._isolates(now_ms) and self.core.holds_back(now_ms)
 
     def _spawn(self, call: Any, sent: Sequence[Settlement]) -> "asyncio.Task[None]":
         task: asyncio.Task[None] = spawn(call)
@@ -484,7 +498,7 @@ class QueueReader:
         config, owner = self.config, self._owner
         request = pb.TakeRequest(queue=config.queue, topics=config.topics, worker=self._worker, max_jobs=count)
         request.queue_id = self._queue_id
-        request.busy = self._handlers is not None and self.core.is_busy(self.now_ms())
+        request.busy = self.core.is_busy(self.now_ms()) and self._isolates(self.now_ms())
         request.wait.FromMilliseconds(wait_ms)
         if config.lease_ms is not None:
             request.lease.FromMilliseconds(int(config.lease_ms))
@@ -496,8 +510,9 @@ class QueueReader:
         if owner == self._owner:  # else the cluster was replaced during the call
             jobs, now_ms = jobs_of(response, sent_ms, owner), self.now_ms()
             self.core.has_waiting_suspect = response.suspect and not jobs
-            if response.suspect and jobs and self._handlers is not None:
-                self.core.add_suspect(jobs[0], response.ByteSize(), now_ms)
+            if response.suspect and jobs and self._isolates(now_ms):
+                is_extended = self._handlers is not None or config.auto_extend_ms is not None
+                self.core.add_suspect(jobs[0], response.ByteSize(), now_ms, is_extended=is_extended)
             else:
                 self.core.add(jobs, response.ByteSize(), now_ms)
             self._queue_id = self._queue_id or response.queue_id
@@ -525,7 +540,7 @@ class QueueReader:
             self.has_dead_letter_topic = False
         else:
             self.max_deliveries, self.has_dead_letter_topic = settings.max_deliveries, bool(settings.dead_letter_topic)
-            self._ask_settings_ms = self.now_ms() + OLD_SETTINGS_MS
+            self.is_ordered, self._ask_settings_ms = settings.ordered, self.now_ms() + OLD_SETTINGS_MS
 
     async def _settle(self, sent: Sequence[Settlement]) -> None:
         request = pb.SettleRequest(queue=self.config.queue)
@@ -544,7 +559,7 @@ class QueueReader:
         self._on_lost(self.core.on_results(sent, results, sent_ms, self.now_ms()))
 
     def _on_over(self, leases: Sequence[Lease]) -> None:
-        by_hand = [lease for lease in leases if lease.extend_until_ms is None]
+        by_hand = [lease for lease in leases if self._is_by_hand(lease)]
         advice = "call done(), again() or give_up() in time, extend() it, or poll fewer"
         if again := [lease for lease in by_hand if not lease.is_last]:
             _LOG.warning("%s was not settled within its lease, and comes again: %s", _some(again), advice)
@@ -554,9 +569,15 @@ class QueueReader:
             for lease in leases:
                 self._handlers.on_ended(lease)
 
+    def _is_by_hand(self, lease: Lease) -> bool:
+        """Return whether no run of process() reports the end of this lease."""
+        return self._handlers is None or lease.extend_until_ms is None
+
     def _note_unsettled(self, lease: Lease) -> None:
-        first, count = self._lost or (lease, 0)
-        self._lost = first, count + 1
+        named, count = self._lost or ([], 0)
+        if count < MAX_NAMED_JOBS:
+            named.append(lease)
+        self._lost = named, count + 1
 
     def _on_lost(self, leases: Sequence[Lease]) -> None:
         if not leases:
@@ -564,7 +585,7 @@ class QueueReader:
         for lease in leases:
             if lease.is_settled:
                 self._note_unsettled(lease)
-        if last := [one for one in leases if one.is_last and not (one.is_over and one.extend_until_ms is None)]:
+        if last := [one for one in leases if one.is_last and not (one.is_over and self._is_by_hand(one))]:
             _LOG.error("the last lease of %s has ended, so no worker gets it again", _some(last))
         if not_yet_logged := [lease for lease in leases if not (lease.is_over or lease.is_last)]:
             _LOG.warning("the lease of %s has ended: another worker may get it", _some(not_yet_logged))
@@ -623,6 +644,9 @@ def _some(leases: Sequence[Lease]) -> str:
     return f"{leases[0]}{f' (and {len(leases) - 1} more)' if len(leases) > 1 else ''}"
 
 
-def _lost_error(first: Lease, count: int) -> LeaseLostError:
+def _lost_error(named: Sequence[Lease], count: int) -> LeaseLostError:
     more = f" (and {count - 1} more)" if count > 1 else ""
-    return LeaseLostError(Reason.STALE_GENERATION, f"the lease of {first}{more} has ended: another worker may get it")
+    text = f"the lease of {named[0]}{more} has ended: another worker may get it"
+    error = LeaseLostError(Reason.STALE_GENERATION, text)
+    error.jobs = tuple(lease.place for lease in named)
+    return error

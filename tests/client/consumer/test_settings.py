@@ -41,7 +41,7 @@ OTHERS: ConsumerOptions = {
 """Another value than the default for each."""
 SCHEMAS = {"value_schema", "key_schema", "on_undecodable"}
 """These also decide the types of keys and values."""
-OF_QUEUES = {"queue", "ordered", "lease_ms"}
+OF_QUEUES = {"queue", "ordered", "lease_ms", "auto_extend_ms"}
 """These exclude a group: queue/test_options.py."""
 
 
