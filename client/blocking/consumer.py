@@ -8,12 +8,13 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Se
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
-from typing import Any, ClassVar, Literal, Protocol, Self, TypeVar
+from typing import Any, ClassVar, Literal, Protocol, Self, TypeVar, cast
 
 from penstock.client.blocking.base import BlockingClient, soon
 from penstock.client.blocking.producer import Producer
 from penstock.client.clock import real_monotonic_s
 from penstock.client.consumer.base import ConsumerBase
+from penstock.client.consumer.callables import check_has_run
 from penstock.client.consumer.consumer import Offsets, OnCommit
 from penstock.client.consumer.cursor import PartitionCursor
 from penstock.client.consumer.fetched import FetchedBatch
@@ -27,6 +28,7 @@ from penstock.client.consumer.processing.core import ProcessingStatistics
 from penstock.client.consumer.processing.options import Handler, Parse, ProcessConfig
 from penstock.client.consumer.processing.policies import DeadLetter, End, Policy, Retry
 from penstock.client.consumer.queue.core import AGAIN, DONE, GIVE_UP, UNTOUCHED
+from penstock.client.consumer.queue.jobs import Job
 from penstock.client.consumer.queue.reader import JobOrMany
 from penstock.client.consumer.runtime import ConsumerRuntime
 from penstock.client.errors import UndecodableRecordError
@@ -61,6 +63,8 @@ async def _call(method: Callable[[tuple[TopicPartition, ...]], Any], partitions:
     result = await asyncio.to_thread(method, partitions)
     if inspect.isawaitable(result):
         await result
+    else:
+        check_has_run("the listener", result)
 
 
 def in_threads(listener: RebalanceListener | None) -> RebalanceListener | None:
@@ -366,6 +370,8 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
         tracing: bool = False,
         job_timeout_ms: int | None = None,
         stop_timeout_ms: int | None = None,
+        context: Literal["call", "worker"] = "call",
+        alter_queue: bool = False,
     ) -> ProcessingStatistics:
         """See penstock.client.Consumer.process. Plain handlers run in threads of their own, several at a time."""
         self._put_back()
@@ -380,6 +386,8 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
             tracing=tracing,
             job_timeout_ms=job_timeout_ms,
             stop_timeout_ms=stop_timeout_ms,
+            context=context,
+            alter_queue=alter_queue,
         )
         self.processor.calling_thread = threading.current_thread()
         with nullcontext() if self._group is None else self._group.processing():
@@ -396,6 +404,16 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
     def commit_soon(self, offsets: Offsets | None = None, on_done: OnCommit | None = None) -> None:
         """See penstock.client.Consumer.commit_soon; `on_done` is called on the background thread."""
         self._run(soon(partial(self._runtime.in_group("commit_soon()").commit_soon, offsets, on_done)))
+
+    def jobs(self) -> Iterator[Job[V, K]]:
+        """See penstock.client.Consumer.jobs."""
+        self._runtime.in_queue()
+        return cast("Iterator[Job[V, K]]", iter(self))
+
+    def poll_jobs(self, max_records: int | None = None, timeout: float = 1.0) -> list[Job[V, K]]:
+        """See penstock.client.Consumer.poll_jobs."""
+        self._runtime.in_queue()
+        return cast("list[Job[V, K]]", self.poll(max_records, timeout))
 
     def done(self, *jobs: JobOrMany) -> None:
         """See penstock.client.Consumer.done. Any thread may call it."""
@@ -490,7 +508,8 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
     def extend(self, *jobs: JobOrMany) -> None:
         """Renew the leases of jobs, and return when that is durable. process() does this by itself.
 
-        Raises LeaseLostError if one has ended: stop working on that job. Raises OutcomeUnknownError after
+        Raises LeaseLostError if some have ended: stop working on its `jobs`. The others are renewed. Jobs that are
+        settled are left out, but it is an InvalidRequestError if all are. Raises OutcomeUnknownError after
         request_timeout_ms.
         """
         self._run(self._runtime.in_queue().extend(jobs))

@@ -16,6 +16,8 @@ from penstock.client.consumer.group.options import split, subscribed
 from penstock.client.consumer.listener import RebalanceListener
 from penstock.client.consumer.options import REQUEST_TIMEOUT_MS, ConsumerConfig, ConsumerOptions, Start, setting_of
 from penstock.client.consumer.processing.processor import processor_of
+from penstock.client.consumer.processing.queue_run import current_job
+from penstock.client.consumer.queue.jobs import Job
 from penstock.client.consumer.queue.options import split_queue
 from penstock.client.consumer.runtime import ConsumerRuntime, ConsumerRuntimeSettings
 from penstock.client.network.connection import parse_bootstrap
@@ -134,6 +136,14 @@ class ConsumerBase(Generic[V, K]):
     def topic_id(self, topic: str) -> bytes:
         """Return the last known id of a topic that is read. Thread-safe. Raises UnknownTopicError."""
         return self.processor.topic_id(topic)
+
+    def current_job(self) -> Job:
+        """Return the job that the calling handler of process() works on, with its key and value as bytes.
+
+        So a handler that gets the result of `parse` can pass its job to `give_up` or `again`. It also works in `parse`
+        and in the tasks that a handler starts. Elsewhere it raises InvalidRequestError.
+        """
+        return current_job()
 
     def staged_offsets(self) -> TransactionOffsets:
         """Return the object through which a transaction commits this consumer's offsets. Not for applications."""

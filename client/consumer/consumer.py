@@ -4,8 +4,8 @@ Without a group it commits nothing: the application keeps the positions. Cancell
 record. This module has only the methods; `runtime` does the work and owns the tasks.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, ClassVar, Literal, Self, TypeAlias
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, ClassVar, Literal, Self, TypeAlias, cast
 
 from penstock.client.consumer.base import ConsumerBase
 from penstock.client.consumer.fetched import FetchedBatch
@@ -17,6 +17,7 @@ from penstock.client.consumer.processing.core import ProcessingStatistics
 from penstock.client.consumer.processing.options import Handler, Parse, ProcessConfig
 from penstock.client.consumer.processing.policies import Policy
 from penstock.client.consumer.queue.core import AGAIN, DONE, GIVE_UP, UNTOUCHED
+from penstock.client.consumer.queue.jobs import Job
 from penstock.client.consumer.queue.reader import JobOrMany
 from penstock.client.consumer.runtime import ConsumerRuntime
 from penstock.client.records import CommitPoint, CommittedOffset, Isolation, K, Position, Record, TopicPartition, V
@@ -92,6 +93,8 @@ class Consumer(ConsumerBase[V, K]):
       decides.
     - `lease_ms`: how long this worker has a job, unless it extends the lease; 1 s to 12 h. The default is the queue's
       setting, normally 30 s. The jobs of a worker that dies wait this long.
+    - `auto_extend_ms`: the lease of a job from a poll or an iteration is extended in the background until the job is
+      settled, but for this long at most; up to 7 days. By default only `extend` does that. process() has its own limit.
     - `max_poll_interval_ms`: this plus the lease is the default of `job_timeout_ms` in process(). Prefer setting
       `job_timeout_ms`.
     - `client_id`: the worker's name, for operators. The default is the host's name with a random suffix.
@@ -190,7 +193,7 @@ class Consumer(ConsumerBase[V, K]):
 
         With a queue, each is a `Job` whose lease is running. The default is then one job, or up to 500 if the
         application settles that many in a tenth of a second. The answer to a call that is under way may take a second
-        longer.
+        longer. A job that is suspected of killing workers comes alone, and polls are empty while it is held.
         """
         runtime = self._runtime
         if runtime.queue is not None:
@@ -292,6 +295,20 @@ class Consumer(ConsumerBase[V, K]):
 
     # -- with a queue
 
+    def jobs(self) -> AsyncIterator[Job[V, K]]:
+        """Return the consumer's own iterator, which type checkers then know to give jobs."""
+        self._runtime.in_queue()
+        return cast("AsyncIterator[Job[V, K]]", aiter(self))
+
+    async def poll_jobs(
+        self,
+        max_records: int | None = None,
+        timeout: float = 1.0,  # noqa: ASYNC109 - wait bound
+    ) -> list[Job[V, K]]:
+        """Like `poll`, but type checkers know that it returns jobs."""
+        self._runtime.in_queue()
+        return cast("list[Job[V, K]]", await self.poll(max_records, timeout))
+
     def done(self, *jobs: JobOrMany) -> None:
         """Settle jobs as done. Also takes collections: `done(await consumer.poll())`.
 
@@ -318,7 +335,8 @@ class Consumer(ConsumerBase[V, K]):
     async def extend(self, *jobs: JobOrMany) -> None:
         """Renew the leases of jobs, and return when that is durable. process() does this by itself.
 
-        Raises LeaseLostError if one has ended: stop working on that job. Raises OutcomeUnknownError after
+        Raises LeaseLostError if some have ended: stop working on its `jobs`. The others are renewed. Jobs that are
+        settled are left out, but it is an InvalidRequestError if all are. Raises OutcomeUnknownError after
         request_timeout_ms.
         """
         await self._runtime.in_queue().extend(jobs)
@@ -339,6 +357,8 @@ class Consumer(ConsumerBase[V, K]):
         tracing: bool = False,
         job_timeout_ms: int | None = None,
         stop_timeout_ms: int | None = None,
+        context: Literal["call", "worker"] = "call",
+        alter_queue: bool = False,
     ) -> ProcessingStatistics:
         """Call `handler` for every record, several at a time, and commit what is done. Return the counts at the end.
 
@@ -348,7 +368,8 @@ class Consumer(ConsumerBase[V, K]):
         handlers in threads.
 
         It runs until `stop`, `close`, cancellation, an error of a poll, or a record at which `on_failure` stops
-        (HandlerError). The consumer's position is then the first record that is not done.
+        (HandlerError). The consumer's position is then the first record that is not done. Records after it that are
+        done are noted in the commit, and the next process() leaves them out, unless a `seek` comes between.
 
         - `concurrency`: how many handlers run at the same time.
         - `parse`: the handler is called with what this returns for the record. If it raises, the record has failed.
@@ -365,6 +386,10 @@ class Consumer(ConsumerBase[V, K]):
           has a dead-letter topic. The default is 5 minutes (`max_poll_interval_ms`) plus one lease.
         - `stop_timeout_ms`: how long running handlers may go on when process() ends. Then coroutines are cancelled,
           threads are left behind, and their records come again. The default is 25,000 with a queue, else no limit.
+        - `context`: each "call" of the handler has its own copy of the context. With "worker", each of the
+          `concurrency` workers keeps one, so that a call finds the ContextVars that an earlier one has set.
+        - `alter_queue`: if the policy has more `attempts` than the queue has `max_deliveries`, raise that setting
+          instead of InvalidRequestError. It needs the right to alter the queue.
 
         With a queue, a job is done when its handler returns, unless the handler has settled it. Leases are extended
         meanwhile. Only an ordered queue keeps keys in order, and jobs without a key have none. `max_in_flight` limits
@@ -381,6 +406,8 @@ class Consumer(ConsumerBase[V, K]):
             tracing=tracing,
             job_timeout_ms=job_timeout_ms,
             stop_timeout_ms=stop_timeout_ms,
+            context=context,
+            alter_queue=alter_queue,
         )
         self._left = iter(())  # the rest of a batch that an iteration has opened goes to the handlers, too
         return await self.processor.run(handler, config)

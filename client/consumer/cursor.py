@@ -13,6 +13,7 @@ from itertools import islice
 from operator import length_hint
 
 from penstock.client.consumer.fetched import FetchedBatch, fetched
+from penstock.client.consumer.finished import Finished
 from penstock.client.errors import LogDamagedError
 from penstock.client.records import Record, TopicPartition
 from penstock.protocol.errors import PenstockError
@@ -44,6 +45,8 @@ class PartitionCursor:
         """Reading has stopped at an error. A seek starts it again."""
         self.error: PenstockError | None = None
         """The error that the application gets."""
+        self.finished: Finished = ()
+        """Records after the position that a run of process() has finished. Only process() leaves them out."""
         self.above_end = 0
         """How many times in a row the leader said that its log ends before `fetch_offset`."""
         self._faults = 0
@@ -84,6 +87,7 @@ class PartitionCursor:
         if position == self.position and self._given_epoch != NO_EPOCH:
             cursor.expect_after(self._given_epoch)
         cursor.leader_epoch, cursor.paused, cursor.stopped = self.leader_epoch, self.paused, self.stopped
+        cursor.finished = self.finished
         return cursor
 
     def _new(self, position: int) -> "PartitionCursor":

@@ -24,8 +24,9 @@ from typing import Self, TypeAlias, TypeVar, cast
 
 from penstock.client.checks import between, invalid
 from penstock.client.clock import Clock, SystemClock
+from penstock.client.consumer.callables import check_has_run, check_runs
 from penstock.client.consumer.marks import DeduplicationError, DeduplicationRetention, DeduplicationStore
-from penstock.client.consumer.processing.calls import is_asynchronous
+from penstock.client.consumer.processing.calls import is_asynchronous, run_returned
 from penstock.client.records import Record
 from penstock.client.tasks import spawn
 from penstock.protocol.lineage import ContinuedTopicId
@@ -133,6 +134,7 @@ class Deduplicator:
         The wrapper of a coroutine function is a coroutine function. If the handler raises, the record is not marked. If
         a plain handler returns an awaitable, its work is not done yet, and DeduplicationError is raised.
         """
+        check_runs("the handler", handler, is_awaited=True)
         if is_asynchronous(handler):
             async_handler = cast("Callable[[Record], Awaitable[object]]", handler)
 
@@ -175,6 +177,7 @@ class Deduplicator:
             result = handler(record)
             if inspect.isawaitable(result):
                 raise DeduplicationError("the handler returned an awaitable: wrap the coroutine function itself")
+            check_has_run("the handler", result)
             self._marks.put(*ids)
             return result
         finally:
@@ -187,7 +190,7 @@ class Deduplicator:
         try:
             if await asyncio.to_thread(self._is_duplicate, record, ids):
                 return None
-            result = await handler(record)
+            result = await run_returned(await handler(record))
             await _to_the_end(spawn(asyncio.to_thread(self._marks.put, *ids)))
             return result
         finally:

@@ -161,7 +161,8 @@ class ConsumerFetcher:
         topic_id = self._known(cursor.partition).topic_id
         self._cancel_recovery(cursor)
         self._take_error_back(cursor)
-        cursor.topic_id = topic_id
+        if topic_id != cursor.topic_id:
+            cursor.topic_id, cursor.finished = topic_id, ()
         self._move(cursor, offset)
 
     def pause(self, cursor: PartitionCursor) -> None:

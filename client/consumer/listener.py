@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Mapping
 from typing import Protocol
 
+from penstock.client.consumer.callables import check_runs
 from penstock.client.records import CommitPoint, TopicPartition
 
 __all__ = ["RevocationDrainer", "RebalanceListener"]
@@ -25,6 +26,12 @@ class RebalanceListener:
 
     def on_lost(self, partitions: tuple[TopicPartition, ...]) -> Awaitable[None] | None:
         """The member has lost these partitions, and others may have them already. Commits for them fail."""
+
+
+def check_listener(listener: RebalanceListener | None) -> None:
+    """Raise InvalidRequestError if a method of the listener would never run."""
+    for name in ("on_assigned", "on_revoked", "on_lost"):
+        check_runs(f"the listener's {name}", getattr(listener, name, None), is_awaited=True)
 
 
 class RevocationDrainer(Protocol):

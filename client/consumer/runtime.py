@@ -260,6 +260,9 @@ class ConsumerRuntime:
         assigned = self._cursor(partition).partition
         offsets = await self.offsets({assigned: to})
         self.move(assigned, offsets[assigned])
+        self._cursor(assigned).finished = ()  # the application asks for all records from there on
+        if self.group is not None:
+            self.group.positions.retract_note(assigned)
 
     def move(self, partition: TopicPartition, offset: int) -> None:
         """Read this partition from `offset` on. In a group this also changes the offset that is committed next."""
@@ -359,10 +362,13 @@ class ConsumerRuntime:
                 self.check_open()
             self.group.drive(drainer)
 
+    def cursor_of(self, partition: TopicPartition) -> PartitionCursor | None:
+        """Return the cursor of a partition that is being read or given up."""
+        return self.fetcher.cursors.get(partition) or self.fetcher.aside.get(partition)
+
     def _cursor(self, partition: TopicPartition) -> PartitionCursor:
         self.check_open()
-        key = TopicPartition(*partition)
-        cursor = self.fetcher.cursors.get(key) or self.fetcher.aside.get(key)
+        cursor = self.cursor_of(TopicPartition(*partition))
         if cursor is None:
             raise invalid(f"{partition} is not assigned")
         return cursor

@@ -5,7 +5,7 @@ from dataclasses import dataclass, fields
 from typing import Any
 
 from penstock.client.checks import between, invalid, one_of
-from penstock.client.consumer.listener import RebalanceListener
+from penstock.client.consumer.listener import RebalanceListener, check_listener
 from penstock.client.errors import InvalidRequestError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import group_service_pb2 as pb
@@ -63,6 +63,7 @@ class GroupConfig:
         between("rebalance_timeout_ms", self.rebalance_timeout_ms, 100, MAX_REBALANCE_TIMEOUT_MS)
         between("max_poll_interval_ms", self.max_poll_interval_ms, 100, MAX_POLL_INTERVAL_MS)
         between("auto_commit_interval_ms", self.auto_commit_interval_ms, 1, 1 << 31)
+        check_listener(self.listener)
         _ = self.subscribed  # validates the subscription
 
     @property

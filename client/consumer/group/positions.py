@@ -12,6 +12,7 @@ before, so points are compared with their epochs.
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from penstock.client.consumer.finished import is_note
 from penstock.client.records import CommitPoint, TopicPartition
 
 
@@ -52,6 +53,8 @@ class _PartitionPositions:
     withheld: bool = False
     """Only process() commits this partition, since it knows which records are done: `position` and `asked` do not
     count for commits."""
+    metadata: str | None = ""
+    """The metadata of the last commit. None if that is a note of finished records which the next commit must remove."""
 
     @property
     def stable(self) -> CommitPoint:
@@ -67,7 +70,7 @@ class _PartitionPositions:
         """Return whether `asked` must be committed: it is ahead of the last commit, or the application went back."""
         if self.asked is self.overruled or self.withheld:
             return False
-        if self.settled is None or _is_ahead(self.asked, self.settled):
+        if self.settled is None or _is_ahead(self.asked, self.settled) or self.metadata is None:
             return True
         return self.sought and not _is_same(self.asked, self.settled)
 
@@ -193,7 +196,7 @@ class ConsumerPositions:
     def handed_out(self, partitions: Iterable[TopicPartition] | None = None) -> dict[TopicPartition, CommitPoint]:
         """Return the offsets for a commit in which the application names none: all records that were handed out."""
         chosen = [(p, state) for p, state in self._states_of(partitions) if not state.withheld]
-        return {p: state.position for p, state in chosen if not _is_same(state.position, state.settled)}
+        return {p: s.position for p, s in chosen if s.metadata is None or not _is_same(s.position, s.settled)}
 
     def overrule(self, partitions: Iterable[TopicPartition]) -> None:
         """Note that the application commits these partitions itself. Automatic commits wait until its next poll."""
@@ -205,9 +208,26 @@ class ConsumerPositions:
         state = self._states.get(partition)
         if state is not None:
             state.settled = CommitPoint(offset, epoch)
-            state.restart = None
+            state.restart, state.metadata = None, ""
             # A commit above the position was sent before the seek, so the seek still has to be committed.
             state.sought = state.sought and offset > state.position.offset
+
+    def set_metadata(self, partition: TopicPartition, metadata: str) -> None:
+        """Note the metadata of the last commit."""
+        if (state := self._states.get(partition)) is not None:
+            state.metadata = metadata
+
+    def retract_note(self, partition: TopicPartition) -> None:
+        """If the last commit has a note of finished records, make another commit due, even at the same offset."""
+        if (state := self._states.get(partition)) is not None and is_note(state.metadata or ""):
+            state.metadata = None
+
+    def annotatable(self, partition: TopicPartition, offset: int) -> CommitPoint | None:
+        """Return the point at this offset, unless a commit of it would undo one of the application, or its metadata."""
+        state = self._states.get(partition)
+        if state is None or offset < state.stable.offset or (state.metadata and not is_note(state.metadata)):
+            return None
+        return state.stable if offset == state.stable.offset else CommitPoint(offset)
 
     def is_uncommitted(self, partition: TopicPartition) -> bool:
         """Return whether records of this partition were handed out and are not committed."""

@@ -15,7 +15,10 @@ from typing import Any
 
 from penstock.client import contexts
 from penstock.client.checks import commit_point, invalid
+from penstock.client.consumer.callables import NeverRunError, check_has_run, check_runs
+from penstock.client.consumer.cursor import PartitionCursor
 from penstock.client.consumer.fetcher import ConsumerFetcher
+from penstock.client.consumer.finished import NoteScope, note_of
 from penstock.client.consumer.group.commit_queue import Offsets
 from penstock.client.consumer.group.commits import MemberGeneration, OffsetCommitter, commit_failed, raise_first
 from penstock.client.consumer.group.coordinator import CoordinatorFinder, GroupJoinStream
@@ -35,7 +38,7 @@ from penstock.client.consumer.group.rebalances import (
     log_failures,
 )
 from penstock.client.consumer.group.transaction_offsets import GroupTransactionOffsets
-from penstock.client.consumer.listener import RebalanceListener, RevocationDrainer
+from penstock.client.consumer.listener import RebalanceListener, RevocationDrainer, check_listener
 from penstock.client.consumer.options import ConsumerConfig, partitions_of
 from penstock.client.errors import ClientClosedError, InvalidRequestError
 from penstock.client.network.dependencies import ClientDependencies
@@ -184,6 +187,7 @@ class ConsumerGroupReader:
         """Read other topics from now on. A `listener` replaces the present one."""
         if not subscription:
             raise InvalidRequestError(Reason.INVALID_SUBSCRIPTION, "neither topics nor a pattern are given")
+        check_listener(listener)
         await self._start_positions.look()  # finds out for which topics the group has committed offsets
         if listener is not None:
             self.rebalances.listener = listener
@@ -194,6 +198,11 @@ class ConsumerGroupReader:
         """Let process(), as the `drainer`, finish revoked partitions and do the committing. None ends that."""
         self.rebalances.drainer = drainer
         self.rebalances.auto_commit = self.config.auto_commit and drainer is None
+
+    def noted(self, cursor: PartitionCursor, point: CommitPoint) -> CommitPoint:
+        """Return the point with a note of the cursor's finished records."""
+        scope = NoteScope(self.config.group, cursor.topic_id, cursor.partition.partition, point.offset)
+        return point._replace(metadata=note_of(cursor.finished, scope))
 
     def ask(self) -> None:
         """Note that the application polls ("asks"), and so is done with those that were handed out."""
@@ -244,9 +253,10 @@ class ConsumerGroupReader:
     def commit_soon(
         self,
         offsets: Mapping[TopicPartition, int | CommitPoint] | None,
-        on_done: Callable[[Mapping[TopicPartition, CommitPoint], PenstockError | None], None] | None,
+        on_done: Callable[[Mapping[TopicPartition, CommitPoint], PenstockError | None], object] | None,
     ) -> None:
         """See Consumer.commit_soon."""
+        check_runs("on_done", on_done, is_awaited=False)
         self.staged_offsets.check_free()
         points, refused = self._points(offsets)
         context = contexts.fresh()
@@ -257,7 +267,10 @@ class ConsumerGroupReader:
                 log_failures(errors)
                 return
             try:
-                context.run(on_done, points, next(iter(errors.values()), None))
+                check_has_run("on_done", context.run(on_done, points, next(iter(errors.values()), None)))
+            except NeverRunError as error:
+                _LOG.error("%s", error.message)
+                log_failures(errors)
             except Exception:  # noqa: BLE001 - the application's code: its errors must not stop the consumer
                 _LOG.exception("a commit callback raised")
 
@@ -323,6 +336,7 @@ class ConsumerGroupReader:
         """See OffsetCommitterOwner."""
         for partition, point in offsets.items():
             self.positions.committed(partition, point.offset, point.leader_epoch)
+            self.positions.set_metadata(partition, point.metadata)
 
     # -- inside
 

@@ -19,7 +19,9 @@ from collections.abc import Coroutine, Sequence
 from typing import Any, Literal, NamedTuple, Protocol
 
 from penstock.client import contexts
+from penstock.client.consumer.callables import check_has_run
 from penstock.client.consumer.fetcher import ConsumerFetcher
+from penstock.client.consumer.finished import NoteScope, finished_in
 from penstock.client.consumer.group.commits import OffsetCommitter, names
 from penstock.client.consumer.group.member import (
     AssignmentChange,
@@ -391,6 +393,10 @@ class RebalanceHandler:
                 is_settled=start_position.is_settled,
                 epoch=start_position.last_epoch,
             )
+            if hold.committed is not None:
+                scope = NoteScope(dependencies.core.config.group, *hold.key, start_position.offset)
+                cursor.finished = finished_in(hold.committed.metadata, scope)
+                dependencies.positions.set_metadata(hold.partition, hold.committed.metadata)
             if start_position.error is not None:
                 dependencies.fetcher.stop(cursor, start_position.error)
         unsettled = {
@@ -543,7 +549,10 @@ def call_listener(listener: RebalanceListener | None, change: AssignmentChange) 
     methods = {"assigned": listener.on_assigned, "revoked": listener.on_revoked, "lost": listener.on_lost}
     context = contexts.fresh()
     result = context.run(methods[change.kind], tuple(hold.partition for hold in change.holds))
-    return contexts.run_in(context, result) if inspect.isawaitable(result) else None
+    if inspect.isawaitable(result):
+        return contexts.run_in(context, result)
+    check_has_run(f"the listener's on_{change.kind}", result)
+    return None
 
 
 def log_failures(errors: dict[TopicPartition, PenstockError]) -> None:

@@ -7,9 +7,10 @@ import asyncio
 import contextvars
 import inspect
 from collections.abc import Awaitable, Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from typing import Any, TypeAlias, cast
 
+from penstock.client.consumer.callables import check_has_run
 from penstock.client.consumer.processing.daemon_pool import DaemonThreadPool
 from penstock.client.consumer.processing.options import Handler, Parse
 from penstock.client.errors import UndecodableRecordError
@@ -44,6 +45,14 @@ async def result_of(future: Future[object]) -> object:
     return await waiter
 
 
+async def run_returned(result: object) -> object:
+    """Await the coroutine that a handler has returned without awaiting it. Raises NeverRunError for a generator."""
+    while inspect.iscoroutine(result) and inspect.getcoroutinestate(result) == inspect.CORO_CREATED:
+        result = await result
+    check_has_run("the handler", result)
+    return result
+
+
 class HandlerInvoker:
     """The caller of the application's `parse` and handler for each record. Made and used on the event loop."""
 
@@ -72,7 +81,8 @@ class HandlerInvoker:
         """Call the handler for this record. Raises its exceptions, and UnparsableError if `parse` has raised.
 
         If a plain handler returns something to await, `on_awaitable` says whether that is still wanted. If it is, the
-        call can be cancelled from then on. If it is not, UnwantedError is raised.
+        call can be cancelled from then on. If it is not, UnwantedError is raised. If the handler only returns a
+        generator, NeverRunError is raised.
         """
         if self._decode is not None:
             try:
@@ -83,11 +93,18 @@ class HandlerInvoker:
                 return
             record = decoded
         if self._pool is None:
-            await cast("Awaitable[object]", self._handler(self._value(record)))
-            return
+            result = await cast("Awaitable[object]", self._handler(self._value(record)))
+        else:
+            result = await self._call_in_thread(self._pool, record, on_awaitable, wait)
+        if result is not None:
+            await run_returned(result)
+
+    async def _call_in_thread(
+        self, pool: Executor, record: Record, on_awaitable: Callable[[], bool], wait: ThreadWait
+    ) -> object:
         context = contextvars.copy_context()
         try:
-            result = await wait(self._pool.submit(context.run, self._parse_and_handle, record))
+            result = await wait(pool.submit(context.run, self._parse_and_handle, record))
         finally:  # a failure is logged with what the handler has set
             for variable, value in context.copy().items():
                 if variable is not _current_invoker:
@@ -96,7 +113,8 @@ class HandlerInvoker:
             if not on_awaitable() and inspect.iscoroutine(result):
                 result.close()
                 raise UnwantedError
-            await result
+            return await result
+        return result
 
     def close(self) -> None:
         """End each thread when its handler has returned."""

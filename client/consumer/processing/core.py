@@ -5,9 +5,10 @@ In names, `work` is an InFlightRecord, and `progress` is the CommitPositionTrack
 A *lane* is the queue of the records with the same partition and key. A partition's *window* is its polled records from
 the commit position on. A partition is *set aside* (paused) if one slow record makes its window crowd out the others.
 
-Invariants: a record is handled only while its partition is held and no other record of its lane is under way. Committed
-offsets are not beyond a record that is not done. The number of records from the commit positions on, done or not, is
-limited to `max_in_flight` over all partitions, and to as many again for each partition that was set aside.
+Invariants: a record is handled only while its partition is held, no other record of its lane is under way, and those
+before it in its lane are done. Committed offsets are not beyond a record that is not done. The number of records from
+the commit positions on, done or not, is limited to `max_in_flight` over all partitions, and to as many again for each
+partition that was set aside.
 """
 
 from collections import OrderedDict, deque
@@ -16,8 +17,10 @@ from dataclasses import dataclass
 from heapq import heappop, heappush
 from typing import Literal, NamedTuple
 
+from penstock.client.consumer.finished import Finished, includes, ranges_of
 from penstock.client.records import CommitPoint, Record, TopicPartition
 
+_NEVER_MS = 1 << 62
 STALL_MS = 2_000
 """A partition is set aside if its commit position stands still for this long and it fills its share of the window."""
 
@@ -55,6 +58,8 @@ class CommitPositionTracker:
         """The consumer has lost the partition: nothing is committed any more."""
         self.is_ending = False
         """The partition is being given up: no more records are added."""
+        self.until_ms = _NEVER_MS
+        """While it is being given up, no record is begun that is expected to end after this time."""
         self.is_cut = False
         """No more handlers are called for the partition."""
         self.open_works = 0
@@ -78,6 +83,21 @@ class CommitPositionTracker:
         if self._works:
             return self._works[0].record.offset
         return self._point.offset if self._point is not None else None
+
+    @property
+    def point(self) -> CommitPoint:
+        """What to commit for `position`, even if it has not moved. At least one record must have been added."""
+        return self._point or CommitPoint(self._works[0].record.offset)
+
+    @property
+    def last_offset(self) -> int:
+        """The offset of the last record that was added."""
+        return self._works[-1].record.offset if self._works else self.point.offset - 1
+
+    @property
+    def finished(self) -> Finished:
+        """The records after `position` that are done."""
+        return ranges_of((work.record, work.done) for work in self._works)
 
     def take(self, record: Record, lane: Hashable, now_ms: int) -> InFlightRecord:
         """Add the next record. Its offset must be higher than that of the last one (see `is_next`)."""
@@ -235,16 +255,23 @@ class RecordScheduler:
 
     # -- adding and handling records
 
-    def add_records(self, records: Iterable[Record], now_ms: int) -> None:
-        """Add records in the order in which the consumer gave them out."""
+    def add_records(
+        self, records: Iterable[Record], now_ms: int, finished: Mapping[TopicPartition, Finished] | None = None
+    ) -> None:
+        """Add records in the order in which the consumer gave them out. Those that are `finished` are done at once."""
         for record in records:
             partition = TopicPartition(record.topic, record.partition)
             progress = self._progress.get(partition)
             if progress is None or not progress.is_next(record.offset):
                 self.lose([partition])  # the application went back by a seek: these records come again
                 progress = self._progress[partition] = CommitPositionTracker(partition)
-            if not progress.is_ending:
-                self._lanes.add_work(progress.take(record, self._lane(record), now_ms))
+            if progress.is_ending:
+                continue
+            work = progress.take(record, self._lane(record), now_ms)
+            if finished and includes(finished.get(partition, ()), record):
+                progress.finish(work, now_ms)
+            else:
+                self._lanes.add_work(work)
 
     def next(self, now_ms: int) -> InFlightRecord | None:
         """Return the next record to handle, or None."""
@@ -260,21 +287,30 @@ class RecordScheduler:
         """Note that a record is done: processed, skipped or written to the dead-letter topic."""
         self._end(work)
         work.progress.finish(work, now_ms)
+        if work.progress.is_ending:
+            self._check_time(work, now_ms)
 
     def postpone(self, work: InFlightRecord, due_ms: int) -> None:
         """Handle the record again at `due_ms`, unless its partition was cut."""
-        del self._running[work]
+        self._check_time(work, due_ms)
         if work.progress.is_cut:
-            self._lanes.finish(work)
-            work.progress.give_up()
+            self.give_up(work)
         else:
+            del self._running[work]
             self._lanes.postpone(work, due_ms)
 
     def give_up(self, work: InFlightRecord) -> None:
-        """Stop working on a record that is still under way. No offset beyond it will be committed."""
+        """Stop working on a record that is still under way. Its partition is cut, so its key does not go on."""
         if work in self._running:
+            if not work.progress.is_cut:
+                self.cut([work.progress.partition])
             self._end(work)
             work.progress.give_up()
+
+    def _check_time(self, work: InFlightRecord, next_ms: int) -> None:
+        """Cut the partition if a record that begins at `next_ms`, and takes as long as this one, would end too late."""
+        if next_ms + (next_ms - work.begun_ms) > work.progress.until_ms and not work.progress.is_cut:
+            self.cut([work.progress.partition])
 
     def _end(self, work: InFlightRecord) -> None:
         del self._running[work]
@@ -344,11 +380,14 @@ class RecordScheduler:
 
     # -- giving partitions up
 
-    def drain(self, partitions: Iterable[TopicPartition]) -> list[CommitPositionTracker]:
-        """Handle only the records of these partitions that lie before one whose handler was called. Drop the others."""
+    def drain(self, partitions: Iterable[TopicPartition], until_ms: int = _NEVER_MS) -> list[CommitPositionTracker]:
+        """Handle only the records of these partitions that lie before one whose handler was called. Drop the others.
+
+        A partition is cut as soon as its handlers turn out too slow to end by `until_ms`.
+        """
         drained = self._trackers_of(partitions)
         for progress in drained:
-            progress.is_ending = True
+            progress.is_ending, progress.until_ms = True, min(progress.until_ms, until_ms)
         self._drop(lambda work: work.progress.is_ending and work.record.offset > work.progress.last_begun)
         return drained
 
@@ -384,6 +423,11 @@ class RecordScheduler:
     def partitions(self) -> Sequence[TopicPartition]:
         """The partitions that records were polled from."""
         return list(self._progress)
+
+    @property
+    def ending(self) -> list[CommitPositionTracker]:
+        """The partitions that are being given up."""
+        return [progress for progress in self._progress.values() if progress.is_ending]
 
     # -- commits
 

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from penstock.client import contexts
 from penstock.client.checks import invalid
+from penstock.client.consumer.callables import check_has_run
 from penstock.client.consumer.options import ConsumerConfig
 from penstock.client.consumer.processing.calls import UnparsableError
 from penstock.client.consumer.processing.core import ProcessingCounters
@@ -90,9 +91,9 @@ class DeadLetterWriter:
         return self._own_producer
 
     async def close(self) -> None:
-        """Close the producer, if it was made here."""
+        """Close the producer, if it was made here. A letter that it still has is of a record that comes again."""
         if self._own_producer is not None:
-            await self._own_producer.close()
+            await self._own_producer.abandon()
 
 
 class DeadLetterProducer(Producer):
@@ -169,11 +170,11 @@ def stopped_at(failure: Failure, message: str) -> HandlerError:
     return stopped
 
 
-def report_skipped(failure: Failure, on_skip: Callable[[Failure], None] | None) -> None:
+def report_skipped(failure: Failure, on_skip: Callable[[Failure], object] | None) -> None:
     """Log a record that is skipped, and tell the application."""
     _LOG.error("skipped: %s", HandlerError(failure), exc_info=failure.error)
     if on_skip is not None:
         try:
-            on_skip(failure)
+            check_has_run("on_skip", on_skip(failure))
         except Exception:  # noqa: BLE001 - the application's code: the record is skipped in any case
             _LOG.exception("on_skip raised")

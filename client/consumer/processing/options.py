@@ -35,6 +35,8 @@ class ProcessOptions(TypedDict, total=False):
     tracing: bool
     job_timeout_ms: int | None
     stop_timeout_ms: int | None
+    context: Literal["call", "worker"]
+    alter_queue: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +53,8 @@ class ProcessConfig:
     tracing: bool = False
     job_timeout_ms: int | None = None
     stop_timeout_ms: int | None = None
+    context: Literal["call", "worker"] = "call"
+    alter_queue: bool = False
 
     def __post_init__(self) -> None:
         """Refuse what cannot work."""
@@ -58,6 +62,7 @@ class ProcessConfig:
         between("max_in_flight", self.max_in_flight, 1, 1_000_000)
         between("commit_interval_ms", self.commit_interval_ms, 1, 1 << 31)
         one_of("keyless", self.keyless, ("partition", "any"))
+        one_of("context", self.context, ("call", "worker"))
         if self.job_timeout_ms is not None:
             between("job_timeout_ms", self.job_timeout_ms, 100, MAX_TIMEOUT_MS)
         if self.stop_timeout_ms is not None:

@@ -4,13 +4,13 @@
 fails.
 """
 
-import inspect
 import traceback
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Literal, NamedTuple, TypeAlias
 
 from penstock.client.checks import shortened
+from penstock.client.consumer.callables import check_runs
 from penstock.client.errors import InvalidRequestError
 from penstock.client.records import Headers, Record
 from penstock.protocol.errors import PortableError
@@ -49,7 +49,7 @@ class HandlerError(PortableError):
         what = (
             "cannot be parsed" if failure.stage == "parse" else f"failed in its handler ({failure.attempts} attempts)"
         )
-        cause = f"{type(failure.error).__name__}: {failure.error}"
+        cause = f"{type(failure.error).__name__}: {_text(failure.error)}"
         super().__init__(f"the record at {where} {what}: {cause}" + (f"; {message}" if message else ""))
         self.failure = failure
         self.record = record
@@ -73,9 +73,8 @@ class Skip:
     on_skip: Callable[[Failure], None] | None = None
 
     def __post_init__(self) -> None:
-        """Refuse a coroutine function."""
-        if inspect.iscoroutinefunction(self.on_skip):
-            raise _invalid("on_skip is a coroutine function, which would not be awaited: use a plain function")
+        """Refuse a function that would never run."""
+        check_runs("on_skip", self.on_skip, is_awaited=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,8 +206,8 @@ def headers_of(failure: Failure, group: str) -> Headers:
         "stage": failure.stage,
         "attempts": str(failure.attempts),
         "exception": _name(failure.error),
-        "message": shortened(str(failure.error), MAX_MESSAGE_BYTES),
-        "stack": _tail("".join(traceback.format_exception(failure.error)), MAX_STACK_BYTES),
+        "message": shortened(_text(failure.error), MAX_MESSAGE_BYTES),
+        "stack": _tail(_stack(failure.error), MAX_STACK_BYTES),
     }
     return [*record.headers, *((PREFIX + name, _encode(text)) for name, text in header_texts.items())]
 
@@ -216,12 +215,29 @@ def headers_of(failure: Failure, group: str) -> Headers:
 def reason_of(failure: Failure) -> str:
     """Return what a queue is told of a failure. It becomes the `message` of the dead letter."""
     stage = "it cannot be parsed: " if failure.stage == "parse" else ""
-    return shortened(f"{stage}{_name(failure.error)}: {failure.error}", MAX_MESSAGE_BYTES)
+    return shortened(f"{stage}{_name(failure.error)}: {_text(failure.error)}", MAX_MESSAGE_BYTES)
 
 
 def _name(error: BaseException) -> str:
     kind = type(error)
     return kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
+
+
+def _text(error: BaseException) -> str:
+    """Return an exception's message. It is the application's code that makes it, and that may fail too."""
+    for describe in (str, repr):
+        try:
+            return str.__str__(describe(error))  # a subclass of str would bring its own methods
+        except Exception:  # noqa: BLE001, S112 - the policy must apply in any case
+            continue
+    return "<it has no readable message>"
+
+
+def _stack(error: BaseException) -> str:
+    try:
+        return "".join(traceback.format_exception(error))
+    except Exception:  # noqa: BLE001 - as in _text. Formatting looks up attributes, such as the notes
+        return "".join([*traceback.format_tb(error.__traceback__), f"{_name(error)}: {_text(error)}\n"])
 
 
 def _encode(text: str) -> bytes:

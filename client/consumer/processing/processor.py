@@ -12,6 +12,8 @@ from typing import NamedTuple, TypeAlias
 
 from penstock.client.checks import invalid
 from penstock.client.compat import Former
+from penstock.client.consumer.callables import check_runs
+from penstock.client.consumer.finished import Finished, above
 from penstock.client.consumer.group.options import GroupConfig
 from penstock.client.consumer.listener import RevocationDrainer
 from penstock.client.consumer.processing.calls import HandlerInvoker, TracingHandlerInvoker
@@ -20,7 +22,7 @@ from penstock.client.consumer.processing.failures import DeadLetterWriter, Failu
 from penstock.client.consumer.processing.options import STOP, Handler, ProcessConfig
 from penstock.client.consumer.processing.policies import DeadLetter, Policy, end_of, unintended_span_ms
 from penstock.client.consumer.processing.queue_run import Decode, JobProcessingLoop
-from penstock.client.consumer.processing.run import ProcessingLoop, RecordSource
+from penstock.client.consumer.processing.run import FinishedRecords, ProcessingLoop, RecordSource
 from penstock.client.consumer.processing.stops import StopsBetweenRuns
 from penstock.client.consumer.queue.reader import QueueReader
 from penstock.client.consumer.runtime import ConsumerRuntime
@@ -58,6 +60,8 @@ class RecordProcessorDependencies(NamedTuple):
     """Returns the tracer, if the program has configured tracing."""
     queue: Callable[[], QueueReader | None] = lambda: None
     """Returns the queue reader, if the consumer is a worker of a queue."""
+    finished: FinishedRecords | None = None
+    """Without it, a run repeats the records that the last one has finished beyond its commit positions."""
 
 
 class RecordProcessor:
@@ -96,12 +100,11 @@ class RecordProcessor:
         queue, letters = self._dependencies.queue(), None
         run: ProcessingLoop | JobProcessingLoop
         if queue is None:
-            if config.job_timeout_ms is not None:
-                raise invalid("job_timeout_ms can be set for a queue only: a group has max_poll_interval_ms")
+            _check_no_queue_settings(config)
             letters = self._make_dead_letter_writer(config)
             failures = FailurePolicyExecutor(config.on_failure or STOP, letters, dependencies.rng)
             calls = self._make_invoker(handler, config, self._source.group, decode)
-            run = ProcessingLoop(self._source, config, calls, failures, dependencies.clock)
+            run = ProcessingLoop(self._source, config, calls, failures, dependencies.clock, self._dependencies.finished)
         else:
             make_calls = partial(self._make_invoker, handler, config, queue.config.queue)
             run = JobProcessingLoop(queue, config, make_calls, decode, dependencies.rng)
@@ -187,9 +190,17 @@ class RecordProcessor:
         return DeadLetterWriter(letter, self._source.group, dependencies.make_producer, dependencies.dependencies())
 
 
+def _check_no_queue_settings(config: ProcessConfig) -> None:
+    if config.job_timeout_ms is not None:
+        raise invalid("job_timeout_ms can be set for a queue only: a group has max_poll_interval_ms")
+    if config.alter_queue:
+        raise invalid("alter_queue can be set for a queue only")
+
+
 def _check_arguments(handler: Handler, policy: Policy | None, *, in_queue: bool) -> None:
     if not callable(handler):
         raise invalid(f"the handler is a {type(handler).__name__}, which cannot be called")
+    check_runs("the handler", handler, is_awaited=True)
     if (span_ms := unintended_span_ms(policy, in_queue=in_queue)) is not None:
         text = (
             "all attempts of Retry end within %g s: with only max_backoff_ms, the first wait is 0.1 s. Set backoff_ms"
@@ -250,6 +261,31 @@ class ConsumerRecordSource:
         self._runtime().drive(drainer)
 
 
+class ConsumerFinishedRecords:
+    """A consumer as the FinishedRecords of process(). Its cursors keep them, so they go with their partition."""
+
+    def __init__(self, reading: Callable[[], ConsumerRuntime]) -> None:
+        self._runtime = reading
+
+    def known(self) -> Mapping[TopicPartition, Finished]:
+        """See FinishedRecords."""
+        cursors = self._runtime().fetcher.cursors
+        return {partition: cursor.finished for partition, cursor in cursors.items() if cursor.finished}
+
+    def remember(self, partition: TopicPartition, finished: Finished, last_offset: int) -> None:
+        """See FinishedRecords."""
+        if (cursor := self._runtime().cursor_of(partition)) is not None:
+            cursor.finished = finished + above(cursor.finished, last_offset)
+
+    def noted(self, partition: TopicPartition, point: CommitPoint, *, is_due: bool) -> CommitPoint | None:
+        """See FinishedRecords."""
+        group, cursor = self._runtime().group, self._runtime().cursor_of(partition)
+        if group is None or cursor is None or not cursor.finished:
+            return None
+        committable = point if is_due else group.positions.annotatable(partition, point.offset)
+        return committable and group.noted(cursor, committable)
+
+
 def processor_of(
     reading: Callable[[], ConsumerRuntime], poll: Poll, commit: Commit, group: GroupConfig | None
 ) -> RecordProcessor:
@@ -275,8 +311,9 @@ def processor_of(
     def queue() -> QueueReader | None:
         return None if reading().queue is None else reading().in_queue()
 
+    finished = ConsumerFinishedRecords(reading)
     dependencies = RecordProcessorDependencies(
-        lambda: reading().dependencies, make_producer, check_topic, topic_id, decode, tracing, queue
+        lambda: reading().dependencies, make_producer, check_topic, topic_id, decode, tracing, queue, finished
     )
     return RecordProcessor(ConsumerRecordSource(reading, poll, commit, group), dependencies)
 

@@ -4,9 +4,8 @@ A job is a record that is leased to this worker, as in Kafka's share groups. To 
 be delivered again, or given up. The queue gives a job up after a number of deliveries that *count*: all but those
 that are settled as UNTOUCHED.
 
-Owns `concurrency` tasks and a timer. A run ends with `stop`, with the first failure that stops it, or when it is
-cancelled. Then no more handlers are called, and unstarted jobs go back. Running handlers have `stop_timeout_ms` to
-finish, but asynchronous ones are cancelled at once if process() itself was cancelled.
+`HandlerRun` calls the handlers, and this module owns the timer of their time limits. A run ends with `stop`, with the
+first failure that stops it, or when it is cancelled. Then no more handlers are called, and unstarted jobs go back.
 
 Invariants:
 
@@ -24,19 +23,18 @@ import logging
 import random
 import sys
 import traceback
-from collections import deque
-from collections.abc import Awaitable, Callable, Iterable
-from concurrent.futures import Future
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import replace
+from enum import IntEnum
 from typing import TypeAlias
 
-from penstock.client import contexts
 from penstock.client.checks import between, invalid
 from penstock.client.compat import Former
-from penstock.client.consumer.processing.calls import HandlerInvoker, UnwantedError, result_of
-from penstock.client.consumer.processing.core import ProcessingCounters, ProcessingStatistics
+from penstock.client.consumer.processing.calls import HandlerInvoker, UnwantedError
+from penstock.client.consumer.processing.core import ProcessingStatistics
 from penstock.client.consumer.processing.failures import failure_of, report_skipped, stopped_at
+from penstock.client.consumer.processing.handler_run import Attempt, Cause, HandlerRun, Phase
 from penstock.client.consumer.processing.options import CLEANUP_MS, MAX_TIMEOUT_MS, STOP, ProcessConfig
 from penstock.client.consumer.processing.policies import (
     DeadLetter,
@@ -58,14 +56,13 @@ from penstock.client.consumer.queue.jobs import Job, Lease
 from penstock.client.consumer.queue.options import QueueConfig, QueueNeeds
 from penstock.client.consumer.queue.reader import QueueReader
 from penstock.client.records import Record
-from penstock.client.tasks import cancelled_afterwards, end_tasks, spawn
 from penstock.protocol import limits
-from penstock.protocol.errors import PenstockError
 
 Decode: TypeAlias = Callable[[Record], Awaitable[Record | None]]
 TURN_MS = 2
 """How long handlers that never wait may keep the event loop. It is short, as each RPC needs several turns."""
 TOO_LONG = "its handler took longer than job_timeout_ms"
+NOT_GIVEN_UP = "not given up, because the queue has no dead-letter topic"
 STOP_TIMEOUT_MS = 25_000
 """The default of `stop_timeout_ms`. Kubernetes kills a program 30 s after SIGTERM."""
 HUNG_TIMEOUTS = 3
@@ -77,8 +74,8 @@ MAX_UNCOUNTED_JOBS = 100_000
 """For so many kept jobs, a worker remembers the deliveries that the queue has not counted."""
 LOOK_S = 0.1
 """How often running handlers are checked for their timeout."""
-_lease_of_handler: ContextVar[Lease] = ContextVar("lease_of_handler")
-"""The lease of the job whose handler is running. Tasks that the handler starts inherit it."""
+_job_of_handler: ContextVar[Job] = ContextVar("job_of_handler")
+"""The job whose handler is running. Tasks that the handler starts inherit it."""
 _in_handlers: set[tuple[object, ...]] = set()
 """The jobs whose handlers run in this process, also in threads that an earlier run has left behind."""
 _LOG = logging.getLogger("penstock.client")
@@ -101,53 +98,27 @@ def needs_of(config: QueueConfig, policy: Policy) -> QueueNeeds:
     return needs
 
 
-class _Handling:
-    """A job whose handler is running."""
+class _Lateness(IntEnum):
+    """How long a handler has run."""
 
-    __slots__ = (
-        "context",
-        "is_abandoned",
-        "is_hung",
-        "is_on_loop",
-        "is_overdue",
-        "is_reported",
-        "is_unwanted",
-        "job",
-        "task",
-    )
-
-    def __init__(self, job: Job, task: "asyncio.Task[None]") -> None:
-        self.job = job
-        self.task = task
-        self.context = contexts.fresh()
-        """The job's own context, in which its handler runs and its failure is logged."""
-        self.is_on_loop = True
-        """The handler is a coroutine, so it can be cancelled. A thread cannot."""
-        self.is_unwanted = self.is_overdue = self.is_hung = self.is_abandoned = False
-        """Unwanted: `interrupt` was called. Overdue: it has run for `job_timeout_ms`. Hung: for HUNG_TIMEOUTS times as
-        long. Abandoned: the run has ended without waiting for it."""
-        self.is_reported = False
-        """The job was logged and counted as lost."""
-
-    @property
-    def is_interrupted(self) -> bool:
-        """Whether this run has cancelled the handler."""
-        return self.is_unwanted and self.is_on_loop
-
-    def interrupt(self) -> None:
-        """Cancel the handler if that can be done."""
-        if self.is_on_loop and not self.is_unwanted:
-            self.task.cancel()
-        self.is_unwanted = True
-
-    def on_awaitable(self) -> bool:
-        """Note that a plain handler has returned a coroutine, as a lambda may. Return whether to run it."""
-        self.is_on_loop = not self.is_unwanted
-        return self.is_on_loop
+    IN_TIME = 0
+    OVERDUE = 1
+    """For `job_timeout_ms`."""
+    HUNG = 2
+    """For HUNG_TIMEOUTS times as long."""
 
 
-class JobProcessingLoop:
-    """One run of process() for a queue, on one event loop. It is the reader's JobHandlers meanwhile."""
+class _JobAttempt(Attempt):
+    """An attempt at a job."""
+
+    record: Job
+    lateness = _Lateness.IN_TIME
+    is_reported = False
+    """The job was logged and counted as lost."""
+
+
+class JobProcessingLoop(HandlerRun[_JobAttempt]):
+    """One run of process() for a queue. It is the reader's JobHandlers meanwhile."""
 
     def __init__(
         self,
@@ -168,149 +139,89 @@ class JobProcessingLoop:
         given = config.on_failure
         self._policy = given if given is not None and Former.SHORT_WAITS.applies else for_queue(given)
         self._needs = reader.config.needs if config.on_failure is None else needs_of(reader.config, self._policy)
+        self._needs = self._needs._replace(may_alter=config.alter_queue)
+        super().__init__(config, make_calls(None if decode is None else self._decoded), reader.now_ms, TURN_MS)
         self._reader = reader
         self._core = reader.core
-        self._config = config
         self._decode = decode
-        self._calls = make_calls(None if decode is None else self._decoded)
         self._rng = rng
-        self.counters = ProcessingCounters()
-        self._running: dict[Lease, _Handling] = {}
+        self._running: dict[Lease, _JobAttempt] = {}
+        """The attempts whose handlers have not ended."""
         self._uncounted: dict[tuple[str, int, int], int] = {}
         """The failed deliveries of kept jobs that the queue has not counted. Handlers see them in `Job.deliveries`."""
         self._delayed: dict[Lease, asyncio.TimerHandle] = {}
         """The kept jobs that wait here, leased, because an old coordinator would deliver them again at once."""
-        self._idle: deque[asyncio.Future[None]] = deque()
-        self._ended = asyncio.Event()
-        self._error: BaseException | None = None
-        self._turn_ms = 0
-        self._task: asyncio.Task[object] | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._stop_deadline_ms: int | None = None
-        """The deadline for running handlers, or None while the run is not ending."""
-        self.finished = asyncio.Event()
-        """Is set by the RecordProcessor after the run has ended."""
+        self._stop_deadline_ms = NEVER_MS
 
     @property
     def statistics(self) -> ProcessingStatistics:
-        """The counts as they are now."""
+        """See HandlerRun."""
         return self.counters.snapshot(len(self._running), self._core.held)
 
-    def stop(self) -> None:
-        """Request a graceful end. This changes nothing else, because a signal handler may call it at any point."""
-        self._ended.set()
-
-    def is_within(self) -> bool:
-        """Return whether the caller is a handler of this run, or a coroutine that such a handler waits for."""
-        task = asyncio.current_task()
-        return any(handling.task is task for handling in self._running.values()) or self._calls.are_waiting()
-
-    def is_feeding(self) -> bool:
-        """Return False: no task of this run polls."""
-        return False
-
-    async def run(self) -> ProcessingStatistics:
-        """Run until the end. Raises HandlerError, and errors of taking and settling."""
+    def _begin(self) -> None:
         self._reader.drive(self, self._needs)
-        self._task = asyncio.current_task()
-        workers = [spawn(self._work()) for _ in range(self._config.concurrency)]
-        for task in workers:
-            task.add_done_callback(self._task_ended)
-        try:
-            await self._ended.wait()
-            await self._finish(workers)
-        except asyncio.CancelledError:
-            await self._cancel(workers)
-            raise
-        finally:
-            with cancelled_afterwards():
-                self._wind_down()
-                self._abandon(one for one in self._running.values() if not one.is_on_loop)
-                uncancellable_tasks = {
-                    one.task for one in self._running.values() if one.is_abandoned and one.is_on_loop
-                }
-                await end_tasks(task for task in workers if task not in uncancellable_tasks)
-                if self._timer is not None:
-                    self._timer.cancel()
-                self._reader.drive(None)
-                self._calls.close()
-        return self.statistics
 
     # -- the reader's JobHandlers
 
     def wanted(self, now_ms: int) -> int:
         """See JobHandlers."""
-        if self._ended.is_set():
+        if self._is_stopping:
             return 0
         free = self._config.concurrency - len(self._running)
         return self._core.wanted(free, self._config.max_in_flight + len(self._delayed), now_ms)
 
     def on_jobs(self) -> None:
         """See JobHandlers."""
-        if self._ended.is_set():
+        if self._is_stopping:
             self._core.return_unstarted(self._reader.now_ms())
         self._wake(self._core.unstarted)
 
     def on_ended(self, lease: Lease) -> None:
         """See JobHandlers."""
-        handling = self._running.get(lease)
-        if handling is None:
+        attempt = self._running.get(lease)
+        if attempt is None:
             # No handler runs. Count the job only if one had started it, and its expiry was not seen before.
             self.counters.lost += lease.extend_until_ms is not None and not lease.is_over
             return
-        if not handling.is_reported:
-            handling.is_reported = True
-            self.counters.lost += 1
-            if lease.is_over:  # else the reader has reported it
-                text = "the lease of %s is over, and another worker may get it: it could not be extended in time"
-                _LOG.warning(text, lease)
+        if self._count_lost(attempt) and lease.is_over:  # else the reader has reported it
+            text = "the lease of %s is over, and another worker may get it: it could not be extended in time"
+            _LOG.warning(text, lease)
         if self._config.cancel_lost and not lease.is_settled:
-            handling.interrupt()
+            attempt.interrupt(Cause.LOST)
 
     def on_error(self, error: BaseException) -> None:
         """See JobHandlers."""
-        if self._error is None:
-            self._error = error
-        self.stop()
+        self._fail(error)
+
+    def _count_lost(self, attempt: _JobAttempt) -> bool:
+        """Count the job as lost. Return False if it was counted before."""
+        is_new, attempt.is_reported = not attempt.is_reported, True
+        self.counters.lost += is_new
+        return is_new
 
     # -- handling jobs
 
-    async def _work(self) -> None:
-        task, reader, core = asyncio.current_task(), self._reader, self._core
-        assert task is not None
-        while not self._ended.is_set():
-            now_ms = reader.now_ms()
-            job = core.first(now_ms) if core.unstarted and reader.is_fit else None  # fit: its settings were checked
-            if job is None:
-                await self._sleep()
-                continue
-            # The lease is extended until well after the handler would count as hung.
-            core.start(now_ms, (HUNG_TIMEOUTS + 2) * self._timeout_ms(job.lease))
-            reader.plan()
-            if self._timer is None:
-                self._timer = task.get_loop().call_later(LOOK_S, self._check_timeouts)
-            _lease_of_handler.set(job.lease)
-            handling = _Handling(job, task)
-            await contexts.run_in(handling.context, self._handle(job, handling))
-            del handling  # an idle worker must not keep the job's context alive
-            turn_began_ms = self._turn_ms
-            if reader.now_ms() - turn_began_ms >= TURN_MS:
-                await asyncio.sleep(0)
-                if self._turn_ms == turn_began_ms:  # the first worker of this turn of the loop
-                    self._turn_ms = reader.now_ms()
+    def _next(self, task: "asyncio.Task[None]") -> _JobAttempt | None:
+        reader, core = self._reader, self._core
+        if self._phase is not Phase.RUNNING or not core.unstarted or not reader.is_fit:  # fit: its settings are checked
+            return None
+        now_ms = reader.now_ms()
+        job = core.first(now_ms)
+        if job is None:
+            return None
+        # The lease is extended until well after the handler would count as hung.
+        core.start(now_ms, (HUNG_TIMEOUTS + 2) * self._timeout_ms(job.lease))
+        reader.plan()
+        if self._timer is None:
+            self._timer = task.get_loop().call_later(LOOK_S, self._check_timeouts)
+        if uncounted := self._uncounted.get(job.lease.place):
+            job.deliveries = max(job.deliveries, min(job.deliveries + uncounted, reader.max_deliveries))
+        attempt = self._running[job.lease] = _JobAttempt(job, task)
+        return attempt
 
-    async def _sleep(self) -> None:
-        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._idle.append(turn)
+    def _on_idle(self) -> None:
         self._reader.plan()
-        await turn
-
-    def _wake(self, count: int) -> None:
-        while count > 0 and self._idle:
-            turn = self._idle.popleft()
-            if not turn.done():
-                turn.set_result(None)
-                count -= 1
 
     async def _decoded(self, job: Record) -> Record | None:
         decoded = job if self._decode is None else await self._decode(job)
@@ -318,89 +229,73 @@ class JobProcessingLoop:
             raise UnwantedError
         return decoded
 
-    async def _handle(self, job: Job, handling: _Handling) -> None:
-        lease, task = job.lease, handling.task
-        self._running[lease] = handling
-        if uncounted := self._uncounted.get(lease.place):
-            job.deliveries = max(job.deliveries, min(job.deliveries + uncounted, self._reader.max_deliveries))
-        error: BaseException | None = None
-        try:
-            await self._call(job, handling)
-        except GeneratorExit:
-            raise  # the task is being destroyed with its event loop
-        except BaseException as raised:  # noqa: BLE001 - the application's code; see decide
-            error = raised
-            self._reader.take_by_hand()  # the policy does not apply to a job that the handler has settled
-        del self._running[lease]
-        try:
-            if error is not None and self._would_be_dead_letter(handling):
-                await self._reader.ask_settings()  # the dead-letter topic may have been removed since the Take
-        finally:
-            self._settle(handling, error)
-        while task.cancelling():
-            task.uncancel()
-
-    def _settle(self, handling: _Handling, error: BaseException | None) -> None:
-        """Settle a job whose handler has returned, or has raised this error."""
-        job, lease, task = handling.job, handling.job.lease, handling.task
-        if error is None:
-            self.counters.processed += 1
-            self._uncounted.pop(lease.place, None)
-            self._reader.settle(lease, DONE, self._reader.now_ms())
-        elif (exiting := _exit_caused_by(lease)) is not None:
-            self._on_failure(job, exiting)
-        elif handling.is_interrupted or handling.is_abandoned or isinstance(error, UnwantedError):
-            self._put_back(handling)
-        elif task.cancelling() and (self._ended.is_set() or (self._task is not None and self._task.cancelling())):
-            self._put_back(handling)  # the program is cancelling its tasks, and the handler's cleanup may have raised
-            self.stop()
-        else:
-            self._on_failure(job, error)
-
-    async def _call(self, job: Job, handling: _Handling) -> None:
+    async def _call(self, attempt: _JobAttempt) -> None:
         """Call the handler. If one for an earlier delivery of the job still runs in this process, wait for it first."""
+        job = attempt.record
+        _job_of_handler.set(job)
         # A job's first four fields are its topic, partition, offset and timestamp.
         job_key = (self._reader.config.queue, job[:4])
         if job_key in _in_handlers and not self._lets_go:
             _LOG.warning("%s waits for the handler of an earlier delivery, which still runs", job.lease)
-            while job_key in _in_handlers and not self._ended.is_set():  # noqa: ASYNC110 - it may be of another loop
+            while job_key in _in_handlers and not self._is_stopping:  # noqa: ASYNC110 - it may be of another loop
                 await asyncio.sleep(LOOK_S)
-            if self._ended.is_set():
+            if self._is_stopping:
                 raise UnwantedError
             job.lease.began_ms = self._reader.now_ms()
-        thread: Future[object] | None = None
-
-        async def wait(future: Future[object]) -> object:
-            nonlocal thread
-            thread = future
-            while True:
-                try:
-                    return await result_of(future)
-                except asyncio.CancelledError:
-                    if handling.is_abandoned or future.cancelled() or not handling.task.cancelling():
-                        raise
-                    handling.task.uncancel()  # all tasks are cancelled, but the thread goes on and needs its lease
-                    self.stop()
-
-        handling.is_on_loop = self._calls.is_async
         _in_handlers.add(job_key)
         try:
-            await self._calls.call(job, handling.on_awaitable, wait)
+            await super()._call(attempt)
         finally:
-            if thread is None:
+            if attempt.thread is None:
                 _in_handlers.discard(job_key)
             else:
-                thread.add_done_callback(lambda _: _in_handlers.discard(job_key))
+                attempt.thread.add_done_callback(lambda _: _in_handlers.discard(job_key))
+
+    def _on_done(self, attempt: _JobAttempt) -> None:
+        lease = attempt.record.lease
+        del self._running[lease]
+        self.counters.processed += 1
+        self._uncounted.pop(lease.place, None)
+        self._reader.settle(lease, DONE, self._reader.now_ms())
 
     # -- failures
 
-    def _put_back(self, handling: _Handling, least_delay_ms: int = 0) -> None:
+    async def _on_raised(self, attempt: _JobAttempt, error: BaseException) -> None:
+        job = attempt.record
+        del self._running[job.lease]
+        self._reader.take_by_hand()  # the policy does not apply to a job that the handler has settled
+        # While the worker goes on, a handler that cancels its own task has failed.
+        has_failed = attempt.cause is None or (attempt.cause is Cause.TASK_CANCELLED and not self._is_stopping)
+        try:
+            if (has_failed or attempt.lateness) and attempt.cause is not Cause.ABANDONED and self._needs_settings(job):
+                await self._reader.ask_settings()
+        finally:
+            if (exiting := _exit_caused_by(job)) is not None:
+                self._on_failure(job, exiting)
+            elif has_failed:
+                self._on_failure(job, error)
+            else:
+                self._put_back(attempt)
+
+    def _needs_settings(self, job: Job) -> bool:
+        """Return whether to ask for the queue's settings before this failed job is settled."""
+        reader = self._reader
+        if job.lease.is_settled:
+            return False
+        if reader.has_dead_letter_topic:  # it may have been removed since the Take, and only it saves the job
+            return job.lease.is_last and self._never_drops
+        return reader.is_ordered is None and job.key is not None and self._must_keep(job)
+
+    def _put_back(self, attempt: _JobAttempt, least_delay_ms: int = 0) -> None:
         """Put back a job whose handler was cut short. The delivery counts only if the handler is to blame."""
-        job, now_ms = handling.job, self._reader.now_ms()
-        if not handling.is_overdue:
+        job, now_ms = attempt.record, self._reader.now_ms()
+        if not attempt.lateness:
             self._reader.settle(job.lease, UNTOUCHED, now_ms, least_delay_ms)
         elif self._must_keep(job):
-            self._keep(job)
+            is_held = not (job.lease.is_settled or job.lease.is_lost)
+            outcome = self._keep(job)
+            if is_held and self._blocked_key(job):
+                _LOG.warning("%s is %s", job.lease, outcome)
         else:
             delay_ms = max(least_delay_ms, delay_after(self._policy, job.deliveries, self._rng.random()))
             if job.lease.is_last and not (job.lease.is_settled or job.lease.is_lost):
@@ -468,7 +363,7 @@ class JobProcessingLoop:
             outcome = _describe_outcome(lease, 0)
         if must_log:
             _log_failure(failure, outcome, Former.UNCOUNTED, is_given_up=is_given_up)
-        self.on_error(stopped_at(failure, ""))
+        self._fail(stopped_at(failure, ""))
 
     # -- keeping jobs
 
@@ -476,12 +371,6 @@ class JobProcessingLoop:
     def _never_drops(self) -> bool:
         """Whether the program has not chosen to lose jobs: it has no policy, or one that ends with Stop()."""
         return isinstance(end_of(self._policy), Stop)
-
-    def _would_be_dead_letter(self, handling: _Handling) -> bool:
-        """Return whether only the queue's dead-letter topic saves this job, whose handler has raised."""
-        lease, has_failed = handling.job.lease, handling.is_overdue or not handling.task.cancelling()
-        is_at_stake = lease.is_last and has_failed and not (lease.is_settled or handling.is_abandoned)
-        return is_at_stake and self._never_drops and self._reader.has_dead_letter_topic
 
     def _must_keep(self, job: Job, *, is_stopping: bool = False) -> bool:
         """Return whether a failed delivery must not count, because the queue would drop the job in the end.
@@ -502,12 +391,20 @@ class JobProcessingLoop:
             if len(self._uncounted) >= MAX_UNCOUNTED_JOBS:
                 self._uncounted.clear()
             self._uncounted[lease.place] = self._uncounted.get(lease.place, 0) + 1
-        if self._reader.is_coordinator_old and not self._ended.is_set():
+        if self._reader.is_coordinator_old and not self._is_stopping:
             lease.extend_until_ms = NEVER_MS
             self._delayed[lease] = asyncio.get_running_loop().call_later(delay_ms / 1000, self._end_delay, lease)
         else:
             self._reader.settle(lease, UNTOUCHED, self._reader.now_ms(), delay_ms)
-        return f"put back for {delay_ms / 1000:g} s, and not given up, because the queue has no dead-letter topic"
+        return f"put back for {delay_ms / 1000:g} s, and {NOT_GIVEN_UP}{self._blocked_key(job)}"
+
+    def _blocked_key(self, job: Job) -> str:
+        """Return what the log says about the jobs that wait for this kept one, if there can be any."""
+        if job.key is None or self._reader.is_ordered is False:
+            return ""
+        condition = "" if self._reader.is_ordered else "if the queue is ordered, "
+        policy = f"Retry(attempts={self._reader.max_deliveries}, then=Skip())"
+        return f" ({condition}it blocks the later jobs of its key: on_failure={policy} would give it up)"
 
     def _end_delay(self, lease: Lease) -> None:
         self._delayed.pop(lease).cancel()
@@ -522,25 +419,23 @@ class JobProcessingLoop:
         """Check the running handlers against `job_timeout_ms`. A timer repeats this while any are running."""
         self._timer = asyncio.get_running_loop().call_later(LOOK_S, self._check_timeouts) if self._running else None
         now_ms = self._reader.now_ms()
-        for lease, handling in self._running.items():
+        for lease, attempt in self._running.items():
             timeouts = (now_ms - lease.began_ms) // self._timeout_ms(lease)
-            if timeouts >= 1 and not handling.is_overdue:
-                handling.context.copy().run(self._on_overdue, lease, handling)
-            elif timeouts >= HUNG_TIMEOUTS and not (handling.is_hung or self._lets_go):
-                handling.context.copy().run(self._on_hung, lease, handling)
+            if timeouts >= 1 and not attempt.lateness:
+                attempt.context.copy().run(self._on_overdue, lease, attempt)
+            elif timeouts >= HUNG_TIMEOUTS and attempt.lateness is _Lateness.OVERDUE and not self._lets_go:
+                attempt.context.copy().run(self._on_hung, lease, attempt)
 
-    def _on_overdue(self, lease: Lease, handling: _Handling) -> None:
-        handling.is_overdue, limit_s = True, self._timeout_ms(lease) / 1000
+    def _on_overdue(self, lease: Lease, attempt: _JobAttempt) -> None:
+        attempt.lateness, limit_s = _Lateness.OVERDUE, self._timeout_ms(lease) / 1000
         is_kept = self._never_drops and not self._reader.has_dead_letter_topic
-        if handling.is_on_loop and self._config.cancel_lost:
-            self.counters.lost += not handling.is_reported
-            handling.is_reported = True
-            handling.interrupt()
+        if attempt.thread is None and self._config.cancel_lost:
+            self._count_lost(attempt)
+            attempt.interrupt(Cause.TIMEOUT)
             outcome = "it is cancelled, and the job is " + ("given up" if lease.is_last and not is_kept else "put back")
         elif self._lets_go:
-            self.counters.lost += not handling.is_reported
-            handling.is_reported = True
-            self._put_back(handling)
+            self._count_lost(attempt)
+            self._put_back(attempt)
             outcome = "it cannot be cancelled, and its lease is ended"
         else:
             end = "keeps its job" if is_kept else f"the job is given up if it takes {HUNG_TIMEOUTS * limit_s:g} s"
@@ -548,91 +443,70 @@ class JobProcessingLoop:
             outcome = f"it cannot be cancelled, and {end}{hint}"
         _LOG.warning("the handler of %s has run for %g s (job_timeout_ms): %s", lease, limit_s, outcome)
 
-    def _on_hung(self, lease: Lease, handling: _Handling) -> None:
+    def _on_hung(self, lease: Lease, attempt: _JobAttempt) -> None:
         """Give the job up or stay with it, as another delivery would run at the same time.
 
         Only a new process frees the thread.
         """
-        handling.is_hung = True
+        attempt.lateness, job = _Lateness.HUNG, attempt.record
         text = f"{TOO_LONG}, and had not ended after {HUNG_TIMEOUTS * self._timeout_ms(lease) / 1000:g} s"
-        failure = Failure(handling.job, TimeoutError(text), handling.job.deliveries, "handle")
+        failure = Failure(job, TimeoutError(text), job.deliveries, "handle")
         if lease.is_settled or lease.is_lost:
             outcome = "after it was settled or lost"
         elif self._never_drops and not self._reader.has_dead_letter_topic:
             lease.extend_until_ms = NEVER_MS
-            outcome = "still leased, and not given up, because the queue has no dead-letter topic"
+            outcome = f"still leased, and {NOT_GIVEN_UP}{self._blocked_key(job)}"
         else:
             self.counters.dead_lettered += 1
             self._reader.settle(lease, GIVE_UP, self._reader.now_ms(), 0, text)
             outcome = "given up"
         _log_failure(failure, outcome, is_given_up=outcome == "given up")
-        hung, concurrency = sum(one.is_hung for one in self._running.values()), self._config.concurrency
-        if 2 * hung > concurrency:
-            self.on_error(stopped_at(failure, f"{hung} of {concurrency} handlers hang: start the program again"))
+        hung = sum(one.lateness is _Lateness.HUNG for one in self._running.values())
+        if 2 * hung > (concurrency := self._config.concurrency):
+            self._fail(stopped_at(failure, f"{hung} of {concurrency} handlers hang: start the program again"))
 
     # -- the end
 
-    def _wind_down(self) -> int:
-        """Take no more jobs. Return the time by which running handlers must end."""
-        self.stop()
+    def _take_no_more(self) -> int:
         now_ms, limit_ms = self._reader.now_ms(), self._config.stop_timeout_ms
         self._core.return_unstarted(now_ms)
         for lease in list(self._delayed):
             self._end_delay(lease)
         self._reader.plan()
-        self._wake(len(self._idle))
-        if self._stop_deadline_ms is None:
-            self._stop_deadline_ms = now_ms + (STOP_TIMEOUT_MS if limit_ms is None else limit_ms)
-        return self._stop_deadline_ms
+        limit_ms = STOP_TIMEOUT_MS if limit_ms is None else limit_ms
+        self._stop_deadline_ms = now_ms + limit_ms
+        return limit_ms
 
-    async def _cancel(self, workers: "list[asyncio.Task[None]]") -> None:
-        """End after a cancellation. Errors are only logged."""
-        self.stop()
-        for handling in self._running.values():
-            handling.interrupt()
-        try:
-            await self._finish(workers)
-        except (PenstockError, HandlerError) as error:
-            _LOG.warning("process() was cancelled, and its end failed: %s", error)
-
-    async def _finish(self, workers: "list[asyncio.Task[None]]") -> None:
-        """Let handlers that were called finish, and send all settlements. Raises the error that ended the run."""
-        until_ms, now_ms = self._wind_down(), self._reader.now_ms
-        hung = {one.task for one in self._running.values() if one.is_hung}
-        if live_workers := set(workers) - hung:
-            await asyncio.wait(live_workers, timeout=(until_ms - now_ms()) / 1000)
+    async def _await_handlers(self) -> None:
+        hung = {one for one in self._attempts if one.lateness is _Lateness.HUNG}
+        await self._until(lambda: self._phase is Phase.OVERDUE or self._attempts.keys() <= hung, None)
         hint = f". {Former.FINISHES.hint}" if self._config.stop_timeout_ms is None else ""
-        for handling in self._running.values():
-            if not handling.is_interrupted and not handling.job.lease.is_settled:
-                _LOG.warning("%s has not ended within stop_timeout_ms, and comes again%s", handling.job.lease, hint)
-            handling.interrupt()
-        if cancelled := [one.task for one in self._running.values() if one.is_on_loop]:
-            await asyncio.wait(cancelled, timeout=CLEANUP_MS / 1000)
-        self._abandon(self._running.values())
-        try:
-            await self._reader.release(max(until_ms - now_ms(), CLEANUP_MS))
-        except PenstockError as error:
-            if self._error is None:
-                raise
-            if error is not self._error:
-                self._error.add_note(f"jobs that were processed before could not be settled: {error}")
-        if self._error is not None:
-            raise self._error
+        for lease, attempt in self._running.items():
+            if (attempt.cause is None or attempt.thread is not None) and not lease.is_settled:
+                _LOG.warning("%s has not ended within stop_timeout_ms, and comes again%s", lease, hint)
 
-    def _abandon(self, handlings: Iterable[_Handling]) -> None:
-        """Stop waiting for handlers. Their jobs are put back with a delay, so that the program can exit first."""
-        for handling in handlings:
-            handling.is_abandoned = True
-            self._put_back(handling, min(handling.job.lease.duration_ms, limits.DEFAULT_LEASE_MS))
+    def _on_abandoned(self, attempt: _JobAttempt) -> None:
+        """Put the job back with a delay, so that the program can exit first."""
+        self._put_back(attempt, min(attempt.record.lease.duration_ms, limits.DEFAULT_LEASE_MS))
 
-    def _task_ended(self, task: "asyncio.Task[None]") -> None:
-        if task.cancelled():
-            self.stop()
-        elif (error := task.exception()) is not None:
-            self.on_error(error)
+    async def _save(self) -> None:
+        await self._reader.release(max(self._stop_deadline_ms - self._reader.now_ms(), CLEANUP_MS))
+
+    async def _close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._reader.drive(None)
 
 
-def _exit_caused_by(lease: Lease) -> SystemExit | None:
+def current_job() -> Job:
+    """See Consumer.current_job."""
+    job = _job_of_handler.get(None)
+    if job is None:
+        raise invalid("there is no current job: only `parse` and the handler of a queue's process() have one")
+    return job
+
+
+def _exit_caused_by(job: Job) -> SystemExit | None:
     """Return the exception if asyncio.run is cancelling all tasks because a task of this handler has called sys.exit.
 
     asyncio's own loop shows which task that was. uvloop does not, so there an exit with an error is blamed on each
@@ -644,7 +518,7 @@ def _exit_caused_by(lease: Lease) -> SystemExit | None:
     frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
     for frame in frames:
         if isinstance(step := frame.f_locals.get("self"), asyncio.Handle):
-            return error if step._context.get(_lease_of_handler) is lease else None  # type: ignore[attr-defined]  # noqa: SLF001 - public from Python 3.12 on
+            return error if step._context.get(_job_of_handler) is job else None  # type: ignore[attr-defined]  # noqa: SLF001 - public from Python 3.12 on
     return error if error.code and any(frame.f_code.co_flags & inspect.CO_COROUTINE for frame in frames) else None
 
 

@@ -1,40 +1,36 @@
-"""One run of `Consumer.process`: passes records to handlers, commits those that are done, and ends gracefully.
+"""One run of `Consumer.process` for partitions: polls records, and commits those that are done.
 
-`RecordScheduler` makes the decisions, and this module does the IO. It owns the tasks: `concurrency` workers, one task
-that polls, and one that commits. A record is committed only after it is done. A run ends with `stop`, with the first
-failure that stops it, or when it is cancelled. Then no more handlers are called. Those that are running finish, but
-asynchronous ones are cancelled if process() itself was cancelled. What is done is committed, and the consumer's
-position is the first record that is not done.
+`RecordScheduler` makes the decisions, `HandlerRun` calls the handlers, and this module does the other IO. It owns one
+task that polls, and one that commits. A record is committed only after it is done. A run ends with `stop`, with the
+first failure that stops it, or when it is cancelled. What is done is then committed, and the consumer's position is the
+first record that is not done. The finished records after it are remembered, and no later run repeats them.
 
 In names, `work` is an InFlightRecord, `progress` tracks its partition, and *feeding* is polling. *Room* is how many
 more records `max_in_flight` allows. To *cut* a partition is to call no more handlers for it.
 """
 
 import asyncio
-import contextlib
 import logging
-from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Protocol
 
-from penstock.client import contexts
 from penstock.client.clock import Clock
+from penstock.client.consumer.finished import Finished
 from penstock.client.consumer.listener import RevocationDrainer
 from penstock.client.consumer.processing.calls import HandlerInvoker
 from penstock.client.consumer.processing.core import (
     CommitPositionTracker,
     InFlightRecord,
-    ProcessingCounters,
     ProcessingLimits,
     ProcessingStatistics,
     RecordScheduler,
 )
 from penstock.client.consumer.processing.failures import FailurePolicyExecutor
-from penstock.client.consumer.processing.options import CLEANUP_MS, ProcessConfig
-from penstock.client.consumer.processing.policies import HandlerError, RetryDecision
+from penstock.client.consumer.processing.handler_run import Attempt, Cause, HandlerRun, Phase
+from penstock.client.consumer.processing.options import ProcessConfig
+from penstock.client.consumer.processing.policies import RetryDecision
 from penstock.client.errors import CommitFailedError
 from penstock.client.records import CommitPoint, Record, TopicPartition
-from penstock.client.tasks import cancelled_afterwards, end_tasks, spawn
 from penstock.protocol.errors import PenstockError
 
 TICK_S = 0.25
@@ -42,6 +38,12 @@ TICK_S = 0.25
 POLL_RECORDS = 500
 TURN_MS = 10
 """How long handlers that never wait may run one after the other before other tasks get a turn."""
+GAPS_MS = 2_000
+"""For so long after a stop or a revocation, records are begun that lie before one that was begun. Then the offset alone
+says what is done, also to readers that know no notes."""
+POLICY_MS = 4_000
+"""How long a stop or a revocation waits for a dead letter that is being written."""
+_POLICY_APPLIES = (Exception, SystemExit, KeyboardInterrupt, asyncio.CancelledError)
 _LOG = logging.getLogger("penstock.client")
 
 
@@ -85,8 +87,28 @@ class RecordSource(Protocol):
         """Let this drainer finish records before partitions are given up. None removes the drainer."""
 
 
-class ProcessingLoop:
-    """One run of process(), on one event loop. It is the consumer's RevocationDrainer meanwhile."""
+class FinishedRecords(Protocol):
+    """The consumer's memory of the records that are finished although an earlier one of their partition is not."""
+
+    def known(self) -> Mapping[TopicPartition, Finished]:
+        """Return them for the partitions that have any."""
+
+    def remember(self, partition: TopicPartition, finished: Finished, last_offset: int) -> None:
+        """Replace what is known up to `last_offset`."""
+
+    def noted(self, partition: TopicPartition, point: CommitPoint, *, is_due: bool) -> CommitPoint | None:
+        """Return the point with a note of them, or None. `is_due` says that it is committed in any case."""
+
+
+class _RecordAttempt(Attempt):
+    """An attempt at a record of a partition."""
+
+    __slots__ = ("work",)
+    work: InFlightRecord
+
+
+class ProcessingLoop(HandlerRun[_RecordAttempt]):
+    """One run of process() for partitions. It is the consumer's RevocationDrainer meanwhile."""
 
     def __init__(
         self,
@@ -95,104 +117,51 @@ class ProcessingLoop:
         calls: HandlerInvoker,
         failures: FailurePolicyExecutor,
         clock: Clock,
+        finished: FinishedRecords | None = None,
     ) -> None:
+        super().__init__(config, calls, clock.monotonic_ms, TURN_MS)
         self._source = source
-        self._config = config
-        self._calls = calls
         self._failures = failures
         self._clock = clock
-        self.counters = ProcessingCounters()
+        self._finished = finished
         failures.counters = self.counters
         self._core = RecordScheduler(ProcessingLimits(config.max_in_flight, config.keyless))
-        self._workers: dict[InFlightRecord, asyncio.Task[None]] = {}
-        self._idle: deque[asyncio.Future[None]] = deque()
-        self._interrupted: dict[InFlightRecord, None] = {}
-        """The records whose handlers this run has cancelled."""
-        self._settling: dict[InFlightRecord, None] = {}
-        """The records whose handlers have failed, while the failure policy is carried out."""
-        self._watchers: list[asyncio.Future[None]] = []
-        self._ended = asyncio.Event()
-        self._is_cut = False
-        """No more handlers are called."""
-        self._is_past_stop_timeout = False
-        """`stop_timeout_ms` is over, and nobody waits for handlers any more."""
-        self._error: BaseException | None = None
         self._feeding: asyncio.Task[None] | None = None
-        self._task: asyncio.Task[object] | None = None
-        self._turn_ms = 0
-        """When a worker last gave other tasks a turn; see `_take_turns`."""
-        self.finished = asyncio.Event()
-        """Is set by the RecordProcessor after the run has ended."""
 
     @property
     def statistics(self) -> ProcessingStatistics:
-        """The counts as they are now."""
-        return self.counters.snapshot(len(self._workers), self._core.in_flight)
-
-    def stop(self) -> None:
-        """End gracefully: running handlers finish, and what is done is committed."""
-        self._core.drain(self._core.partitions)
-        self._ended.set()
-        self._notify()
-
-    def is_within(self) -> bool:
-        """Return whether the caller is a handler of this run, or a coroutine that such a handler waits for."""
-        return asyncio.current_task() in self._workers.values() or self._calls.are_waiting()
+        """See HandlerRun."""
+        return self.counters.snapshot(len(self._attempts), self._core.in_flight)
 
     def is_feeding(self) -> bool:
-        """Return whether the caller is the task that polls for this run."""
+        """See HandlerRun."""
         return asyncio.current_task() is self._feeding
 
-    async def run(self) -> ProcessingStatistics:
-        """Run until the end. Raises HandlerError, and errors of polls."""
+    def _begin(self) -> None:
         self._source.drive(self)
-        self._task = asyncio.current_task()
-        feeding = self._feeding = spawn(self._feed())
-        other_tasks = [spawn(self._work()) for _ in range(self._config.concurrency)]
-        other_tasks += [spawn(self._commit_often()), spawn(self._keep_deadline())]
-        for task in (feeding, *other_tasks):
-            task.add_done_callback(self._task_ended)
-        try:
-            await self._ended.wait()
-            await asyncio.wait([feeding])  # it ends soon; it is not cancelled because it may be running a listener
-            await self._finish()
-        except asyncio.CancelledError:
-            await self._cancel(feeding)
-            raise
-        finally:
-            with cancelled_afterwards():
-                overdue_tasks = set(self._workers.values()) if self._is_past_stop_timeout else set()
-                self._interrupted |= dict.fromkeys(
-                    self._workers if overdue_tasks else ()
-                )  # what they raise now is no failure
-                for task in overdue_tasks:
-                    task.cancel()
-                await end_tasks(task for task in (feeding, *other_tasks) if task not in overdue_tasks)
-                if overdue_tasks:  # a handler may ignore its cancellation
-                    await asyncio.wait(overdue_tasks, timeout=CLEANUP_MS / 1000)
-                self._rewind()
-                self._source.drive(None)
-                self._calls.close()
-                await self._failures.close()
-        return self.statistics
+        self._feeding = self._spawn(self._feed())
+        self._spawn(self._commit_often())
 
     # -- polling records
 
     async def _feed(self) -> None:
-        while not self._ended.is_set():
+        while not self._is_stopping:
             await self._take()
 
     async def _take(self) -> None:
         core, min_room = self._core, max(1, self._config.max_in_flight // 4)
         if core.room < min_room:
-            await self._until(lambda: core.room >= min_room or self._ended.is_set(), TICK_S)
+            await self._until(lambda: core.room >= min_room or self._is_stopping, TICK_S)
         self._balance()
         if self._is_stuck():
-            await self._until(self._ended.is_set, TICK_S)
+            await self._until(lambda: self._is_stopping, TICK_S)
             return
         room = core.room
         records = await self._source.poll(max(0, min(room, POLL_RECORDS)), TICK_S if room > 0 else 0)
-        core.add_records(records, self._clock.monotonic_ms())
+        finished = self._finished.known() if records and self._finished is not None else None
+        core.add_records(records, self._now_ms(), finished)
+        if self._phase >= Phase.STOPPING:  # they may be the first of their partition
+            core.drain(core.partitions)
         self._wake(len(records))
 
     def _balance(self) -> None:
@@ -216,162 +185,94 @@ class ProcessingLoop:
 
     # -- handling records
 
-    async def _work(self) -> None:
-        task = asyncio.current_task()
-        assert task is not None
-        while (work := await self._next()) is not None:
-            self._workers[work] = task
-            try:
-                await self._handle(work, task)
-            finally:
-                del self._workers[work]
-                self._notify()
-            await self._take_turns()
+    def _next(self, task: "asyncio.Task[None]") -> _RecordAttempt | None:
+        if self._phase is Phase.ASKED_TO_STOP:
+            self._wind_down()
+        core = self._core
+        work = core.next(self._now_ms())
+        if work is None:
+            return None
+        if self._idle and (core.has_ready or core.next_due_ms is not None):
+            self._wake(1)  # another worker takes the next record
+        attempt = _RecordAttempt(work.record, task)
+        attempt.work = work
+        return attempt
 
-    async def _take_turns(self) -> None:
-        """Give other tasks a turn now and then, even if handlers never wait."""
-        turn_began_ms = self._turn_ms
-        if self._clock.monotonic_ms() - turn_began_ms >= TURN_MS:
-            await asyncio.sleep(0)
-            if self._turn_ms == turn_began_ms:  # the first worker of this turn of the loop
-                self._turn_ms = self._clock.monotonic_ms()
+    def _on_idle(self) -> float | None:
+        due_ms = self._core.next_due_ms
+        return None if due_ms is None else (due_ms - self._now_ms()) / 1000
 
-    async def _next(self) -> InFlightRecord | None:
-        """Wait for the next record to handle. Return None if there will be no more."""
-        while not self._is_cut:
-            now_ms = self._clock.monotonic_ms()
-            work = self._core.next(now_ms)
-            due_ms = self._core.next_due_ms
-            if work is not None:
-                if self._core.has_ready or due_ms is not None:
-                    self._wake(1)  # another worker takes the next record
-                return work
-            await self._sleep(None if due_ms is None else (due_ms - now_ms) / 1000)
-        return None
+    def _on_done(self, attempt: _RecordAttempt) -> None:
+        if not attempt.work.progress.is_lost:
+            self.counters.processed += 1
+        self._core.finish(attempt.work, self._now_ms())
 
-    async def _sleep(self, timeout_s: float | None) -> None:
-        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._idle.append(turn)
+    async def _on_raised(self, attempt: _RecordAttempt, error: BaseException) -> None:
         try:
-            async with asyncio.timeout(timeout_s):
-                await turn
-        except TimeoutError:
-            pass
+            if attempt.cause is None:
+                await self._on_failure(attempt.work, error)
+            elif attempt.cause is Cause.TASK_CANCELLED:
+                self._on_task_cancelled(attempt)
         finally:
-            with contextlib.suppress(ValueError):
-                self._idle.remove(turn)  # if the wait timed out
+            self._core.give_up(attempt.work)  # does nothing if the record is done or postponed
 
-    def _wake(self, count: int) -> None:
-        while count > 0 and self._idle:
-            turn = self._idle.popleft()
-            if not turn.done():
-                turn.set_result(None)
-                count -= 1
-
-    async def _handle(self, work: InFlightRecord, task: "asyncio.Task[None]") -> None:
-        try:
-            await contexts.run_in(contexts.fresh(), self._attempt(work))
-        except asyncio.CancelledError:
-            if work not in self._interrupted:
-                record = work.record
-                self._end_for_cancelled(f"the handler of {record.topic}-{record.partition} offset {record.offset}")
-                raise
-        finally:
-            self._core.give_up(work)  # does nothing if the record is done or postponed
-            if work in self._interrupted:
-                del self._interrupted[work]
-                task.uncancel()
-
-    async def _attempt(self, work: InFlightRecord) -> None:
-        """Call the handler, and carry out the policy if it fails. `_handle` gives the record up if it is left open."""
-        error = await self._call(work)
-        if error is None:
-            if not work.progress.is_lost:
-                self.counters.processed += 1
-            self._core.finish(work, self._clock.monotonic_ms())
-            return
+    async def _on_failure(self, work: InFlightRecord, error: BaseException) -> None:
+        """Carry out the policy, unless the record comes again in any case."""
         self.counters.failed += 1
-        if work.progress.is_lost or self._error is not None or work in self._interrupted:
-            return  # the record comes again; and an exception after a cancellation is no failure
-        if self._is_ending() and self._workers[work].cancelling():
-            return  # the program is cancelling its tasks, and the handler's cleanup has raised
-        self._settling[work] = None
-        try:
-            outcome = await self._failures.settle(work.record, work.attempts, error)
-        finally:
-            del self._settling[work]
+        if not isinstance(error, _POLICY_APPLIES):
+            self._fail(error)
+        if work.progress.is_lost or self._error is not None:
+            return
+        outcome = await self._failures.settle(work.record, work.attempts, error)
         if isinstance(outcome, RetryDecision):
-            self._core.postpone(work, self._clock.monotonic_ms() + outcome.delay_ms)  # `_next` returns it again
+            self._core.postpone(work, self._now_ms() + outcome.delay_ms)  # `_next` returns it again
         elif outcome is None:
-            self._core.finish(work, self._clock.monotonic_ms())
+            self._core.finish(work, self._now_ms())
         else:
             self._fail(outcome)
-
-    async def _call(self, work: InFlightRecord) -> BaseException | None:
-        """Call the handler. Return its exception, or None."""
-        try:
-            await self._calls.call(work.record)
-        except asyncio.CancelledError as error:
-            task = asyncio.current_task()
-            if task is None or task.cancelling():
-                raise
-            return error  # the handler raised it itself
-        except (Exception, SystemExit, KeyboardInterrupt) as error:  # noqa: BLE001 - the application's code; see decide
-            return error
-        return None
-
-    def _is_ending(self) -> bool:
-        return self._ended.is_set() or (self._task is not None and self._task.cancelling() > 0)
-
-    def _end_for_cancelled(self, what: str) -> None:
-        """End the run, since the program has cancelled a task of it. It may be shutting down, so nothing is raised."""
-        if not self._is_ending():
-            _LOG.warning("process() ends, because the program has cancelled %s. What is not done comes again", what)
-            self._is_cut = True
-            self._ended.set()
-
-    def _fail(self, error: BaseException) -> None:
-        if self._error is None:
-            self._error = error
-        self._is_cut = True
-        self._ended.set()
 
     # -- the consumer's RevocationDrainer
 
     async def drain(self, partitions: tuple[TopicPartition, ...]) -> Mapping[TopicPartition, CommitPoint]:
-        """See RevocationDrainer.
-
-        For up to half the rebalance timeout, it also handles waiting records with offsets below one that was started.
-        """
-        ending = self._core.drain(partitions)
+        """See RevocationDrainer."""
+        ending = self._core.drain(partitions, self._gaps_until_ms())
         await self._drained(ending)
         points = self._core.to_commit(_not_lost(ending))
+        points |= self._noted(points, ending)
         self._core.lose(_not_lost(ending))
         return points
 
-    async def _drained(self, ending: Sequence[CommitPositionTracker]) -> None:
-        def is_drained() -> bool:
-            return self._is_past_stop_timeout or self._core.is_drained(_not_lost(ending))
+    def _gaps_until_ms(self) -> int:
+        return self._now_ms() + min(GAPS_MS, self._source.rebalance_timeout_ms // 2)
 
-        # Wait for half the rebalance timeout, in seconds. After that, wait only for the handlers that are running.
-        await self._until(is_drained, self._source.rebalance_timeout_ms / 2000)
+    async def _drained(self, ending: Sequence[CommitPositionTracker]) -> None:
+        """Wait until no record of these partitions is under way, or the run is overdue."""
+
+        def awaited() -> list[_RecordAttempt]:
+            attempts = () if self._phase >= Phase.OVERDUE else self._attempts
+            return [one for one in attempts if one.work.progress in trackers and not one.work.progress.is_lost]
+
+        trackers, began_ms = set(ending), self._now_ms()
+        running, gaps_s = awaited(), (self._gaps_until_ms() - began_ms) / 1000
+        await self._until(lambda: self._phase >= Phase.OVERDUE or self._core.is_drained(_not_lost(ending)), gaps_s)
         self._core.cut(_not_lost(ending))
-        await self._until(is_drained, None)
+        await self._until(lambda: all(one.ended_ms is not None for one in awaited()), None)
+        until_ms = max([began_ms, *(one.ended_ms for one in running if one.ended_ms is not None)]) + POLICY_MS
+        await self._until(lambda: not awaited(), (until_ms - self._now_ms()) / 1000)
+        for attempt in awaited():
+            _LOG.warning("the dead letter of %s-%d offset %d takes too long: it comes again", *attempt.record[:3])
+            attempt.interrupt(Cause.DEADLINE)
+        await self._until(lambda: not awaited(), None)
 
     def lost(self, partitions: tuple[TopicPartition, ...]) -> None:
         """See RevocationDrainer."""
-        running = self._core.lose(partitions)
+        running = set(self._core.lose(partitions))
         self.counters.lost += len(running)
         if self._config.cancel_lost:
-            self._interrupt(running)
+            for attempt in self._attempts:
+                if attempt.work in running:
+                    attempt.interrupt(Cause.LOST)
         self._notify()
-
-    def _interrupt(self, works: Sequence[InFlightRecord]) -> None:
-        """Cancel asynchronous handlers and policies that are being carried out. Plain handlers cannot be cancelled."""
-        for work in works:
-            if (self._calls.is_async or work in self._settling) and work not in self._interrupted:
-                self._interrupted[work] = None
-                self._workers[work].cancel()
 
     # -- commits
 
@@ -379,95 +280,84 @@ class ProcessingLoop:
         while True:
             await self._clock.sleep_ms(self._config.commit_interval_ms)
             try:
-                await self._commit()
+                await self._save()
             except PenstockError as error:
                 _LOG.warning("a commit of processed records failed and is tried again: %s", error)
 
-    async def _commit(self) -> None:
+    async def _save(self) -> None:
         points = self._core.to_commit()
         try:
-            if points and self._source.group:
-                await self._source.commit(points)
+            if self._source.group and (noted := points | self._noted(points, self._core.ending)):
+                await self._source.commit(noted)
         except CommitFailedError as error:  # the other offsets were committed, and may be committed again
             _LOG.warning("another member will process some records again: %s", error)
         else:
             self._core.committed(points)
 
+    def _noted(
+        self, due: Mapping[TopicPartition, CommitPoint], ending: Sequence[CommitPositionTracker]
+    ) -> dict[TopicPartition, CommitPoint]:
+        """Return points with a note for those of these partitions that have finished records beyond their position."""
+        if self._finished is None:
+            return {}
+        self._remember(ending)
+        points = {
+            one.partition: self._finished.noted(one.partition, one.point, is_due=one.partition in due)
+            for one in ending
+            if not one.is_lost
+        }
+        return {partition: point for partition, point in points.items() if point is not None}
+
+    def _remember(self, ending: Sequence[CommitPositionTracker]) -> None:
+        for progress in ending:
+            if self._finished is not None and not progress.is_lost:
+                self._finished.remember(progress.partition, progress.finished, progress.last_offset)
+
     # -- the end
 
-    async def _keep_deadline(self) -> None:
-        if self._config.stop_timeout_ms is not None:
-            await self._ended.wait()
-            await asyncio.sleep(self._config.stop_timeout_ms / 1000)
-            self._is_past_stop_timeout = True
-            self._notify()
+    def _take_no_more(self) -> int | None:
+        self._core.drain(self._core.partitions, self._gaps_until_ms())
+        return self._config.stop_timeout_ms
 
-    async def _cancel(self, feeding: "asyncio.Task[None]") -> None:
-        """End after a cancellation. Errors are only logged."""
-        self._is_cut = True
-        self._ended.set()
-        self._interrupt(self._core.running)
-        feeding.cancel()
-        await asyncio.wait([feeding])
-        try:
-            await self._finish()
-        except (PenstockError, HandlerError) as error:
-            _LOG.warning("process() was cancelled, and its end failed: %s", error)
+    def _halt(self) -> None:
+        super()._halt()
+        self._core.cut(self._core.partitions)
+        self._notify()
 
-    async def _finish(self) -> None:
-        """Let handlers that were called finish, and commit. Raises the error that ended the run."""
-        all_partitions = self._core.partitions
-        await self._drained((self._core.cut if self._is_cut else self._core.drain)(all_partitions))
-        if self._workers and self._is_past_stop_timeout:
-            _LOG.warning(
-                "%d handlers have not ended within stop_timeout_ms: their records come again", len(self._workers)
-            )
-        self._is_cut = True
-        self._wake(len(self._idle))
-        try:
-            await self._commit()
-        except PenstockError as error:
-            if self._error is None:
-                raise
-            self._error.add_note(f"records that were processed before could not be committed: {error}")
-        if self._error is not None:
-            raise self._error
+    def _cancel(self) -> None:
+        super()._cancel()
+        if self._feeding is not None:
+            self._feeding.cancel()
+
+    async def _await_handlers(self) -> None:
+        await self._drained(self._core.ending)
+        if self._feeding is not None:
+            await asyncio.wait([self._feeding])  # it ends soon, but it may be running a listener
+
+    def _on_abandoned(self, attempt: _RecordAttempt) -> None:
+        """The record stays under way, and so holds its key and its partition's position."""
+
+    def _on_deadline(self) -> None:
+        super()._on_deadline()
+        self._core.cut(self._core.partitions)
+        if self._attempts:
+            text = "%d handlers have not ended within stop_timeout_ms: their records come again"
+            _LOG.warning(text, len(self._attempts))
+
+    async def _close(self) -> None:
+        self._rewind()
+        self._source.drive(None)
+        await self._failures.close()
 
     def _rewind(self) -> None:
         """Move the consumer to the first record of each partition that is not done, so that no commit skips it."""
+        self._remember(self._core.ending)
         for partition, offset in self._core.positions().items():
             try:
                 self._source.move(partition, offset)
             except PenstockError as error:
                 _LOG.warning("%s-%d cannot be read again from offset %d: %s", *partition, offset, error)
         self._core.lose(self._core.partitions)
-
-    def _task_ended(self, task: "asyncio.Task[None]") -> None:
-        if task.cancelled():
-            self._end_for_cancelled("one of its tasks")
-        elif (error := task.exception()) is not None:
-            self._fail(error)
-
-    # -- waiting
-
-    async def _until(self, condition: Callable[[], bool], timeout_s: float | None) -> None:
-        """Wait until `condition` returns true, or for the timeout. It is called after each record, see `_notify`."""
-        try:
-            async with asyncio.timeout(timeout_s):
-                while not condition():
-                    watcher: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-                    self._watchers.append(watcher)
-                    await watcher
-        except TimeoutError:
-            pass
-
-    def _notify(self) -> None:
-        if not self._watchers:
-            return
-        watchers, self._watchers = self._watchers, []
-        for watcher in watchers:
-            if not watcher.done():
-                watcher.set_result(None)
 
 
 def _not_lost(ending: Sequence[CommitPositionTracker]) -> list[TopicPartition]:

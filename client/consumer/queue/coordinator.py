@@ -43,7 +43,7 @@ CREATE_ATTEMPTS = 8
 """Creating takes several attempts, because one node may say that the queue exists while the next does not know it."""
 _SETTLE = attrgetter("queues.Settle")
 _FIND, _DESCRIBE = attrgetter("queues.FindQueueCoordinator"), attrgetter("queues.DescribeQueue")
-_CREATE = attrgetter("queues.CreateQueue")
+_CREATE, _ALTER = attrgetter("queues.CreateQueue"), attrgetter("queues.AlterQueue")
 _LOG = logging.getLogger("penstock.client")
 T = TypeVar("T")
 
@@ -101,7 +101,13 @@ class QueueCoordinatorClient:
         for _ in range(CREATE_ATTEMPTS):
             with contextlib.suppress(UnknownQueueError):
                 described = await self._session.caller.call(_DESCRIBE, request, pb.DescribeQueueResponse, policy)
-                check_fits(self._config, needs, described.summary)
+                if needs.may_alter and needs.deliveries > described.summary.settings.max_deliveries:
+                    check_fits(
+                        self._config, needs._replace(deliveries=1), described.summary
+                    )  # if more is amiss, nothing changes
+                    await self._raise_deliveries(needs.deliveries)
+                else:
+                    check_fits(self._config, needs, described.summary)
                 return described.summary.queue_id
             if may_create:
                 if settings is None:
@@ -113,6 +119,12 @@ class QueueCoordinatorClient:
             text = f"queue {name!r} was deleted since this worker began"
             raise UnknownQueueError(Reason.UNKNOWN_QUEUE, text, {"queue": name})
         raise invalid(f"queue {name!r} is being created and deleted by others: try again")
+
+    async def _raise_deliveries(self, deliveries: int) -> None:
+        """Set the queue's `max_deliveries`. The call may be repeated."""
+        request = pb.AlterQueueRequest(queue=self._config.queue, settings=pb.QueueSettings(max_deliveries=deliveries))
+        await self._session.caller.call(_ALTER, request, pb.AlterQueueResponse, CallRetryPolicy(self._timeout_ms))
+        _LOG.info("max_deliveries of queue %r was raised to %d, for the worker's policy", request.queue, deliveries)
 
     async def _create(self, needs: QueueNeeds, settings: pb.QueueSettings) -> pb.CreateQueueResponse | None:
         """Create the queue. Return None if it exists already."""

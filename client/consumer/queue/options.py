@@ -93,6 +93,8 @@ class QueueNeeds(NamedTuple):
     dead_letter_topic: str | None = None
     deliveries: int = 1
     """The minimum for the queue's `max_deliveries`."""
+    may_alter: bool = False
+    """Whether the worker raises `max_deliveries` to that minimum."""
 
     def settings(self) -> pb.QueueSettings | None:
         """Return the settings with which to create the queue, or None if the defaults will do."""
@@ -131,7 +133,7 @@ def check_fits(config: QueueConfig, needs: QueueNeeds, queue: pb.QueueSummary) -
     if needs.deliveries > actual.max_deliveries:
         what = f"it gives a job up after {actual.max_deliveries} deliveries"
         change = f"{alter} --max-deliveries {needs.deliveries}"
-        problems.append(f"{what}, and the policy has {needs.deliveries} attempts (`{change}`)")
+        problems.append(f"{what}, and the policy has {needs.deliveries} attempts (`{change}`, or `alter_queue=True`)")
     new_topics = [topic for topic in config.topics if topic not in queue.topics]
     if new_topics and needs.start is not None and STARTS[needs.start] != actual.start:
         change = f"{alter} --start {needs.start}"

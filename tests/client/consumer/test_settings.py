@@ -101,6 +101,8 @@ async def test_each_setting_of_process_arrives(monkeypatch: pytest.MonkeyPatch) 
         "tracing": True,
         "job_timeout_ms": 500,
         "stop_timeout_ms": 6,
+        "context": "worker",
+        "alter_queue": True,
     }
     assert set(options) == set(settings_of(Consumer.process))
     told = []

@@ -230,6 +230,27 @@ def test_cutting_begins_nothing_any_more_not_even_what_was_to_be_tried_again() -
     assert made.positions() == {P0: 0}
 
 
+def test_a_record_that_is_given_up_does_not_let_its_key_go_on() -> None:
+    made = core()
+    made.add_records([record(0, b"a"), record(1, b"a"), record(2, b"b")], 0)
+    a, b = begin_all(made)
+    made.give_up(a)
+    made.finish(b, 0)
+    made.add_records([record(3, b"a")], 0)
+    assert (begin_all(made), made.positions()) == ([], {P0: 0})
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize(("took_ms", "goes_on"), [(1000, True), (1001, False)])
+def test_draining_begins_nothing_that_would_end_too_late(took_ms: int, goes_on: bool, fails: bool) -> None:
+    made = core()
+    made.add_records([record(0, b"a"), record(1, b"a"), record(2, b"b")], 0)
+    a, _ = begin_all(made)
+    made.drain([P0], 2000)
+    (made.postpone if fails else made.finish)(a, took_ms)
+    assert bool(begin_all(made, took_ms)) == goes_on
+
+
 def test_what_is_lost_is_not_committed_and_its_key_waits_for_the_handler_that_still_runs() -> None:
     made = core()
     made.add_records([record(0, b"a"), record(1, b"b")], 0)

@@ -1,0 +1,472 @@
+"""What a run of `Consumer.process` does in a group and in a queue alike: it calls handlers, cancels them, and stops.
+
+An *attempt* is one call of the handler, with what the failure policy then does. `HandlerRun` owns the workers, which
+are `concurrency` tasks that make one attempt after the other. Its subclasses say which record comes next, and what
+becomes of it.
+
+| phase | begins with | handlers |
+| --- | --- | --- |
+| RUNNING | `run` | begin |
+| ASKED_TO_STOP | `stop`, which a signal handler may call between any two instructions | |
+| STOPPING | the run's next step | those that are running finish |
+| OVERDUE | the end of `stop_timeout_ms` | are cancelled, and left behind after CLEANUP_MS |
+| ENDED | the return of `run`, or a second cancellation | |
+
+Invariants: the phase never goes back. The run notes a `Cause` in an attempt before it cancels it. A record is done only
+if its handler has returned, or if the policy says so. The policy is asked only if the attempt has no cause.
+"""
+
+import asyncio
+import concurrent.futures
+import contextlib
+import logging
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Callable, Coroutine, Iterable
+from contextvars import Context
+from enum import Enum, IntEnum, auto
+from functools import partial
+from typing import Any, Generic, TypeVar
+
+from penstock.client import contexts
+from penstock.client.consumer.callables import NeverRunError
+from penstock.client.consumer.processing.calls import HandlerInvoker, UnwantedError, result_of
+from penstock.client.consumer.processing.core import ProcessingCounters, ProcessingStatistics
+from penstock.client.consumer.processing.options import CLEANUP_MS, ProcessConfig
+from penstock.client.consumer.processing.policies import HandlerError
+from penstock.client.records import Record
+from penstock.client.tasks import cancelled_afterwards, end_tasks, spawn
+from penstock.protocol.errors import PenstockError
+
+MAX_CHAINED_ERRORS = 100
+"""How far the chain of an exception's contexts is followed. It may be a circle."""
+_CANCELLATIONS = (asyncio.CancelledError, concurrent.futures.CancelledError)
+_LOG = logging.getLogger("penstock.client")
+
+
+class Phase(IntEnum):
+    """How far a run has got. The module's table explains the phases."""
+
+    RUNNING = auto()
+    ASKED_TO_STOP = auto()
+    STOPPING = auto()
+    OVERDUE = auto()
+    ENDED = auto()
+
+
+class Cause(Enum):
+    """Why an attempt is cut short. What its handler then raises is no failure of the record."""
+
+    LOST = auto()
+    """Its partition or its lease is lost."""
+    TIMEOUT = auto()
+    """It has run for `job_timeout_ms`."""
+    CANCELLED = auto()
+    """The program has cancelled process(), or all tasks."""
+    TASK_CANCELLED = auto()
+    """The program has cancelled the handler's task alone."""
+    DEADLINE = auto()
+    """A stop or a rebalance waits no longer."""
+    ABANDONED = auto()
+    """The run ends, and the handler goes on."""
+    NOT_BEGUN = auto()
+    """The handler's code has not run."""
+
+
+class Attempt:
+    """One call of the handler, and what the failure policy does after it."""
+
+    __slots__ = ("cause", "context", "ended_ms", "record", "task", "thread")
+
+    def __init__(self, record: Record, task: "asyncio.Task[None]") -> None:
+        self.record = record
+        self.task = task
+        self.context: Context
+        """The context in which the handler runs and its failure is logged. The worker sets it."""
+        self.cause: Cause | None = None
+        self.thread: concurrent.futures.Future[object] | None = None
+        """The call of a plain handler. While it is set, the attempt cannot be cancelled."""
+        self.ended_ms: int | None = None
+        """When the handler has raised. From then on, the attempt carries out the policy."""
+
+    def interrupt(self, cause: Cause) -> None:
+        """Cancel the attempt, once. A thread goes on, but a coroutine that it returns is not begun."""
+        if self.cause is None:
+            self.cause = cause
+            if self.thread is None:
+                self.task.cancel()
+
+    def on_awaitable(self) -> bool:
+        """Note that a plain handler has returned a coroutine, as a lambda may. Return whether to run it."""
+        if self.cause is None:
+            self.thread = None
+        return self.cause is None
+
+
+A = TypeVar("A", bound=Attempt)
+
+
+class HandlerRun(ABC, Generic[A]):
+    """One run of process(), on one event loop."""
+
+    def __init__(self, config: ProcessConfig, calls: HandlerInvoker, now_ms: Callable[[], int], turn_ms: int) -> None:
+        """`turn_ms` is how long handlers that never wait may run one after the other before other tasks get a turn."""
+        self.counters = ProcessingCounters()
+        self.finished = asyncio.Event()
+        """Is set by the RecordProcessor after the run has ended."""
+        self._config = config
+        self._calls = calls
+        self._now_ms = now_ms
+        self._phase = Phase.RUNNING
+        self._stopped = asyncio.Event()
+        self._error: BaseException | None = None
+        """The first error that has ended the run."""
+        self._attempts: dict[A, None] = {}
+        self._tasks: list[asyncio.Task[None]] = []
+        self._bystander: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        """A task that nobody knows waits for this. So it is cancelled in the moment in which all tasks are."""
+        self._deadline: asyncio.TimerHandle | None = None
+        self._idle: deque[asyncio.Future[None]] = deque()
+        self._watchers: list[asyncio.Future[None]] = []
+        self._turn_ms = turn_ms
+        self._turn_began_ms = 0
+
+    # -- what differs between a group and a queue
+
+    @property
+    @abstractmethod
+    def statistics(self) -> ProcessingStatistics:
+        """The counts as they are now."""
+
+    @abstractmethod
+    def _begin(self) -> None:
+        """Start to get records."""
+
+    @abstractmethod
+    def _next(self, task: "asyncio.Task[None]") -> A | None:
+        """Return an attempt for this worker to make now."""
+
+    @abstractmethod
+    def _on_idle(self) -> float | None:
+        """Note that a worker has nothing to do. Return after how many seconds it must look again."""
+
+    @abstractmethod
+    def _on_done(self, attempt: A) -> None:
+        """Note that the handler has returned."""
+
+    @abstractmethod
+    async def _on_raised(self, attempt: A, error: BaseException) -> None:
+        """Deal with a record whose handler has raised. If the attempt has a cause, the record must come again."""
+
+    @abstractmethod
+    def _take_no_more(self) -> int | None:
+        """Begin to stop. Return how many ms the running handlers have, or None if there is no limit."""
+
+    @abstractmethod
+    async def _await_handlers(self) -> None:
+        """Wait until the attempts have ended, or the run is overdue."""
+
+    @abstractmethod
+    def _on_abandoned(self, attempt: A) -> None:
+        """Note that the run ends while this handler goes on."""
+
+    @abstractmethod
+    async def _save(self) -> None:
+        """Make durable what is done. Raises PenstockError."""
+
+    @abstractmethod
+    async def _close(self) -> None:
+        """Give the consumer back. The run's tasks have ended."""
+
+    # -- what the RecordProcessor calls
+
+    def stop(self) -> None:
+        """Request a graceful end. This changes nothing else, because a signal handler may call it at any point."""
+        if self._phase is Phase.RUNNING:
+            self._phase = Phase.ASKED_TO_STOP
+            self._stopped.set()
+
+    def is_within(self) -> bool:
+        """Return whether the caller is a handler of this run, or a coroutine that such a handler waits for."""
+        task = asyncio.current_task()
+        return any(attempt.task is task for attempt in self._attempts) or self._calls.are_waiting()
+
+    def is_feeding(self) -> bool:
+        """Return whether the caller is the task that polls for this run."""
+        return False
+
+    async def run(self) -> ProcessingStatistics:
+        """Run until the end. Raises HandlerError, and errors of getting and saving records."""
+        self._begin()
+        self._spawn(self._stand_by())
+        for _ in range(self._config.concurrency):
+            self._spawn(self._work())
+        try:
+            await self._stopped.wait()
+            await self._finish()
+        except asyncio.CancelledError:
+            self._cancel()
+            try:
+                await self._finish()
+            except (PenstockError, HandlerError) as error:
+                _LOG.warning("process() was cancelled, and its end failed: %s", error)
+            raise
+        finally:
+            with cancelled_afterwards():
+                await self._end()
+        return self.statistics
+
+    # -- attempts
+
+    async def _work(self) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        own_context = contexts.fresh() if self._config.context == "worker" else None
+        while self._phase is not Phase.ENDED:
+            attempt = self._next(task)
+            if attempt is None:
+                await self._rest(self._on_idle())
+                continue
+            context = attempt.context = contexts.fresh() if own_context is None else own_context
+            await contexts.run_in(context, self._make(attempt))
+            del attempt, context  # an idle worker must not keep a record's context alive
+            if task.cancelling():
+                await self._forget_cancellations(task)
+            turn_began_ms = self._turn_began_ms
+            if self._now_ms() - turn_began_ms >= self._turn_ms:
+                await asyncio.sleep(0)
+                if self._turn_began_ms == turn_began_ms:  # the first worker of this turn of the loop
+                    self._turn_began_ms = self._now_ms()
+
+    async def _forget_cancellations(self, task: "asyncio.Task[None]") -> None:
+        """Let no cancellation that was meant for one attempt reach the next. If all tasks are cancelled, end."""
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.sleep(0)
+        if self._bystander.cancelled():
+            raise asyncio.CancelledError
+        while task.uncancel():
+            pass
+
+    async def _make(self, attempt: A) -> None:
+        self._attempts[attempt] = None
+        error: BaseException | None = None
+        try:
+            try:
+                await self._call(attempt)
+            except GeneratorExit:
+                raise  # the task is being destroyed with its event loop
+            except BaseException as raised:  # noqa: BLE001 - the application's code; see decide
+                error = raised
+            if self._phase is Phase.ASKED_TO_STOP:
+                self._wind_down()
+            if error is None:
+                self._on_done(attempt)
+            else:
+                await self._conclude(attempt, error)
+        finally:
+            del self._attempts[attempt]
+            if self._watchers:
+                self._notify()
+
+    def _call(self, attempt: A) -> Coroutine[Any, Any, None]:
+        if self._calls.is_async:
+            return self._calls.call(attempt.record)
+        return self._calls.call(attempt.record, attempt.on_awaitable, partial(self._await_thread, attempt))
+
+    async def _await_thread(self, attempt: A, thread: "concurrent.futures.Future[object]") -> object:
+        """Wait for a plain handler. It goes on if the worker is cancelled, so the worker does too."""
+        attempt.thread = thread
+        while True:
+            try:
+                return await result_of(thread)
+            except asyncio.CancelledError:
+                if thread.cancelled():  # no thread had begun it
+                    attempt.thread = None
+                    raise
+                has_raised_it = thread.done() and isinstance(thread.exception(), _CANCELLATIONS)
+                if has_raised_it or attempt.cause is Cause.ABANDONED:
+                    raise
+                self._on_task_cancelled(attempt)
+
+    async def _conclude(self, attempt: A, error: BaseException) -> None:
+        attempt.cause = self._cause_of(attempt, error)
+        attempt.ended_ms = self._now_ms()
+        if attempt.cause is not Cause.ABANDONED:
+            attempt.thread = None
+        if isinstance(error, NeverRunError):
+            self._fail(error)
+        self._notify()
+        try:
+            await self._on_raised(attempt, error)
+        except asyncio.CancelledError:
+            if attempt.cause is None:
+                self._on_task_cancelled(attempt)
+
+    def _cause_of(self, attempt: A, error: BaseException) -> Cause | None:
+        """Return why the handler has raised, or None if it has failed."""
+        if attempt.cause is Cause.ABANDONED:
+            return attempt.cause
+        if isinstance(error, UnwantedError | NeverRunError):
+            return Cause.NOT_BEGUN
+        if attempt.thread is not None:  # no cancellation has reached it
+            return None
+        if attempt.cause is not None:
+            return attempt.cause
+        if self._bystander.cancelled():
+            return Cause.CANCELLED
+        # Only asyncio knows whether the program has cancelled this task. Its count alone proves nothing: before
+        # Python 3.13, a TaskGroup that fails leaves it raised.
+        is_cut_off = isinstance(error, asyncio.CancelledError) or (self._is_stopping and _follows_cancellation(error))
+        return Cause.TASK_CANCELLED if is_cut_off and attempt.task.cancelling() else None
+
+    # -- stopping
+
+    @property
+    def _is_stopping(self) -> bool:
+        return self._phase is not Phase.RUNNING
+
+    def _halt(self) -> None:
+        """Stop, and begin no handler at all from now on."""
+        self.stop()
+
+    def _fail(self, error: BaseException) -> None:
+        """End the run with this error, unless it has one."""
+        if self._error is None:
+            self._error = error
+        self._halt()
+
+    def _cancel(self) -> None:
+        """Note that process() was cancelled."""
+        self._halt()
+        _interrupt(self._attempts, Cause.CANCELLED)
+
+    def _on_task_cancelled(self, attempt: A | None) -> None:
+        """End the run, since the program has cancelled a task of it. It may be shutting down, so nothing is raised."""
+        if attempt is not None and self._bystander.cancelled():
+            return  # the bystander's end says it, unless process() is cancelled too
+        if not self._is_stopping:
+            what = "one of its tasks" if attempt is None else "the handler of {}-{} offset {}".format(*attempt.record)
+            _LOG.warning("process() ends, because the program has cancelled %s. What is not done comes again", what)
+        self._halt()
+
+    def _wind_down(self) -> None:
+        """Act on a `stop`, once."""
+        if self._phase is Phase.ASKED_TO_STOP:
+            self._phase = Phase.STOPPING
+            if (limit_ms := self._take_no_more()) is not None:
+                self._deadline = asyncio.get_running_loop().call_later(limit_ms / 1000, self._on_deadline)
+            self._notify()
+
+    def _on_deadline(self) -> None:
+        self._phase = Phase.OVERDUE
+        self._notify()
+
+    async def _finish(self) -> None:
+        """Let handlers that were called finish, and save what is done. Raises the error that ended the run."""
+        self._wind_down()
+        await self._await_handlers()
+        _interrupt(self._attempts, Cause.DEADLINE)
+        await self._until(lambda: all(one.thread is not None for one in self._attempts), CLEANUP_MS / 1000)
+        self._abandon(self._attempts)
+        try:
+            await self._save()
+        except PenstockError as error:
+            if self._error is None:
+                raise
+            if error is not self._error:
+                self._error.add_note(f"what was processed before could not be committed: {error}")
+        if self._error is not None:
+            raise self._error
+
+    def _abandon(self, attempts: Iterable[A]) -> None:
+        for attempt in attempts:
+            if attempt.cause is not Cause.ABANDONED:
+                attempt.cause = Cause.ABANDONED
+                self._on_abandoned(attempt)
+
+    async def _end(self) -> None:
+        self.stop()
+        self._wind_down()
+        self._phase = Phase.ENDED
+        if self._deadline is not None:
+            self._deadline.cancel()
+        _interrupt(self._attempts, Cause.CANCELLED)
+        self._abandon(one for one in self._attempts if one.thread is not None)
+        deaf = {one.task for one in self._attempts if one.cause is Cause.ABANDONED and one.thread is None}
+        await end_tasks(task for task in self._tasks if task not in deaf)
+        self._calls.close()
+        await self._close()
+
+    # -- tasks and waiting
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+        task = spawn(work)
+        task.add_done_callback(self._task_ended)
+        self._tasks.append(task)
+        return task
+
+    def _task_ended(self, task: "asyncio.Task[None]") -> None:
+        if task.cancelled():
+            self._on_task_cancelled(None)
+        elif (error := task.exception()) is not None:
+            self._fail(error)
+
+    async def _stand_by(self) -> None:
+        await self._bystander
+
+    async def _rest(self, timeout_s: float | None) -> None:
+        """Wait for `_wake`, or for the timeout."""
+        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._idle.append(turn)
+        if timeout_s is None:
+            await turn
+        elif not (await asyncio.wait([turn], timeout=timeout_s))[0]:
+            with contextlib.suppress(ValueError):
+                self._idle.remove(turn)
+
+    def _wake(self, count: int) -> None:
+        """Let so many idle workers look for a record."""
+        while count > 0 and self._idle:
+            turn = self._idle.popleft()
+            if not turn.done():
+                turn.set_result(None)
+                count -= 1
+
+    async def _until(self, condition: Callable[[], bool], timeout_s: float | None) -> None:
+        """Wait until `condition` returns true, or for the timeout. It is called after each `_notify`."""
+        loop, is_over = asyncio.get_running_loop(), False
+
+        def expire() -> None:
+            nonlocal is_over
+            is_over = True
+            self._notify()
+
+        timer = None if timeout_s is None else loop.call_later(timeout_s, expire)
+        try:
+            while not (is_over or condition()):
+                watcher: asyncio.Future[None] = loop.create_future()
+                self._watchers.append(watcher)
+                await watcher
+        finally:
+            if timer is not None:
+                timer.cancel()
+
+    def _notify(self) -> None:
+        watchers, self._watchers = self._watchers, []
+        for watcher in watchers:
+            if not watcher.done():
+                watcher.set_result(None)
+
+
+def _interrupt(attempts: Iterable[Attempt], cause: Cause) -> None:
+    for attempt in attempts:
+        attempt.interrupt(cause)
+
+
+def _follows_cancellation(error: BaseException | None) -> bool:
+    """Return whether this was raised while a cancellation was being handled, as libraries do when they clean up."""
+    for _ in range(MAX_CHAINED_ERRORS):
+        if error is None or isinstance(error, asyncio.CancelledError):
+            return error is not None
+        error = error.__context__
+    return False

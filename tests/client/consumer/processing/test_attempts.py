@@ -1,0 +1,293 @@
+"""What process() makes of handlers that fail during a stop, never run, or raise odd exceptions."""
+
+import asyncio
+import functools
+from contextvars import ContextVar
+
+import pytest
+
+from penstock.client import (
+    Consumer,
+    DeadLetter,
+    Deduplicator,
+    HandlerError,
+    InvalidRequestError,
+    Producer,
+    RebalanceListener,
+    Retry,
+    Skip,
+)
+from penstock.client.consumer.processing.policies import PREFIX, Failure, reason_of
+from tests.client.consumer.processing.test_process import P0, consumer, fill  # noqa: F401 - a fixture
+from tests.refusing import REFUSING
+from tests.waiting import until
+
+# ruff: noqa: F811 - the argument of the tests is that fixture
+
+CONNECTION = ContextVar("connection", default=None)
+
+
+@pytest.fixture
+def no_time_for_gaps(monkeypatch):
+    monkeypatch.setattr("penstock.client.consumer.processing.run.GAPS_MS", 0)
+
+
+# ---- stopping
+
+
+@pytest.mark.parametrize("unpacks", [False, True])
+async def test_a_task_group_that_fails_during_a_stop_has_failed_and_holds_its_key(cluster, consumer, unpacks):
+    fill(cluster, [b"a", b"a", b"b"])
+    done = []
+
+    async def store(record):
+        if record.offset == 0:
+            await until(lambda: done)
+            consumer.stop()
+            raise ConnectionError
+        done.append(record.offset)
+
+    async def handle(record):
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(store(record))
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] if unpacks else errors from None
+
+    with pytest.raises(HandlerError, match="offset 0 failed"):
+        await consumer.process(handle)
+    assert (done, consumer.position(P0)) == ([2], 0)
+
+
+async def test_a_handler_that_is_cut_off_during_a_stop_holds_its_key(cluster, consumer):
+    fill(cluster, [b"a", b"a", b"b"])
+    done = []
+
+    async def handle(record):
+        if record.offset == 0:
+            await until(lambda: done)
+            consumer.stop()
+            asyncio.current_task().cancel()
+            await asyncio.Event().wait()
+        done.append(record.offset)
+
+    await consumer.process(handle, on_failure=Skip())
+    assert (done, consumer.position(P0)) == ([2], 0)
+
+
+async def test_a_failed_task_group_leaves_nothing_to_the_next_record(cluster, consumer):
+    fill(cluster, [b"a", b"a"])
+
+    async def fail():
+        raise ConnectionError
+
+    async def handle(record):
+        if record.offset == 1:
+            consumer.stop()
+            raise asyncio.CancelledError
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(fail())
+
+    assert (await consumer.process(handle, on_failure=Skip(), concurrency=1)).skipped == 2
+
+
+@pytest.mark.usefixtures("no_time_for_gaps")
+@pytest.mark.parametrize(("seeks", "then"), [(False, [1, 3]), (True, [1, 2, 3])])
+async def test_the_next_run_leaves_finished_records_out_unless_a_seek_asks_for_them(cluster, consumer, seeks, then):
+    fill(cluster, [b"a", b"a", b"b", b"a"])
+    done = []
+
+    async def handle(record):
+        if record.offset == 0:
+            await until(lambda: done)
+        if record.offset in {0, 3}:
+            consumer.stop()
+        done.append(record.offset)
+
+    await consumer.process(handle)
+    assert (done, consumer.position(P0)) == ([2, 0], 1)
+    if seeks:
+        await consumer.seek(P0, 1)
+    await consumer.process(handle)
+    assert (sorted(done[2:]), consumer.position(P0)) == (then, 4)
+
+
+async def test_a_stop_does_not_wait_for_a_late_retry(cluster, consumer, monkeypatch):
+    monkeypatch.setattr("penstock.client.consumer.processing.run.GAPS_MS", 600_000)
+    fill(cluster, [b"a"])
+
+    async def handle(record):
+        consumer.stop()
+        raise ConnectionError
+
+    policy = Retry(backoff_ms=100_000, max_backoff_ms=100_000)
+    assert (await asyncio.wait_for(consumer.process(handle, on_failure=policy), 20)).failed == 1
+
+
+@pytest.mark.usefixtures("no_time_for_gaps")
+async def test_a_stop_does_not_wait_for_a_dead_letter_that_cannot_be_written(cluster, consumer, monkeypatch, caplog):
+    monkeypatch.setattr("penstock.client.consumer.processing.run.POLICY_MS", 10)
+    monkeypatch.setattr(Producer, "send", lambda *_, **__: asyncio.Event().wait())
+    fill(cluster, [b"a"])
+
+    def handle(record):
+        consumer.stop()
+        raise ConnectionError
+
+    statistics = await asyncio.wait_for(consumer.process(handle, on_failure=DeadLetter("dead")), 20)
+    assert (statistics.dead_lettered, consumer.position(P0)) == (0, 0)
+    assert "the dead letter of orders-0 offset 0 takes too long" in caplog.text
+
+
+# ---- functions that would never run
+
+
+def generator(*_):
+    yield
+
+
+async def async_generator(*_):
+    yield
+
+
+async def coroutine(*_):
+    pass
+
+
+async def returns_generator(record):
+    return generator(record)
+
+
+class Yielding:
+    __call__ = async_generator
+
+
+class Awaiting:
+    __call__ = coroutine
+
+
+GENERATORS = [generator, async_generator, functools.partial(generator), Yielding(), functools.partial(Yielding())]
+HIDDEN = [lambda _: generator(), lambda _: async_generator(), returns_generator]
+
+
+@pytest.mark.parametrize("handler", GENERATORS + HIDDEN)
+async def test_a_handler_that_would_never_run_is_refused_whatever_the_policy(cluster, consumer, handler):
+    fill(cluster, [b"a"])
+    with pytest.raises(InvalidRequestError, match=r"the handler has (a `yield`|returned a generator)"):
+        await asyncio.wait_for(consumer.process(handler, on_failure=Skip()), 20)
+    assert (consumer.statistics().processed, consumer.statistics().skipped, consumer.position(P0)) == (0, 0, 0)
+
+
+async def test_a_coroutine_that_a_handler_returns_is_awaited_and_other_results_are_ignored(cluster, consumer):
+    fill(cluster, [b"a"])
+
+    async def work():
+        consumer.stop()
+        return (byte for byte in b"result")
+
+    async def handle(record):
+        return work()
+
+    assert (await asyncio.wait_for(consumer.process(handle), 20)).processed == 1
+
+
+@pytest.mark.parametrize("handler", [generator, *HIDDEN])
+async def test_a_deduplicator_marks_no_record_whose_handler_has_not_run(cluster, consumer, tmp_path, handler):
+    fill(cluster, [b"a"])
+    with Deduplicator(tmp_path / "done.db") as marks:
+        with pytest.raises(InvalidRequestError, match="the handler has"):
+            await asyncio.wait_for(consumer.process(marks.wrap(handler)), 20)
+        await asyncio.wait_for(consumer.process(marks.wrap(lambda _: consumer.stop())), 20)
+        assert marks.duplicates == 0
+
+
+@pytest.mark.parametrize("callback", [*GENERATORS, coroutine, Awaiting()])
+async def test_callbacks_that_would_never_run_are_refused(callback):
+    with pytest.raises(InvalidRequestError, match="on_skip"):
+        Skip(callback)
+    async with Consumer(REFUSING, group="billing") as member:
+        with pytest.raises(InvalidRequestError, match="on_done"):
+            member.commit_soon(on_done=callback)
+
+
+async def test_a_listener_that_would_never_run_is_refused():
+    listener = type("Listener", (RebalanceListener,), {"on_revoked": async_generator})()
+    with pytest.raises(InvalidRequestError, match="on_revoked has a `yield`"):
+        Consumer(REFUSING, group="billing", listener=listener)
+    async with Consumer(REFUSING, group="billing") as member:
+        with pytest.raises(InvalidRequestError, match="on_revoked has a `yield`"):
+            await member.subscribe("orders", listener=listener)
+
+
+async def test_a_callback_that_hides_its_coroutine_is_logged(cluster, consumer, caplog):
+    fill(cluster, [b"a"])
+    await consumer.process(lambda _: consumer.stop() or 1 / 0, on_failure=Skip(lambda _: coroutine()))
+    assert "on_skip has returned a coroutine" in caplog.text
+
+
+# ---- odd exceptions
+
+
+class NumberError(Exception):
+    def __str__(self):
+        return 503  # noqa: PLE0307 - the case
+
+
+class MuteError(NumberError):
+    def __repr__(self):
+        raise RuntimeError
+
+
+class FieldsError(Exception):
+    def __getattr__(self, name):
+        return {}[name]
+
+
+class EmptyError(Exception):
+    def __len__(self):
+        return 0
+
+
+@pytest.mark.parametrize("kind", ["coroutine", "plain", "parse"])
+@pytest.mark.parametrize(
+    ("error", "message"),
+    [(NumberError, "NumberError()"), (MuteError, "<it has no readable message>"), (FieldsError, ""), (EmptyError, "")],
+)
+async def test_the_policy_applies_to_an_odd_exception(cluster, consumer, caplog, kind, error, message):
+    caplog.set_level("CRITICAL", "penstock")  # pytest's handler raises what it cannot format
+    fill(cluster, [b"a"])
+
+    def fail(record):
+        raise error
+
+    async def fail_on_loop(record):
+        fail(record)
+
+    options = {"parse": fail if kind == "parse" else None, "on_failure": Retry(2, 0, then=DeadLetter("dead"))}
+    running = asyncio.create_task(consumer.process(fail_on_loop if kind == "coroutine" else fail, **options))
+    await until(lambda: running.done() or consumer.statistics().dead_lettered)
+    consumer.stop()
+    await running
+    (letter,) = cluster.records("dead")
+    headers = {header.key.removeprefix(PREFIX): header.value.decode() for header in letter.headers}
+    assert (headers["message"], "raise error" in headers["stack"]) == (message, True)
+    assert reason_of(Failure(None, error(), 1, "handle")).endswith(f"{error.__name__}: {message}")
+
+
+# ---- contexts
+
+
+@pytest.mark.parametrize(("context", "connections"), [("call", 40), ("worker", 4)])
+async def test_with_a_context_for_each_worker_a_handler_keeps_its_connection(cluster, consumer, context, connections):
+    fill(cluster, [b"%d" % number for number in range(40)])
+    used, together = [], asyncio.Barrier(4)
+
+    async def handle(record):
+        CONNECTION.set(CONNECTION.get() or object())
+        await together.wait()
+        used.append(CONNECTION.get())
+        if len(used) == 40:
+            consumer.stop()
+
+    await consumer.process(handle, concurrency=4, context=context)
+    assert (len(set(used)), CONNECTION.get()) == (connections, None)

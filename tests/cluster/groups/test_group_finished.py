@@ -1,0 +1,135 @@
+"""On real nodes: a stop or a rebalance leaves a backlog alone, and the next owner repeats and skips nothing."""
+
+import asyncio
+
+import pytest
+
+from penstock.client import Admin, CommitPoint, Consumer, HandlerError, Producer, TopicPartition
+from tests.names import new_name
+from tests.waiting import until
+
+RECORDS = 40
+
+
+class Backlog:
+    """A topic whose even offsets have one busy key. That key's handlers wait for `go_on`, and the others do not."""
+
+    def __init__(self, boot):
+        self.boot, self.name = boot, new_name("backlog")
+        self.partition = TopicPartition(self.name, 0)
+        self.done, self.go_on = [], asyncio.Event()
+
+    def member(self, **settings):
+        return Consumer(self.boot, **{"group": self.name, "topics": self.name} | settings)
+
+    async def handle(self, record):
+        if record.key == b"busy":
+            await self.go_on.wait()
+        self.done.append(record.offset)
+
+    async def stop_midway(self, consumer):
+        running = asyncio.create_task(consumer.process(self.handle))
+        await until(lambda: len(self.done) == RECORDS // 2)
+        consumer.stop()
+        self.go_on.set()
+        await running
+        assert self.done[RECORDS // 2 :] == [0]
+
+    async def rest(self, consumer):
+        """Process until all is committed. Return the offsets of this run."""
+        before = len(self.done)
+        running = asyncio.create_task(consumer.process(self.handle, commit_interval_ms=20))
+        await until(lambda: self.committed(consumer), lambda found: found and found.offset == RECORDS)
+        consumer.stop()
+        await running
+        return sorted(self.done[before:])
+
+    async def committed(self, consumer):
+        return (await consumer.committed([self.partition]))[self.partition]
+
+
+@pytest.fixture
+async def backlog(calm_cluster, monkeypatch):
+    monkeypatch.setattr("penstock.client.consumer.processing.run.GAPS_MS", 0)
+    made = Backlog(calm_cluster.bootstrap)
+    async with Admin(made.boot) as admin, Producer(made.boot) as producer:
+        await admin.create_topic(made.name, partitions=1)
+        for offset in range(RECORDS):
+            await producer.send(made.name, b"", key=b"%d" % offset if offset % 2 else b"busy")
+    return made
+
+
+async def test_after_a_stop_the_next_member_does_only_the_rest(backlog):
+    async with backlog.member() as first:
+        await backlog.stop_midway(first)
+    async with backlog.member() as second:
+        assert await backlog.rest(second) == list(range(2, RECORDS, 2))
+        assert (await backlog.committed(second)).metadata == ""
+
+
+async def test_a_member_passes_on_the_finished_records_that_it_has_not_reached(backlog):
+    async with backlog.member() as first:
+        await backlog.stop_midway(first)
+    async with backlog.member() as second:
+        assert (await second.process(lambda _: second.stop(), max_in_flight=2)).processed == 1
+    async with backlog.member() as third:
+        assert await backlog.rest(third) == list(range(4, RECORDS, 2))
+
+
+async def test_after_a_revocation_the_next_member_does_only_the_rest(backlog):
+    async with backlog.member() as first, Admin(backlog.boot) as admin:
+        running = asyncio.create_task(first.process(backlog.handle))
+        await until(lambda: len(backlog.done) == RECORDS // 2)
+        await admin.create_topic(other := new_name("other"), partitions=1)
+        await first.subscribe(other)
+        await until(lambda: first.processor._run._core._progress[backlog.partition].is_cut)
+        backlog.go_on.set()
+        await until(lambda: backlog.partition not in first.group_member.granted)
+        async with backlog.member() as second:
+            assert await backlog.rest(second) == list(range(2, RECORDS, 2))
+        first.stop()
+        await running
+
+
+@pytest.mark.parametrize("how", ["seek", "reset", "copy"])
+async def test_all_records_come_again_when_somebody_asks_for_them(backlog, how):
+    async with backlog.member() as first, Admin(backlog.boot) as admin:
+        await backlog.stop_midway(first)
+        noted = await backlog.committed(first)
+        assert (noted.offset, bool(noted.metadata)) == (2, True)
+        if how == "seek":
+            await first.seek(backlog.partition, 2)
+        await first.close()
+        group = f"{backlog.name}-copy" if how == "copy" else backlog.name
+        if how != "seek":
+            point = CommitPoint(2, metadata=noted.metadata if how == "copy" else "")
+            await admin.alter_offsets(group, {backlog.partition: point})
+    async with backlog.member(group=group) as second:
+        assert await backlog.rest(second) == list(range(2, RECORDS))
+
+
+async def test_a_poll_gets_all_records_from_the_committed_offset_on(backlog):
+    async with backlog.member() as first:
+        await backlog.stop_midway(first)
+    async with backlog.member() as second:
+        assert [(await anext(second)).offset for _ in range(3)] == [2, 3, 4]
+
+
+@pytest.mark.parametrize("metadata", ["", "mine"])
+async def test_a_run_that_fails_at_its_first_record_keeps_the_metadata_of_the_application(backlog, metadata):
+    async def handle(record):
+        if record.offset == 2:
+            await until(lambda: len(backlog.done) == RECORDS // 2 - 1)
+            raise ConnectionError
+        await backlog.handle(record)
+
+    async with backlog.member(auto_commit=False) as first:
+        await anext(first)
+        await first.commit({backlog.partition: CommitPoint(2, metadata=metadata)})
+    async with backlog.member() as second:
+        with pytest.raises(HandlerError):
+            await second.process(handle)
+    backlog.go_on.set()
+    async with backlog.member() as third:
+        assert ((await backlog.committed(third)).metadata == "mine") == bool(metadata)
+        assert await backlog.rest(third) == list(range(2, RECORDS, 1 if metadata else 2))

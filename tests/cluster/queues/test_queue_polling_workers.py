@@ -1,0 +1,186 @@
+"""On real nodes: workers that poll keep suspects apart and their leases alive, and what else a worker is told."""
+
+import asyncio
+import pickle
+
+import pytest
+
+from penstock.client import Admin, InvalidRequestError, Job, LeaseLostError, Retry, Skip, blocking
+from penstock.client.cli.queues.queue_text import head_lines
+from tests.cluster.queues.queueing import PATIENCE_S, raw_queue
+from tests.cluster.queues.test_queue_workers import nothing, numbers, poll_exactly, process_until, told, worker
+from tests.waiting import until
+
+LONG_LEASE_MS = 10 * 1000 * PATIENCE_S
+
+
+async def suspects(queue, count):
+    """Send jobs, which a worker takes and does not settle."""
+    await queue.send(*numbers(count))
+    async with worker(queue) as consumer:
+        await poll_exactly(consumer, count)
+
+
+@pytest.mark.parametrize("auto_extend_ms", [None, 600_000])
+async def test_a_job_that_kills_a_worker_takes_no_prefetched_ones_along(calm_cluster, auto_extend_ms):
+    async with raw_queue(calm_cluster, max_deliveries=2) as queue:
+        await suspects(queue, 4)
+        settings = {"lease_ms": LONG_LEASE_MS, "auto_extend_ms": auto_extend_ms}
+        async with worker(queue, **settings) as killed:
+            assert [job.offset for job in await poll_exactly(killed, 1)] == [0]
+            assert [await killed.poll(6, 0) for _ in range(3)] == [[]] * 3
+        async with worker(queue, **settings) as consumer:
+            for _ in range(3):
+                consumer.done(await poll_exactly(consumer, 1))
+        await queue.until(given_up=1, done=3)
+
+
+async def test_a_suspect_is_not_polled_while_another_job_is_held(calm_cluster, monkeypatch):
+    monkeypatch.setattr("penstock.client.consumer.queue.core.PAUSE_MS", LONG_LEASE_MS)
+    async with raw_queue(calm_cluster, max_deliveries=2) as queue, worker(queue, lease_ms=LONG_LEASE_MS) as consumer:
+        await queue.send(b"suspect", b"good")
+        async with worker(queue) as killed:
+            await poll_exactly(killed, 1)
+            good = await poll_exactly(consumer, 1)
+        assert [await consumer.poll(6, 0) for _ in range(3)] == [[]] * 3
+        consumer.done(good)
+        assert [job.value for job in await poll_exactly(consumer, 1)] == [b"suspect"]
+
+
+async def test_a_worker_that_collects_a_batch_gets_it_before_its_leases_end(calm_cluster):
+    async with raw_queue(calm_cluster, max_deliveries=2) as queue, worker(queue, lease_ms=LONG_LEASE_MS) as consumer:
+        await suspects(queue, 3)
+        batch = await poll_exactly(consumer, 1)
+        batch[0].lease.until_ms -= LONG_LEASE_MS * 3 // 4
+        consumer.done(batch + await poll_exactly(consumer, 2))
+        await queue.until(done=3)
+
+
+@pytest.mark.long
+async def test_a_polled_job_keeps_its_lease(calm_cluster):
+    """The extension has half of the lease, which must outlast a stall of this process or of any node."""
+    async with raw_queue(calm_cluster) as queue, worker(queue, lease_ms=12_000, auto_extend_ms=600_000) as consumer:
+        await queue.send(b"long")
+        (job,) = await poll_exactly(consumer, 1)
+        until_ms = job.lease.until_ms
+        await until(lambda: job.lease.until_ms > until_ms)
+        consumer.done(job)
+        await consumer.commit()
+
+
+@pytest.mark.long
+async def test_errors_name_the_lost_jobs(calm_cluster, caplog):
+    async with raw_queue(calm_cluster) as queue, worker(queue, lease_ms=2000, auto_extend_ms=1) as consumer:
+        await queue.send(*numbers(2))
+        jobs = await poll_exactly(consumer, 2)
+        await queue.until(expired=2)
+        await until(lambda: "was not settled within its lease" in caplog.text)
+        with pytest.raises(LeaseLostError) as extending:
+            await consumer.extend(jobs)
+        consumer.done(jobs)
+        with pytest.raises(LeaseLostError) as committing:
+            await consumer.commit()
+    assert extending.value.jobs == pickle.loads(pickle.dumps(committing.value)).jobs == (jobs[0][:3], jobs[1][:3])
+
+
+async def test_a_settled_job_does_not_keep_the_others_from_being_extended(calm_cluster):
+    async with raw_queue(calm_cluster) as queue, worker(queue, lease_ms=LONG_LEASE_MS) as consumer:
+        await queue.send(*numbers(2))
+        settled, held = await poll_exactly(consumer, 2)
+        consumer.done(settled)
+        until_ms = held.lease.until_ms = held.lease.until_ms - 1000
+        await consumer.extend(settled, held)
+        assert held.lease.until_ms > until_ms
+        with pytest.raises(InvalidRequestError, match="is settled"):
+            await consumer.extend(settled)
+
+
+async def test_both_consumers_give_jobs_by_their_typed_methods(calm_cluster):
+    def take_two():
+        with worker(queue, blocking.Consumer) as consumer:
+            consumer.done(jobs := [next(consumer.jobs()), *consumer.poll_jobs(1, PATIENCE_S)])
+        return jobs
+
+    async with raw_queue(calm_cluster) as queue:
+        await queue.send(*numbers(4))
+        async with worker(queue) as consumer:
+            consumer.done(jobs := [await anext(consumer.jobs()), *await consumer.poll_jobs(1, PATIENCE_S)])
+        assert [type(job) for job in jobs + await asyncio.to_thread(take_two)] == [Job] * 4
+
+
+# ---- process()
+
+
+@pytest.mark.parametrize("kind", ["plain", "coroutine"])
+async def test_a_handler_of_parsed_values_can_give_its_job_up(calm_cluster, kind):
+    def plain(number):
+        if number == 2:
+            consumer.give_up(consumer.current_job(), reason="no such customer")
+
+    async def coroutine(number):
+        await asyncio.sleep(0)
+        plain(number)
+
+    async with raw_queue(calm_cluster) as queue, worker(queue) as consumer:
+        await queue.send(*numbers(5))
+        handler, counts = plain if kind == "plain" else coroutine, {"done": 4, "given_up": 1}
+        await process_until(queue, consumer, handler, counts, parse=lambda job: int(job.value))
+        (letter,) = await queue.letters(1)
+        assert (letter.value, told(letter, "message")) == (b"2", "no such customer")
+        with pytest.raises(InvalidRequestError, match="no current job"):
+            consumer.current_job()
+
+
+@pytest.mark.parametrize(("attempts", "deliveries"), [(8, 8), (2, 5)])
+async def test_a_worker_may_raise_the_deliveries_of_its_queue(calm_cluster, attempts, deliveries):
+    async with raw_queue(calm_cluster) as queue, worker(queue) as consumer:
+        await queue.send(b"job")
+        await process_until(queue, consumer, nothing, {"done": 1}, on_failure=Retry(attempts), alter_queue=True)
+        settings = (await until(queue.until, lambda summary: summary.settings.max_deliveries == deliveries)).settings
+        assert settings.dead_letter_topic == queue.dead
+
+
+async def test_a_job_whose_handler_never_runs_loses_no_delivery(calm_cluster):
+    def generator():
+        yield
+
+    async with raw_queue(calm_cluster, max_deliveries=1) as queue, worker(queue) as consumer:
+        await queue.send(b"job")
+        with pytest.raises(InvalidRequestError, match="has returned a generator"):
+            await asyncio.wait_for(consumer.process(lambda _: generator(), on_failure=Skip()), PATIENCE_S)
+        await queue.until(waiting=1, put_back=0, done=0)
+
+
+async def test_a_task_group_that_fails_during_a_stop_has_failed(calm_cluster):
+    async def fail():
+        consumer.stop()
+        raise ConnectionError
+
+    async def handle(job):
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(fail())
+
+    async with raw_queue(calm_cluster) as queue, worker(queue) as consumer:
+        await queue.send(b"job")
+        assert (await consumer.process(handle)).retried == 1
+
+
+@pytest.mark.parametrize("ordered", [True, False])
+async def test_the_log_and_the_description_say_that_a_kept_job_blocks_its_key(calm_cluster, caplog, ordered):
+    def handle(job):
+        return 1 / job.offset
+
+    async with raw_queue(calm_cluster, letters=False, ordered=ordered, max_deliveries=1) as queue:
+        await queue.send(b"bad", b"good", key=b"ada")
+        async with worker(queue) as consumer, Admin(calm_cluster.bootstrap) as admin:
+            await process_until(queue, consumer, handle, {"delayed": 1, "open": 1 + ordered, "leased": 0})
+            lines = "\n".join(head_lines((await admin.describe_queue(queue.name)).summary))
+    assert ("the queue has 1 key that is blocked by a job that was put back" in lines) == ordered
+    line = next(one for one in caplog.messages if "not given up" in one)
+    assert ("it blocks the later jobs of its key" in line) == ordered or "if the queue is ordered" in line
+
+
+async def test_the_policy_that_the_log_names_lets_the_key_go_on(calm_cluster):
+    async with raw_queue(calm_cluster, letters=False, ordered=True, max_deliveries=1) as queue, worker(queue) as one:
+        await queue.send(b"bad", b"good", key=b"ada")
+        await process_until(queue, one, lambda job: 1 / job.offset, {"done": 2}, on_failure=Retry(1, then=Skip()))
