@@ -143,6 +143,7 @@ class ConsumerBase(Generic[V, K]):
         So a handler that gets the result of `parse` can pass its job to `give_up` or `again`. It also works in `parse`
         and in the tasks that a handler starts. Elsewhere it raises InvalidRequestError.
         """
+        self._runtime.in_queue()
         return current_job()
 
     def staged_offsets(self) -> TransactionOffsets:
