@@ -50,7 +50,9 @@ class Backlog:
 
 @pytest.fixture
 async def backlog(calm_cluster, monkeypatch):
-    monkeypatch.setattr("penstock.client.consumer.processing.run.GAPS_MS", 0)
+    monkeypatch.setattr(
+        "penstock.client.consumer.processing.run.GAPS_MS", -1
+    )  # with 0, the millisecond of the stop counts
     made = Backlog(calm_cluster.bootstrap)
     async with Admin(made.boot) as admin, Producer(made.boot) as producer:
         await admin.create_topic(made.name, partitions=1)

@@ -139,7 +139,8 @@ class Program:
             "max_in_flight": rng.choice([7, 1000]),
             "on_failure": Stop() if self.how and rng.random() < 0.2 else Retry(50, backoff_ms=1, max_backoff_ms=1),
         }
-        self.consumer = Consumer(self.boot, topics=[self.name], **{self.kind: self.name})
+        patience = {"session_timeout_ms": 30_000} if self.kind == "group" else {}  # a stall must not repeat records
+        self.consumer = Consumer(self.boot, topics=[self.name], **{self.kind: self.name}, **patience)
         watchdog = self.loop.call_later(PATIENCE_S, lambda: self.problems.append("it hangs") or self.main.cancel())
         try:
             async with self.consumer:

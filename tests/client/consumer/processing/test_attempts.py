@@ -29,7 +29,9 @@ CONNECTION = ContextVar("connection", default=None)
 
 @pytest.fixture
 def no_time_for_gaps(monkeypatch):
-    monkeypatch.setattr("penstock.client.consumer.processing.run.GAPS_MS", 0)
+    monkeypatch.setattr(
+        "penstock.client.consumer.processing.run.GAPS_MS", -1
+    )  # with 0, the millisecond of the stop counts
 
 
 # ---- stopping
