@@ -16,6 +16,8 @@ from penstock.client.consumer.group.options import split, subscribed
 from penstock.client.consumer.listener import RebalanceListener
 from penstock.client.consumer.options import REQUEST_TIMEOUT_MS, ConsumerConfig, ConsumerOptions, Start, setting_of
 from penstock.client.consumer.processing.processor import processor_of
+from penstock.client.consumer.processing.queue_run import current_job
+from penstock.client.consumer.queue.jobs import Job
 from penstock.client.consumer.queue.options import split_queue
 from penstock.client.consumer.runtime import ConsumerRuntime, ConsumerRuntimeSettings
 from penstock.client.network.connection import parse_bootstrap
@@ -65,6 +67,7 @@ class ConsumerBase(Generic[V, K]):
         ordered: bool | None = None,
         lease_ms: int | None = None,
         rack: str | None = None,
+        auto_extend_ms: int | None = None,
     ) -> None:
         super().__init__()
         if auto_offset_reset is not None:
@@ -97,6 +100,7 @@ class ConsumerBase(Generic[V, K]):
             "ordered": ordered,
             "lease_ms": lease_ms,
             "rack": rack,
+            "auto_extend_ms": auto_extend_ms,
         }
         non_queue_options, self.queue_config = split_queue(options, ConsumerConfig())
         common_options, self.group_config = split(non_queue_options)
@@ -132,6 +136,15 @@ class ConsumerBase(Generic[V, K]):
     def topic_id(self, topic: str) -> bytes:
         """Return the last known id of a topic that is read. Thread-safe. Raises UnknownTopicError."""
         return self.processor.topic_id(topic)
+
+    def current_job(self) -> Job:
+        """Return the job that the calling handler of process() works on, with its key and value as bytes.
+
+        So a handler that gets the result of `parse` can pass its job to `give_up` or `again`. It also works in `parse`
+        and in the tasks that a handler starts. Elsewhere it raises InvalidRequestError.
+        """
+        self._runtime.in_queue()
+        return current_job()
 
     def staged_offsets(self) -> TransactionOffsets:
         """Return the object through which a transaction commits this consumer's offsets. Not for applications."""

@@ -41,7 +41,7 @@ OTHERS: ConsumerOptions = {
 """Another value than the default for each."""
 SCHEMAS = {"value_schema", "key_schema", "on_undecodable"}
 """These also decide the types of keys and values."""
-OF_QUEUES = {"queue", "ordered", "lease_ms"}
+OF_QUEUES = {"queue", "ordered", "lease_ms", "auto_extend_ms"}
 """These exclude a group: queue/test_options.py."""
 
 
@@ -101,6 +101,8 @@ async def test_each_setting_of_process_arrives(monkeypatch: pytest.MonkeyPatch) 
         "tracing": True,
         "job_timeout_ms": 500,
         "stop_timeout_ms": 6,
+        "context": "worker",
+        "alter_queue": True,
     }
     assert set(options) == set(settings_of(Consumer.process))
     told = []
