@@ -271,6 +271,11 @@ class BrokerConnectionPool:
         connection = self._open.get(address)
         return connection is not None and not connection.was_reached and connection.channel.get_state() in _IN_VAIN
 
+    def have_all_failed(self) -> bool:
+        """Whether the client has tried to connect, and the last attempt at each address has failed."""
+        states = {connection.channel.get_state() for connection in self._open.values()}
+        return states == {grpc.ChannelConnectivity.TRANSIENT_FAILURE}
+
     def load_balancer(self) -> str | None:
         """Return an address at which the client is connected, and which no node advertises."""
         connected = (address for address, connection in self._open.items() if connection.is_connected)

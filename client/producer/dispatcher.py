@@ -453,6 +453,10 @@ class BatchDispatcher:
         """See MetadataWaitQueueOwner."""
         self._flush_lanes(route.lanes)
 
+    def is_cluster_away(self) -> bool:
+        """See MetadataWaitQueueOwner."""
+        return self._session.connections.have_all_failed()
+
     # -- results
 
     def _after(self, lane: PartitionSendQueue, settled: list[Done]) -> None:

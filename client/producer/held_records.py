@@ -15,6 +15,7 @@ from penstock.client.errors import BufferFullError, RecordTooLargeError, Request
 from penstock.client.network.catalog import CachedTopicMetadata
 from penstock.client.network.metadata import MetadataUpdater
 from penstock.client.producer.accumulator import Waiter
+from penstock.client.producer.collected import RECORD_OVERHEAD
 from penstock.client.producer.partitioner import TopicPartitioner
 from penstock.client.producer.record_types import fixed_fields, refusal_of
 from penstock.client.producer.sequencing import after_failure
@@ -29,7 +30,8 @@ GRACE_MS = 100
 """A held record fails so long after its deadline, so that a lookup which fails at that deadline can say why."""
 FIRST_BYTES = 128 * 1024
 FIRST_WAIT_STEPS, FIRST_WAIT_STEP_S = 30, 0.1
-"""A new producer that holds more than FIRST_BYTES waits for its first lookup, for at most so many steps.
+"""A new producer whose held records have more than FIRST_BYTES on the wire waits for its first lookup, for at most so
+many steps. It stops waiting at the first step at which the cluster cannot be reached.
 
 A held record costs several times as much as one that goes into a batch at once. Senders that went on would take the
 event loop from the lookup, and so delay it until their buffers are full. The steps are counted, not timed, because on a
@@ -64,6 +66,9 @@ class MetadataWaitQueueOwner(Protocol):
     def memory_freed(self) -> None:
         """Note that `bytes_held` has decreased."""
 
+    def is_cluster_away(self) -> bool:
+        """Return whether all attempts to connect have failed."""
+
 
 class MetadataWaitQueue:
     """The records that wait for the metadata of their topics, in order."""
@@ -93,7 +98,7 @@ class MetadataWaitQueue:
         """Topics whose records do not linger, because a caller waits for one of them."""
         self.full_at_bytes = FIRST_BYTES if awaits_first else sys.maxsize
         """Senders should wait while more than this is held. It is sys.maxsize when the first lookup is not awaited."""
-        self._first_wait: asyncio.TimerHandle | None = None  # the timer of the present step, while senders wait
+        self._first_wait: asyncio.Handle | None = None  # the timer of the present step, while senders wait
         self.is_closed = False
 
     @property
@@ -117,11 +122,13 @@ class MetadataWaitQueue:
         value, key, headers, timestamp_ms, partition, request_id, waiter = record
         record = value, key, *fixed_fields(headers, timestamp_ms, partition), request_id, waiter
         self.bytes_held += size
+        if self.full_at_bytes != sys.maxsize:
+            self.full_at_bytes += RECORD_MEMORY - RECORD_OVERHEAD  # only its size on the wire counts
         self._records.setdefault(topic, deque()).append((record, self._clock.monotonic_ms() + self._timeout_ms))
         if topic not in self._tasks:
             self._look_up(topic)
         if self.bytes_held > self.full_at_bytes and self._first_wait is None:
-            self._wait_first(FIRST_WAIT_STEPS)
+            self._first_wait = asyncio.get_running_loop().call_soon(self._wait_first, FIRST_WAIT_STEPS)
 
     def _look_up(self, topic: str) -> None:
         self._tasks[topic] = spawn(self._resolve(topic))
@@ -129,7 +136,7 @@ class MetadataWaitQueue:
         self._set_timer(topic)
 
     def _wait_first(self, steps: int) -> None:
-        if steps:
+        if steps and not self._dependencies.is_cluster_away():
             self._first_wait = asyncio.get_running_loop().call_later(FIRST_WAIT_STEP_S, self._wait_first, steps - 1)
         else:
             self._end_first_wait()

@@ -16,9 +16,11 @@ from penstock.client import (
 )
 from penstock.client.network.metadata import MetadataUpdater
 from penstock.client.producer import held_records
+from penstock.client.producer.collected import RECORD_OVERHEAD
 from penstock.client.producer.dispatcher import BatchDispatcher
 from penstock.protocol.reasons import Reason
 from penstock.v1 import common_pb2, topic_service_pb2
+from tests.refusing import REFUSING
 
 TIMEOUT_MS = 300
 
@@ -70,7 +72,7 @@ async def test_records_after_one_that_failed_while_it_was_held_are_no_duplicates
 
 
 VALUE = bytes(1024)
-FIRST_RECORDS = held_records.FIRST_BYTES // (len(VALUE) + held_records.RECORD_MEMORY) + 1
+FIRST_RECORDS = held_records.FIRST_BYTES // (len(VALUE) + RECORD_OVERHEAD) + 1
 """With this many records, a new producer must wait."""
 
 
@@ -106,6 +108,24 @@ async def test_the_whole_buffer_is_used_if_the_first_lookup_takes_long(cluster, 
         assert producer.must_wait()
         await asyncio.wait_for(producer.wait_for_room(), 60)
         assert (producer.must_wait(), producer._dispatcher.held.count) == (False, FIRST_RECORDS)
+        await producer.abandon()
+
+
+@pytest.mark.usefixtures("patient")
+async def test_small_records_do_not_wait_for_a_cluster_that_is_silent(cluster, monkeypatch):
+    monkeypatch.setattr(MetadataUpdater, "topic", never)
+    async with Producer(cluster.bootstrap()) as producer:
+        producer.send_many_nowait("orders", [b"x"] * 4_000)
+        must_wait = producer.must_wait()
+        await producer.abandon()
+    assert not must_wait
+
+
+@pytest.mark.usefixtures("patient")
+async def test_no_sender_waits_for_a_cluster_that_refuses_connections():
+    async with Producer(REFUSING, delivery_timeout_ms=600_000) as producer, asyncio.timeout(30):
+        deliveries = [await producer.send("orders", VALUE) for _ in range(3 * FIRST_RECORDS)]
+        assert not any(delivery.done() for delivery in deliveries)
         await producer.abandon()
 
 
