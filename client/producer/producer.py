@@ -13,6 +13,7 @@ UnreportedFailures). An `occasion` is the text in that line that says why the pr
 import asyncio
 import os
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Self
 
 import grpc
@@ -399,9 +400,13 @@ class Producer(RecordSender[V, K]):
             try:
                 if self._transactional_id is not None:
                     self._dispatcher.give_up(self._refused())
-                    self._transactional_id.abort(())
-                    await self._transactional_id.close(abort_s)
+                    self._transactional_id.stop(ClientClosedError(Reason.NOT_SERVING, CLOSED))
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(abort_s):
+                            await self._transactional_id.wait_for_end()
             finally:  # also if the application does not wait for the end of the transaction
+                if self._transactional_id is not None:
+                    await self._transactional_id.close()
                 await self._dispatcher.end(self._refused())
                 await self._session.close()
 

@@ -188,23 +188,34 @@ class TransactionManager:
             task = self.abort(parts)
         if task is not None:
             await asyncio.wait([task])
-        return after_failure(failure, cause) if self._stopped is None else self._refusal()
+        return after_failure(failure, cause) if isinstance(self._stopped, ClientClosedError | None) else self._refusal()
 
-    async def close(self, timeout_s: float) -> None:
-        """Wait up to `timeout_s` for the end of the last transaction. Otherwise the cluster ends it at its timeout."""
-        try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(timeout_s):
-                    while self._ending is not None and (self._to_abort is not None or not self._ending.done()):
-                        await asyncio.wait([self._ending])
-        finally:
-            if self._ending is not None:
-                await end_tasks([self._ending])
+    def stop(self, why: ClientClosedError) -> None:
+        """Abort the open transaction, and begin no other, because the producer closes."""
+        self._stopped = self._stopped or why
+        self.abort(())
+
+    async def wait_for_end(self) -> None:
+        """Return when the coordinator has answered the end of the last transaction."""
+        while self._ending is not None and (self._to_abort is not None or not self._ending.done()):
+            await self._attempt_ended(self._ending)
+
+    async def close(self) -> None:
+        """Give up the end of the last transaction, after `stop`. The cluster then ends it at its timeout."""
+        self._to_abort = None  # first, since an attempt that has just failed would be repeated
+        if self._ending is not None:
+            await end_tasks([self._ending])
+
+    async def _attempt_ended(self, attempt: "asyncio.Task[None]") -> None:
+        """Wait for an attempt to end a transaction. Start an abort again that was cancelled from outside."""
+        await asyncio.wait([attempt])
+        if attempt.cancelled() and attempt is self._ending and self._to_abort is not None:
+            self._run(self._abort(self._to_abort))
 
     async def _former_ended(self) -> None:
         """Wait for the end of the former transaction. If its abort fails, wait for one retry, and raise its error."""
         if self._ending is not None:
-            await asyncio.wait([self._ending])
+            await self._attempt_ended(self._ending)
         next_attempt = self._ending
         if self._to_abort is None or next_attempt is None:
             return

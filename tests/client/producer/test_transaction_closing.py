@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
@@ -12,8 +13,10 @@ from penstock.client import (
     PenstockError,
     Producer,
     TransactionAbortedError,
+    UnavailableError,
     blocking,
 )
+from penstock.client.producer.transaction_manager import TransactionManager
 from penstock.protocol.reasons import Reason
 from tests.client.conftest import ServedCluster, SkippingClock, is_ours
 from tests.client.reference_server import Cluster
@@ -154,6 +157,54 @@ async def test_closing_ends_though_nobody_waits_for_the_abort_any_more(orders: C
             await closing
         assert not [task for task in asyncio.all_tasks() - before if is_ours(task)]
         await tx.abort()
+
+
+@pytest.mark.parametrize("turns", range(6))
+async def test_no_abort_is_repeated_after_the_close(
+    orders: Cluster, monkeypatch: pytest.MonkeyPatch, turns: int
+) -> None:
+    """An attempt fails at about the moment at which the close gives up."""
+
+    async def refuse(*_: object) -> None:
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        raise UnavailableError(Reason.LEADER_NOT_AVAILABLE, "no coordinator")
+
+    before = asyncio.all_tasks()
+    async with Producer(orders.bootstrap(), transactional_id="billing") as producer:
+        tx = await producer.transaction().__aenter__()
+        await tx.send_and_wait("orders", b"a")
+        monkeypatch.setattr(TransactionManager, "_end", refuse)
+        await producer.close(0)
+    assert not [task for task in asyncio.all_tasks() - before if is_ours(task)]
+
+
+async def test_a_transaction_that_waits_to_begin_is_refused_by_a_close(orders: Cluster) -> None:
+    gate = orders.transactions.gates["end"] = asyncio.Event()
+    async with Producer(orders.bootstrap(), transactional_id="billing") as producer:
+        with suppress(LookupError):
+            async with producer.transaction() as tx:
+                await tx.send_and_wait("orders", b"a")
+                raise LookupError
+        beginning = asyncio.create_task(producer.transaction().__aenter__())
+        await until(lambda: "end" in orders.transactions.calls)
+        gate.set()
+    with pytest.raises(ClientClosedError):
+        await beginning
+
+
+@pytest.mark.parametrize("then", ["close", "begin"])
+async def test_an_abort_whose_task_was_cancelled_is_repeated(orders: Cluster, then: str) -> None:
+    async with Producer(orders.bootstrap(), transactional_id="billing") as producer:
+        with suppress(LookupError):
+            async with producer.transaction() as tx:
+                await tx.send_and_wait("orders", b"a")
+                raise LookupError
+        for task in filter(is_ours, asyncio.all_tasks()):
+            task.cancel()
+        if then == "begin":
+            await producer.transaction().__aenter__()
+    assert orders.transactions.markers("orders") == [False]
 
 
 def test_a_blocking_producer_that_is_closed_by_another_thread_leaves_nobody_waiting(
