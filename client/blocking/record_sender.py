@@ -26,7 +26,14 @@ from penstock.client.producer import record_sender
 from penstock.client.producer.deliveries import FutureSetter
 from penstock.client.producer.options import OnDelivery
 from penstock.client.producer.record_sender import ending
-from penstock.client.producer.record_types import check_record, fixed_fields, refusal_of
+from penstock.client.producer.record_types import (
+    DEFERRING,
+    PLAIN_CODE,
+    check_record,
+    fixed_fields,
+    never_runs,
+    refusal_of,
+)
 from penstock.client.records import NO_OFFSET, Delivery, Headers, K, V
 from penstock.client.schemas.serdes import NotRegisteredError, RecordSerializer
 from penstock.client.tasks import let_grpc_catch_up, spawn
@@ -194,6 +201,8 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         TypeError, which is raised at once. Without it, the next flush raises them.
         """
         stamp = time.time_ns() // 1_000_000 if timestamp_ms is None else timestamp_ms
+        if on_delivery is not None and getattr(on_delivery, "__code__", PLAIN_CODE).co_flags & DEFERRING:
+            raise never_runs("on_delivery")  # as in check_callback, without the cost of its call
         waiter = log_relay.fallback() if on_delivery is None and log_relay.lines else on_delivery
         self._hand_over((topic, value, key, headers, stamp, partition, request_id, waiter), wait=False)
 
@@ -322,7 +331,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         topic, value, key, headers, stamp, partition, request_id, waiter = record
         check_record(topic, None, None, headers)
         span, headers = tracing.begin_sending(topic, headers)
-        traced_waiter = None if waiter is None else ending(tracing, span, waiter)
+        traced_waiter = ending(tracing, span, waiter) if callable(waiter) else None
         if type(waiter) is _NoLingerCallback and traced_waiter is not None:
             traced_waiter = _NoLingerCallback(traced_waiter)
         try:
@@ -332,7 +341,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         except Exception as error:
             tracing.end_sending(span, None, error)
             raise
-        if waiter is None:
+        if traced_waiter is None:
             tracing.end_sending(span, None, None)
 
     def _register(self, writing: RecordSerializer, topic: str, *, wait: bool) -> None:

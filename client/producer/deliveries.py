@@ -1,7 +1,8 @@
 """Reports the results of a producer's batches to the application's batch callbacks, record callbacks and futures.
 
 A failure without a callback or future is kept for the next flush (see UnreportedFailures). An exception in a callback
-is logged, and stops nothing here. SystemExit and KeyboardInterrupt are raised afterwards, by the event loop.
+is logged, and stops nothing here. SystemExit and KeyboardInterrupt are raised afterwards, by the event loop. A callback
+that returns a coroutine or a generator has not run: that is logged too, and the records count as having no callback.
 """
 
 import asyncio
@@ -10,12 +11,14 @@ from collections.abc import Callable, Sequence
 from contextvars import copy_context
 from functools import partial
 from itertools import count, repeat
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import NamedTuple, Protocol
 
 from penstock.client import contexts, log_relay
 from penstock.client.errors import error_of, is_unknown
 from penstock.client.producer.accumulator import PartitionBatchQueue, PendingBatch, RequestBatch, Waiter
 from penstock.client.producer.options import OnBatch
+from penstock.client.producer.record_types import never_runs
 from penstock.client.records import NO_LEADER_EPOCH, NO_OFFSET, BatchDelivery, Delivery, DuplicateDelivery
 from penstock.protocol.errors import PenstockError
 from penstock.v1 import common_pb2
@@ -35,6 +38,7 @@ _DURABILITY = {
 _new_delivery = tuple.__new__  # as Delivery() without keyword arguments, in half the time
 _RAISED = BaseException
 """The exceptions that are caught from callbacks, so that the other records still get their results."""
+_NOT_RUN = (CoroutineType, GeneratorType, AsyncGeneratorType)
 _NOT_ANSWERED = pb.BatchAppended(base_offset=NO_OFFSET, leader_epoch=NO_LEADER_EPOCH)
 
 
@@ -212,17 +216,17 @@ class DeliveryReporter:
                 refusal = error_of(result.error) if result.HasField("error") else None
                 self.tell(part, None if refusal else result.appended, refusal, append_time=append_time)
             return
-        if self._on_batch is not None:
-            self._tell_batch(self._on_batch, batch, answer, error)
+        is_told = self._on_batch is not None and self._tell_batch(self._on_batch, batch, answer, error)
         if error is not None:
-            self._tell_failure(batch, error)
+            for waiter in batch.waiters:
+                if waiter is not None or not is_told:
+                    self.refuse(waiter, error)
         else:
             self._tell_success(batch, _NOT_ANSWERED if answer is None else answer, append_time=append_time)
 
     def refuse(self, waiter: object, error: PenstockError) -> None:
         """Report the failure of a record that is not in a batch."""
-        if waiter is not None:
-            self._tell(waiter, None, error)
+        if waiter is not None and self._tell(waiter, None, error):
             if isinstance(waiter, asyncio.Future):
                 self.watch(waiter, error)
         elif not self._are_observed:
@@ -234,11 +238,6 @@ class DeliveryReporter:
             self.losses.watch(future, error)
         elif isinstance(future, asyncio.Future) and not future.cancelled():
             future.exception()  # else asyncio logs that nobody looked at it
-
-    def _tell_failure(self, batch: _Told, error: PenstockError) -> None:
-        for waiter in batch.waiters:
-            if waiter is not None or self._on_batch is None:
-                self.refuse(waiter, error)
 
     def _tell_success(self, batch: _Told, answer: pb.BatchAppended, *, append_time: bool) -> None:
         if not batch.has_waiters:
@@ -260,7 +259,8 @@ class DeliveryReporter:
             if is_callback:  # as in _tell, without the cost of its call
                 try:
                     context = self._context.copy() if waiter_type is FutureSetter else contexts.fresh(self._context)
-                    context.run(waiter, delivery, None)
+                    if (result := context.run(waiter, delivery, None)) is not None:
+                        self._has_run("a delivery callback", result)
                 except _RAISED as raised:
                     self._log("a delivery callback raised", raised)
             else:
@@ -268,7 +268,7 @@ class DeliveryReporter:
 
     def _tell_batch(
         self, on_batch: OnBatch, batch: _Told, answer: pb.BatchAppended | None, error: PenstockError | None
-    ) -> None:
+    ) -> bool:
         appended = _NOT_ANSWERED if answer is None else answer
         delivery = BatchDelivery(
             batch.lane.topic,
@@ -281,24 +281,33 @@ class DeliveryReporter:
             appended.duplicate,
             error,
         )
-        try:
-            contexts.fresh(self._context).run(on_batch, delivery)
-        except _RAISED as raised:
-            self._log("the batch callback raised", raised)
+        return self._call("the batch callback", on_batch, delivery)
 
-    def _tell(self, waiter: object, delivery: Delivery | None, error: PenstockError | None) -> None:
-        if isinstance(waiter, asyncio.Future):
-            if waiter.done():
-                return
-            if error is None:
-                waiter.set_result(delivery)
-            else:
-                waiter.set_exception(error)
-        elif callable(waiter):
-            try:
-                contexts.fresh(self._context).run(waiter, delivery, error)
-            except _RAISED as raised:
-                self._log("a delivery callback raised", raised)
+    def _tell(self, waiter: Waiter, delivery: Delivery | None, error: PenstockError | None) -> bool:
+        """Pass a result to a future or callback. Return False if that cannot take it."""
+        if not isinstance(waiter, asyncio.Future):
+            return callable(waiter) and self._call("a delivery callback", waiter, delivery, error)
+        if waiter.done():
+            return True
+        if error is None:
+            waiter.set_result(delivery)
+        else:
+            waiter.set_exception(error)
+        return True
+
+    def _call(self, name: str, callback: Callable[..., object], *arguments: object) -> bool:
+        """Call a callback, and return whether it has run."""
+        try:
+            return self._has_run(name, contexts.fresh(self._context).run(callback, *arguments))
+        except _RAISED as raised:
+            self._log(f"{name} raised", raised)
+            return True
+
+    def _has_run(self, name: str, result: object) -> bool:
+        if isinstance(result, _NOT_RUN):
+            self._log(f"{name} has not run", never_runs(name))
+            return False
+        return True
 
     def _log(self, what: str, raised: BaseException) -> None:
         if isinstance(raised, SystemExit | KeyboardInterrupt):

@@ -8,6 +8,7 @@ import grpc
 
 from penstock.client.checks import between, invalid, one_of
 from penstock.client.errors import InvalidRequestError
+from penstock.client.producer.record_types import check_callback
 from penstock.client.producer.sequencing import MAX_IN_FLIGHT
 from penstock.client.records import BatchDelivery, Delivery
 from penstock.protocol.compression import COMPRESSIONS
@@ -88,6 +89,7 @@ class ProducerConfig:
         between("max_in_flight", self.max_in_flight, 1, MAX_IN_FLIGHT)
         between("delivery_timeout_ms", self.delivery_timeout_ms, 1, 1 << 40)
         between("request_timeout_ms", self.request_timeout_ms, 1, 1 << 31)
+        check_callback("on_batch", self.on_batch)
         if self.idempotence and self.acks != "all":
             raise invalid("idempotence needs acks='all'")
         between("transaction_timeout_ms", self.transaction_timeout_ms, 1, TRANSACTION_TIMEOUT_CEILING_MS)

@@ -25,7 +25,15 @@ from penstock.client.producer.dispatcher import BatchDispatcher
 from penstock.client.producer.held_records import Held
 from penstock.client.producer.options import OnDelivery
 from penstock.client.producer.partitioner import TopicPartitioner
-from penstock.client.producer.record_types import check_record, fixed_fields, wrong_type
+from penstock.client.producer.record_types import (
+    DEFERRING,
+    PLAIN_CODE,
+    check_callback,
+    check_record,
+    fixed_fields,
+    never_runs,
+    wrong_type,
+)
 from penstock.client.records import Delivery, Headers, K, V
 from penstock.client.schemas.serdes import NotRegisteredError, RecordSerializer
 from penstock.client.tracing import RecordTracer
@@ -145,9 +153,9 @@ class RecordSender(Generic[V, K]):
         timestamp_ms: int | None = None,
         partition: int | None = None,
         request_id: str | None = None,
-        on_delivery: Waiter = None,
+        on_delivery: "OnDelivery | asyncio.Future[Delivery] | None" = None,
     ) -> None:
-        """Send a record without waiting. `on_delivery(delivery, error)` is called on the event loop.
+        """Send a record without waiting. `on_delivery(delivery, error)`, a plain function, runs on the event loop.
 
         The record is sent when the event loop runs next. Raises BufferFullError when the memory is full (then use
         `wait_for_room`), RecordTooLargeError, UnknownPartitionError, InvalidRequestError and TypeError. The producer
@@ -157,6 +165,8 @@ class RecordSender(Generic[V, K]):
             timestamp_ms = self._wall_ms()
         if request_id is not None:
             self._check_request_id(request_id)
+        if on_delivery is not None and getattr(on_delivery, "__code__", PLAIN_CODE).co_flags & DEFERRING:
+            raise never_runs("on_delivery")  # as in check_callback, without the cost of its call
         route = self._routes.get(topic)
         if route is None:  # unknown topic; or the producer is closed or has failed, and has no routes
             if self._refusal is not None or self._dispatcher.fatal is not None:
@@ -300,9 +310,10 @@ def send_traced(
     If the buffer is full, the span is never ended, and so never exported. The next attempt gets a new span.
     """
     check_record(topic, None, None, headers)
+    check_callback("on_delivery", on_delivery)
     span, headers = tracing.begin_sending(topic, headers)
     is_future = isinstance(on_delivery, asyncio.Future)
-    waiter = on_delivery if is_future or on_delivery is None else ending(tracing, span, on_delivery)
+    waiter = on_delivery if is_future or not callable(on_delivery) else ending(tracing, span, on_delivery)
     try:
         send(topic, value, headers=headers, on_delivery=waiter, **fields)
     except BufferFullError:
@@ -312,7 +323,7 @@ def send_traced(
         raise
     if is_future:
         on_delivery.add_done_callback(partial(_settled, tracing, span))
-    elif on_delivery is None:
+    elif not callable(on_delivery):
         tracing.end_sending(span, None, None)
 
 
@@ -321,7 +332,7 @@ def ending(tracing: RecordTracer, span: "Span", on_delivery: OnDelivery) -> OnDe
 
     def settle(delivery: Delivery | None, error: PenstockError | None) -> None:
         tracing.end_sending(span, delivery, error)
-        on_delivery(delivery, error)
+        return on_delivery(delivery, error)  # the result shows whether it has run
 
     return settle
 

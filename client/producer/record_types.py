@@ -4,6 +4,7 @@ A record is fixed when the call that sends it returns. So whoever keeps one for 
 values need no copy: only bytes are accepted, and those cannot change.
 """
 
+import inspect
 from collections.abc import Iterator, Mapping
 from operator import index
 from typing import Any, SupportsIndex, TypeVar
@@ -29,6 +30,24 @@ def check_record(
     error = wrong_type(topic, value, key, headers, partition)
     if error is not None:
         raise error
+
+
+DEFERRING = inspect.CO_COROUTINE | inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
+"""The flags of a function whose call only makes a coroutine or a generator."""
+PLAIN_CODE = check_record.__code__
+"""Stands in for the code of a callback that has none."""
+
+
+def check_callback(name: str, callback: object) -> None:
+    """Raise WrongTypeError for a function that a call does not run. A wrapper of one is noticed by its result."""
+    if getattr(callback, "__code__", PLAIN_CODE).co_flags & DEFERRING:
+        raise never_runs(name)
+
+
+def never_runs(name: str) -> WrongTypeError:
+    """Make the error of a callback whose call only makes a coroutine or a generator."""
+    text = f"{name} would never run, since its call only makes a coroutine or a generator: use a plain function"
+    return WrongTypeError(Reason.INVALID_ARGUMENT, text)
 
 
 def check_request_id(request_id: object) -> None:
