@@ -26,12 +26,14 @@ import threading
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from types import FrameType
 from typing import Any
 
 from penstock.client import log_relay
 from penstock.client.clock import real_monotonic_s
 from penstock.client.network import forks
+from penstock.client.tasks import LoopShutdownTask
 
 EXIT_S = 30.0
 """How long the end of a process, or of an event loop, waits for the records of all its producers."""
@@ -48,14 +50,14 @@ EXITING = "the program ended"
 class ProducerExitHooks:
     """The functions by which an open producer is flushed and closed when the process ends.
 
-    The coroutines run on `loop`, and raise no PenstockError.
+    `flush` and `close` run on `loop`, and raise no PenstockError.
     """
 
     loop: asyncio.AbstractEventLoop
     flush: Callable[[], Coroutine[Any, Any, None]]
     """Waits for the results of the records so far, and warns of failures that nobody has seen."""
-    close: Callable[[float, str], Coroutine[Any, Any, None]]
-    """Takes a timeout in seconds, and the occasion for the warning. Does nothing if closing has begun."""
+    close: Callable[[float, str], None]
+    """Gives the producer's close a timeout in seconds, and the occasion for the warning. It does not wait."""
     is_busy: Callable[[], bool]
     """Whether records have no result, or a transaction is open."""
     give_up: Callable[[str], None]
@@ -70,6 +72,8 @@ class ProducerExitHooks:
 
 _raise_signal = signal.raise_signal
 _open: dict[ProducerExitHooks, None] = {}
+_last_tasks: list[LoopShutdownTask] = []
+"""They keep uvicorn's loop running until its signal has ended the process."""
 _watched: set[str] = set()
 """The hooks that are installed: "celery", "multiprocessing", "uvicorn", and "termination" for SIGTERM."""
 
@@ -111,7 +115,8 @@ def _close(producers: Sequence[ProducerExitHooks], timeout_s: float, occasion: s
         if producers and timeout_s:
             timeout_s = timeout_s / 2 + _stop_listeners(timeout_s / 2)  # log lines must leave time for other records
         for one in producers:
-            _submit(one, one.close(timeout_s, occasion))
+            with suppress(RuntimeError):  # another thread has just closed the producer and its loop
+                one.loop.call_soon_threadsafe(one.close, timeout_s, occasion)
         concurrent.futures.wait([one.closed for one in producers], timeout_s + CLOSING_S)
     for one in producers:
         _give_up(one, f"{EXITING} before the producer had closed")
@@ -252,21 +257,14 @@ def _close_before_signal(number: int, /) -> None:
     on_this_loop = [one for one in _running() if one.loop is asyncio._get_running_loop()]  # noqa: SLF001 - asyncio exports it
     if any(one.is_busy() for one in on_this_loop):  # they need this loop to go on
         for one in on_this_loop:
-            _LastTask(one.close(UVICORN_S, EXITING))
+            one.close(UVICORN_S, EXITING)
         ending = threading.Thread(target=_close_and_die, args=(number, UVICORN_S, list(_open)), daemon=True)
         ending.start()  # the program may block the loop from now on
-        _LastTask(asyncio.to_thread(ending.join))
+        _last_tasks.append(LoopShutdownTask(partial(asyncio.to_thread, ending.join)))
     else:
         for one in on_this_loop:
             _give_up(one, EXITING)
         _close_and_die(number, UVICORN_S)
-
-
-class _LastTask(asyncio.Task[None]):
-    """A task that asyncio.run waits for at its end, and does not cancel."""
-
-    def cancel(self, msg: Any = None) -> bool:
-        return self.get_loop().is_running() and super().cancel(msg)
 
 
 def _child_returns() -> None:

@@ -118,9 +118,13 @@ class BlockingClient:
         self._opening = None
         self._release()
 
-    def _release(self) -> None:
-        thread, self._thread = self._thread, None
-        _started.discard(self)
+    def _release(self, unless: Callable[[], bool] = bool) -> None:
+        """Give back the background thread, once, however many threads close the client."""
+        with self._starting:
+            if unless():
+                return
+            thread, self._thread = self._thread, None
+            _started.discard(self)
         if thread is not None:
             thread.release()
 

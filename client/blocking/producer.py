@@ -1,8 +1,10 @@
 """The blocking producer and its transactions. Each wraps its asyncio counterpart on the background thread.
 
-That counterpart is `_inner`. Records reach it through the queue of `BlockingRecordSender`, and `_drained` waits until
-it has all that were queued. An "occasion" says why the producer closes, for the warning about undelivered records.
+That counterpart is `_inner`. Records reach it through the queue of `BlockingRecordSender`. Its ledger flushes and its
+lifecycle closes: this module only refuses records at the queue, and waits. An "occasion" says why the producer closes.
 """
+
+# ruff: noqa: SLF001 - it uses parts of its asyncio producer that applications must not use
 
 import asyncio
 import contextlib
@@ -26,12 +28,12 @@ from penstock.client.blocking.record_sender import (
     size_of,
 )
 from penstock.client.checks import invalid, not_open
-from penstock.client.clock import real_monotonic_s
 from penstock.client.errors import ClientClosedError
 from penstock.client.network.connection import parse_bootstrap
 from penstock.client.producer import producer as _producer
 from penstock.client.producer import transaction as _transaction
-from penstock.client.producer.deliveries import CLOSED, counted, warn
+from penstock.client.producer.deliveries import counted, warn
+from penstock.client.producer.lifecycle import ProducerLifecycle, State, closed_error
 from penstock.client.producer.options import Acks, CompressionName, OnBatch
 from penstock.client.producer.transaction_offsets import Offsets, TransactionalConsumer
 from penstock.client.records import Delivery, K, NewRecord, V
@@ -40,7 +42,6 @@ from penstock.client.schemas.serdes import serializer_of
 from penstock.client.tracing import RecordTracer
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import DEFAULT_TRANSACTION_TIMEOUT_MS
-from penstock.protocol.reasons import Reason
 
 __all__ = ["HANDOVER_BYTES", "HANDOVER_RECORDS", "RECORDS_A_TURN", "Producer"]
 
@@ -62,7 +63,7 @@ class Transaction(BlockingRecordSender[V, K]):
     def __enter__(self) -> Self:
         self._share(self._producer)
         try:
-            self._run(self._inner.__aenter__())
+            self._run(self._enter())
         except BaseException:
             self._release()
             raise
@@ -92,6 +93,10 @@ class Transaction(BlockingRecordSender[V, K]):
 
     # -- inside
 
+    async def _enter(self) -> None:
+        await self._inner.__aenter__()
+        self._inner._dispatcher.ledger.intake = self
+
     def _not_open(self) -> PenstockError:
         """Return the error for a call outside the `with`. In a forked child, it is the error about the fork."""
         return super()._not_open() if self._parent_pid is not None else self._refusal or super()._not_open()
@@ -118,27 +123,16 @@ class Transaction(BlockingRecordSender[V, K]):
         )
 
     async def _finish(self, kind: type[BaseException] | None) -> None:
-        """Commit after the queue is drained. After an exception (`kind`), abort first, so that queued records fail."""
-        if kind is None:
-            try:
-                while self._drain_due:  # callbacks may send more meanwhile
-                    await self._drained()
-            except BaseException as error:
-                kind = type(error)
-                raise
-            finally:
-                await self._inner.__aexit__(kind)
-        else:
+        """Commit, or abort after an exception (`kind`). The records that are still queued then are refused."""
+        try:
             await self._inner.__aexit__(kind)
+        finally:
             await self._drained()
 
     async def _abort(self) -> None:
         with contextlib.suppress(PenstockError):  # it has failed already, and takes nothing more
             await self._inner.abort()
         await self._drained()
-
-
-# ruff: noqa: SLF001 - it opens and closes its asyncio producer in steps that applications must not call
 
 
 class Producer(BlockingRecordSender[V, K]):
@@ -171,9 +165,6 @@ class Producer(BlockingRecordSender[V, K]):
         self.encode_with(serializer_of(key_schema, value_schema))
         self._note_settings(bootstrap, credentials, address_map)
         self._wants_tracing, self._bootstrap = tracing, bootstrap
-        self._is_open = False
-        self._held: exits.ProducerExitHooks | None = None
-        """The hooks for the process's exit. They stay registered until the producer has closed and warned of losses."""
         self._inner: _producer.Producer = _producer.Producer(
             bootstrap,
             acks=acks,
@@ -219,15 +210,18 @@ class Producer(BlockingRecordSender[V, K]):
         """
         if self._wants_tracing:
             self.trace_with(RecordTracer.configured(parse_bootstrap(self._bootstrap), self._inner.config.client_id))
-        if self._inner.config.is_transactional:
-            if self._thread is None:
-                self._start(self._open)
+        self._wait_for_close()
+        if not self._inner.config.is_transactional:
+            with self._changed, self._starting:
+                if self._opening is None:
+                    self._renew()
+                self._start_later(self._open)
+                self._refusal = None
+        elif self._thread is None:
+            self._renew()
+            self._start(self._open)
             text = "this producer has a transactional_id: use `with producer.transaction() as tx`, and tx.send"
             self._refusal = invalid(text)
-        else:
-            self._start_later(self._open)
-            self._refusal = None
-        self._is_open = True
 
     def transaction(self, *consumers: TransactionalConsumer) -> Transaction[V, K]:
         """See penstock.client.Producer.transaction. Use it in `with`."""
@@ -267,22 +261,28 @@ class Producer(BlockingRecordSender[V, K]):
     async def _open(self) -> None:
         self._has_passed = asyncio.Event()  # the old event is tied to an earlier `open`'s loop
         self._inner._start()
+        self._inner._dispatcher.ledger.intake = self
         if self._inner.config.is_transactional:
             await self._inner._take_over()  # fences earlier producers with this transactional id
         if self._writing is not None:
             self._inner.connect(self._writing)
 
+    def _renew(self) -> None:
+        self._inner._lifecycle = ProducerLifecycle(self._inner._refuse_more)
+
     def _started_on(self, thread: EventLoopThread) -> None:
-        self._held = exits.ProducerExitHooks(
-            thread.loop,
-            self._flush_at_exit,
-            self._close_at_exit,
-            lambda: True,  # `is_busy`: records may be waiting in the queue
-            self._give_up,
-            self._disown,
-            has_own_loop=True,
+        lifecycle = self._inner._lifecycle
+        lifecycle.hold(
+            exits.ProducerExitHooks(
+                thread.loop,
+                lifecycle.flush_at_exit,
+                self._close_at_exit,
+                lambda: True,  # `is_busy`: records may be waiting in the queue
+                self._give_up,
+                lifecycle.disown,
+                has_own_loop=True,
+            )
         )
-        exits.opened(self._held)
 
     def _close(self, timeout_s: float | None, occasion: str, *, raises: bool = False) -> None:
         """Flush for up to `timeout_s` (None: not at all), and close. With `raises`, raise a failure that nobody saw.
@@ -292,86 +292,70 @@ class Producer(BlockingRecordSender[V, K]):
         if EventLoopThread.defers(self._close, timeout_s, occasion, raises=raises):
             return
         self._check_may_wait()
-        was_open, thread, exit_hooks = self._refuse_more(), self._thread, self._held
-        if not was_open or thread is None or exit_hooks is None:
-            self._opening = None
-            # If the producer still has its thread, another close is under way.
-            if timeout_s is not None and thread is not None and exit_hooks is not None and not green.is_in_hub():
+        with self._changed, self._starting:  # from here on no call starts the producer
+            was_open, thread, lifecycle = self._refuse_more(), self._thread, self._inner._lifecycle
+        if thread is None or (exit_hooks := lifecycle.exit_hooks) is None:
+            return
+        try:
+            if was_open:
+                _close_and_wait(thread, lifecycle, timeout_s, occasion, raises=raises)
+            elif timeout_s is not None and not green.is_in_hub():  # another close is under way
                 with unlocked(), contextlib.suppress(TimeoutError):
                     exit_hooks.closed.result(min(timeout_s, threading.TIMEOUT_MAX))
-            return
-        closing = thread.submit(self._finish(timeout_s, occasion, raises=raises))
-        try:
-            with unlocked():
-                closing.result()
-        except BaseException as error:
-            if not closing.done():
-                error.__traceback__ = None  # the wait's frames would only be noise
-                if not isinstance(error, SystemExit):
-                    closing.cancel()
-                with unlocked():
-                    exit_hooks.closed.result()
-            raise
         finally:
-            if exit_hooks.closed.done():  # otherwise the exit hooks wait for the close
-                self._stop()
+            if was_open and exit_hooks.closed.done():  # otherwise the exit hooks wait for the close
+                self._release_after(lifecycle)
 
     def _refuse_more(self) -> bool:
         """Stop accepting records. Return whether the producer was open."""
         with self._changed:
-            was_open, self._is_open = self._is_open, False
-            self._refusal = ClientClosedError(Reason.NOT_SERVING, CLOSED)
+            was_open = not isinstance(self._refusal, ClientClosedError)
+            self._refusal, self._opening = closed_error(), None
             self._changed.notify_all()
         return was_open
 
-    async def _finish(self, timeout_s: float | None, occasion: str, *, raises: bool = False) -> None:
-        try:
-            try:
-                occasion = await self._flush_and_end(timeout_s, occasion)
-            except asyncio.CancelledError:
-                occasion += ", and its wait for the cluster was interrupted"
-                if self._inner._is_open:
-                    await self._inner._flush_and_end(None, occasion)
-                raise
-            finally:
-                await self._drained()  # what was left in the queue is refused
-            if raises:
-                self._inner.raise_unobserved()
-        finally:
-            self._inner._dispatcher.deliveries.losses.warn(occasion)
-            if self._held is not None:
-                exits.closed(self._held)
+    def _wait_for_close(self) -> None:
+        """Wait until a close that another thread or an exit hook has begun is over."""
+        lifecycle = self._inner._lifecycle
+        if self._thread is not None and isinstance(self._refusal, ClientClosedError) and lifecycle.exit_hooks:
+            self._check_may_wait()
+            with unlocked():
+                lifecycle.exit_hooks.closed.result()
+            self._release_after(lifecycle)
 
-    async def _flush_and_end(self, timeout_s: float | None, occasion: str) -> str:
-        began_s = real_monotonic_s()
-        if self._writing is not None:
-            await self._writing.close()
-        if timeout_s is None:
-            return await self._inner._flush_and_end(None, occasion)
-        with contextlib.suppress(TimeoutError):  # then the records that are left fail
-            async with asyncio.timeout(timeout_s):
-                await self._drained()
-        return await self._inner._flush_and_end(timeout_s, occasion, real_monotonic_s() - began_s)
+    def _release_after(self, lifecycle: ProducerLifecycle) -> None:
+        """Give back the background thread, unless the producer was opened again after this life."""
+        self._release(unless=lambda: self._inner._lifecycle is not lifecycle)
 
     # -- at the end of the process: see penstock.client.exits
 
-    async def _flush_at_exit(self) -> None:
-        await self._drained()
-        await self._inner._flush_at_exit()
-
-    async def _close_at_exit(self, timeout_s: float, occasion: str) -> None:
-        if self._refuse_more():
-            await self._finish(timeout_s, occasion)
+    def _close_at_exit(self, timeout_s: float, occasion: str) -> None:
+        self._refuse_more()
+        self._inner._lifecycle.end_within(timeout_s, occasion)
 
     def _give_up(self, why: str) -> None:
-        """Warn of all records without a result, including those still in the queue. It needs no event loop."""
-        self._is_open, self._refusal = False, ClientClosedError(Reason.NOT_SERVING, CLOSED)
-        if hasattr(self._inner, "_dispatcher"):
-            self._inner._give_up(why, len(self._handed) + self._taken - self._passed)
+        """Warn of all records without a result. It needs no event loop, and takes no lock."""
+        self._refusal, self._opening = closed_error(), None
+        if self._inner._lifecycle.state is not State.NEW:
+            self._inner._lifecycle.give_up(why)
         else:  # a callback has blocked the loop since before the first `send`
             warn(f"a producer gave up {counted(len(self._handed))} that nobody waited for: {why}")
 
-    def _disown(self) -> None:
-        """In a forked child, make sure that the parent's records are not sent again."""
-        if self._inner._is_open:
-            self._inner._disown()
+
+def _close_and_wait(
+    thread: EventLoopThread, lifecycle: ProducerLifecycle, timeout_s: float | None, occasion: str, *, raises: bool
+) -> None:
+    """Return or raise when the producer has closed. Only a second interrupt ends the wait before that."""
+    closing = thread.submit(lifecycle.close(timeout_s, occasion, raises=raises))
+    try:
+        with unlocked():
+            closing.result()
+    except BaseException as error:
+        if not closing.done() and lifecycle.exit_hooks is not None:
+            error.__traceback__ = None  # the wait's frames would only be noise
+            if not isinstance(error, SystemExit):
+                closing.cancel()
+                thread.call_soon(partial(lifecycle.interrupt, occasion))  # the cancelled call may not have begun
+            with unlocked():
+                lifecycle.exit_hooks.closed.result()
+        raise

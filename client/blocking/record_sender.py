@@ -2,6 +2,7 @@
 
 The application's thread "hands over" each record to a bounded queue. A task on the background thread drains that queue
 into the asyncio producer, in "turns" of up to RECORDS_A_TURN records. A record's `waiter` is its delivery callback.
+The queue is the intake of the asyncio producer's ledger, so its `flush` and its close include the queued records.
 """
 
 import asyncio
@@ -20,8 +21,7 @@ from penstock.client import green, log_relay, uwsgi
 from penstock.client.blocking.base import BlockingClient
 from penstock.client.blocking.futures import FutureCompleter
 from penstock.client.blocking.loop_thread import EventLoopThread, protect, shared_condition, unlocked
-from penstock.client.clock import real_monotonic_s
-from penstock.client.errors import BufferFullError, ClientClosedError, OutcomeUnknownError, RequestTimeoutError
+from penstock.client.errors import BufferFullError, ClientClosedError, OutcomeUnknownError
 from penstock.client.producer import record_sender
 from penstock.client.producer.deliveries import FutureSetter
 from penstock.client.producer.options import OnDelivery
@@ -239,14 +239,14 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         if EventLoopThread.defers(self.flush, timeout):
             return
         try:
-            self._run(self._flush(timeout))
+            self._run(self._inner.flush(timeout))
         finally:
             self._futures.recover()
 
     # -- inside
 
-    def _release(self) -> None:
-        super()._release()
+    def _release(self, unless: Callable[[], bool] = bool) -> None:
+        super()._release(unless)
         self._futures.recover()
 
     def _leave(self, pid: int) -> None:
@@ -256,7 +256,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         self._refusal = self._not_open()
 
     def _slow_down(self) -> None:
-        if self._thread is not None and self._inner.must_wait() and not self._thread.is_current():
+        if (thread := self._thread) is not None and self._inner.must_wait() and not thread.is_current():
             self._run(self._inner._wait_as_send_does())  # noqa: SLF001  it is there for this class alone
 
     def _hand_over(self, record: UncheckedRecord, *, wait: bool) -> None:  # noqa: C901 - it runs for each record
@@ -281,7 +281,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
             while self._refusal is None and (  # as in _has_room: this saves a call for each record
                 self._handed_bytes >= HANDOVER_BYTES or len(self._handed) >= HANDOVER_RECORDS
             ):
-                in_callback = self._thread is not None and self._thread.is_current()
+                in_callback = EventLoopThread.is_here()
                 if in_callback or not wait:
                     raise self._full(in_callback=in_callback)
                 self._changed.wait()
@@ -349,12 +349,12 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         if self._thread is None or uwsgi.IS_HOST:
             self._begin()
         with self._changed:
-            if self._refusal is not None or self._thread is None:
+            if (thread := self._thread) is None or self._refusal is not None:
                 raise self._refusal or self._not_open()
             if topic not in self._registering:
                 self._registering.add(topic)
-                self._thread.call_soon(partial(writing.register, topic, partial(self._registered, topic)))
-            if self._thread.is_current() or not wait:
+                thread.call_soon(partial(writing.register, topic, partial(self._registered, topic)))
+            if thread.is_current() or not wait:
                 raise NotRegisteredError(Reason.OVERLOADED, f"the schemas of topic {topic!r} are being registered")
             self._changed.wait_for(lambda: topic not in self._registering or self._refusal is not None)
 
@@ -457,23 +457,12 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
             else:
                 return
 
-    async def _flush(self, timeout_s: float | None) -> None:
-        began, queued = real_monotonic_s(), 0
-        with self._changed:
-            target_count = self._taken + len(self._handed)
-        try:
-            async with asyncio.timeout(timeout_s):
-                await self._drained()
-        except TimeoutError:
-            queued = target_count - self._passed
-        await self._inner.flush(None if timeout_s is None else max(0.0, timeout_s - (real_monotonic_s() - began)))
-        if queued > 0:  # the asyncio producer does not know of these
-            text = f"{queued} records are not acknowledged after {timeout_s} s"
-            raise RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, text)
+    def _queued_records(self) -> int:
+        """See RecordIntake."""
+        return len(self._handed) + self._taken - self._passed
 
     async def _drained(self) -> None:
-        """Return when the asyncio producer has all records that were in the queue."""
-        await asyncio.sleep(0)  # let a drainer start that was only scheduled
+        """See RecordIntake."""
         with self._changed:
             target_count = self._taken + len(self._handed)  # later records do not count: other threads may never pause
         while self._passed < target_count:
@@ -537,7 +526,7 @@ def _settle(
 ) -> None:
     """Pass the result of a record to its future."""
     if error is not None:
-        sending._inner._dispatcher.deliveries.watch(future, error)  # noqa: SLF001 - applications must not call it
+        sending._inner._dispatcher.ledger.deliveries.watch(future, error)  # noqa: SLF001 - applications must not call it
     future.completer = sending._futures  # noqa: SLF001 - as above
     future.completer.complete(future, delivery, error)
 

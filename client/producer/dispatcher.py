@@ -1,9 +1,9 @@
 """The producer's sender: passes batches to the streams of their leaders, and passes the answers back.
 
 A "lane" is one partition's queue of batches, and a "route" is a topic's partitioner with its lanes. "Held" records
-wait for their topic's metadata. To "settle" a batch is to report its final result. There are two kinds of windows.
-A lane's `window` has its batches in flight. A broker's "send window" limits the bytes that are buffered for it while it
-throttles the producer; `waiting_sends` has the calls of `send` that wait for room in it.
+wait for their topic's metadata. To "settle" a batch is to have the ledger report its final result. There are two kinds
+of windows. A lane's `window` has its batches in flight. A broker's "send window" limits the bytes that are buffered for
+it while it throttles the producer; `waiting_sends` has the calls of `send` that wait for room in it.
 
 The dispatcher owns the routes, the streams, the producer id, the timer and all their tasks. Everything runs on one
 event loop. There is no `await` between a check and the action that depends on it.
@@ -31,16 +31,14 @@ from penstock.client.network.catalog import CachedTopicMetadata, LeaderAndEpoch
 from penstock.client.network.retry import Backoff, CallRetryPolicy
 from penstock.client.network.session import ClientSession
 from penstock.client.producer.accumulator import PartitionBatchQueue, PendingBatch, RecordAccumulator, Waiter
-from penstock.client.producer.deliveries import DeliveryReporter
 from penstock.client.producer.first_burst import FirstBurst
-from penstock.client.producer.held_records import Held, MetadataWaitQueue
+from penstock.client.producer.held_records import Held, HeldRecord, MetadataWaitQueue
+from penstock.client.producer.ledger import RecordLedger, SingleRecord
 from penstock.client.producer.options import ACKS, ProducerConfig
 from penstock.client.producer.partitioner import TopicPartitioner, partition_of_key
 from penstock.client.producer.produce_stream import UNANSWERED_GRACE_MS, LeaderProduceStream, PartitionSendQueue
 from penstock.client.producer.send_window import SendWindow
 from penstock.client.producer.sequencing import BatchSendResult, InFlightBatchWindow
-from penstock.client.producer.transaction_manager import OngoingTransaction
-from penstock.client.producer.transaction_outcomes import callback_failure
 from penstock.client.producer.waiting_sends import WaitingSends
 from penstock.client.tasks import end_tasks, spawn
 from penstock.protocol.errors import PenstockError
@@ -122,12 +120,11 @@ _UNREADABLE = frozenset({Reason.INVALID_BATCH, Reason.CORRUPT_BATCH})
 _GONE = frozenset({Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION})
 
 
-class BufferAndFlushWaiters:
-    """The callers that wait for free memory, or for the results of batches. Used from one event loop."""
+class BufferWaiters:
+    """The callers that wait for free memory. Used from one event loop."""
 
     def __init__(self) -> None:
         self._room: list[asyncio.Future[None]] = []
-        self._flushes: list[tuple[dict[PendingBatch, None], asyncio.Future[None]]] = []
 
     @property
     def for_room(self) -> bool:
@@ -147,24 +144,6 @@ class BufferAndFlushWaiters:
                 waiter.set_result(None)
         self._room.clear()
 
-    async def results(self, batches: Iterable[PendingBatch]) -> None:
-        """Wait until `settled` was called for each of these batches."""
-        entry = (dict.fromkeys(batches), asyncio.get_running_loop().create_future())
-        if not entry[0]:
-            return
-        self._flushes.append(entry)
-        try:
-            await entry[1]
-        finally:
-            self._flushes.remove(entry)
-
-    def settled(self, batch: PendingBatch) -> None:
-        """Note that a batch has its result."""
-        for waiting, future in self._flushes:
-            waiting.pop(batch, None)
-            if not waiting and not future.done():
-                future.set_result(None)
-
 
 class BatchDispatcher:
     """The part of a producer that sends due batches to their leaders and settles them, like Kafka's Sender."""
@@ -178,8 +157,7 @@ class BatchDispatcher:
         """Why the producer cannot send any more: it was fenced, or the cluster refuses it."""
         self.wants_turn = False
         """A batch was filled, so the sending code should yield to the event loop. The producer clears the flag."""
-        self.transaction: OngoingTransaction | None = None
-        """With a transactional id: the transaction that records belong to now."""
+        self.ledger = RecordLedger(config)
         self.waiting_sends = WaitingSends(
             self.is_window_full, session.clock.monotonic_ms, lambda error: self.refuse(None, error)
         )
@@ -191,7 +169,6 @@ class BatchDispatcher:
         self._session = session
         self._clock = session.clock
         self._accumulator = accumulator
-        self.deliveries = DeliveryReporter(config.on_batch, self._callback_raised, are_observed=config.is_transactional)
         self._loop = asyncio.get_running_loop()
         self._streams: dict[str, LeaderProduceStream] = {}
         self._tasks: list[asyncio.Task[None]] = []
@@ -207,8 +184,8 @@ class BatchDispatcher:
         )
         self.first_burst = FirstBurst(config.buffer_bytes)
         self._retrying: dict[PartitionSendQueue, None] = {}  # the lanes that wait for their time to retry
-        self._waits = BufferAndFlushWaiters()
-        self._waits_of_held = BufferAndFlushWaiters()
+        self._waits = BufferWaiters()
+        self._waits_of_held = BufferWaiters()
         """The waits of held records that found no room when their topic became known."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at_ms = 0.0
@@ -227,11 +204,13 @@ class BatchDispatcher:
 
     def begun(self, lane: PartitionSendQueue) -> None:
         """Note that a batch was begun in this lane. The batch before it may be full now."""
+        if lane.open is not None:
+            self.ledger.enter(lane.open)
         self._session.restarts.resume()
-        if self.transaction is not None:
-            self.transaction.is_used = True
-            self.transaction.partitions[lane.topic_id, lane.partition] = lane.topic
-            lane.window.join(*self.transaction.identity)
+        if (transaction := self.ledger.transaction) is not None:
+            transaction.is_used = True
+            transaction.partitions[lane.topic_id, lane.partition] = lane.topic
+            lane.window.join(*transaction.identity)
         if self._ids.is_denied and not self._ids.is_renewing:
             self._ids.renew()
         if lane.closed:
@@ -264,7 +243,7 @@ class BatchDispatcher:
         Raises as `check_loop` and `MetadataWaitQueue.hold` do.
         """
         self.check_loop()
-        self.held.hold(topic, record)
+        self.ledger.enter(self.held.hold(topic, record))
         self.routes.pop(topic, None)
         if self.held.bytes_held > self.held.full_at_bytes:
             self.first_burst.begin()
@@ -312,9 +291,16 @@ class BatchDispatcher:
         """Return when all records that were sent before have a result."""
         self.check_loop()
         self.waiting_sends.take_all()
-        await self.held.handed_over()
+        await self.ledger.entered()
+        for batch in self._accumulator.live:  # a signal handler may have raised in the `send` that began it
+            self.ledger.enter(batch)
         self._flush_open()
-        await self._waits.results(self._accumulator.live)
+        await self.ledger.settled()
+
+    def end_all_lingering(self) -> None:
+        """Begin to send all records that are in batches, or that wait for the send window."""
+        self.waiting_sends.take_all()
+        self._flush_open()
 
     def give_up(self, error: PenstockError) -> None:
         """Drop all records accepted so far, because the transaction is aborted. Those without a result fail."""
@@ -330,7 +316,7 @@ class BatchDispatcher:
 
     def unsettled_records(self) -> int:
         """Return the number of records without a result."""
-        return self.held.count + sum(batch.record_count for batch in self._accumulator.live)
+        return self.ledger.unsettled_records()
 
     def hindrance(self) -> str:
         """Say why records wait, if that is known."""
@@ -348,22 +334,20 @@ class BatchDispatcher:
 
     def raise_unobserved(self) -> None:
         """Raise the first failure since the last call that no future or callback got."""
-        error = self.deliveries.losses.take()
+        error = self.ledger.deliveries.losses.take()
         if error is not None:
             raise error
 
     def refuse(self, waiter: Waiter, error: PenstockError) -> None:
-        """Report the failure of a record that never got into a batch."""
-        if self.transaction is not None:
-            self.transaction.fail(error)
-        self.deliveries.refuse(waiter, error)
+        """Report the failure of a record that has no entry in the ledger."""
+        self.ledger.settle(SingleRecord(waiter), None, error)
 
     async def end(self, error: PenstockError) -> None:
         """End all tasks. Records without a result fail with `error`, or as unknown if they may have been appended."""
         if self._metadata_changed in self._session.metadata.listeners:
             self._session.metadata.listeners.remove(self._metadata_changed)
         await self._ids.close()
-        self.held.refuse_all(error)  # before their lookups end, for which a flush waits
+        self.held.refuse_all(error)
         await self.held.close()
         await end_tasks(self._tasks)
         self._fail(error)
@@ -439,11 +423,17 @@ class BatchDispatcher:
         self._lead(route, known.partitions)
         return route
 
-    def put(self, route: TopicPartitioner, record: Held, deadline_ms: int) -> None:
+    def put(self, route: TopicPartitioner, record: HeldRecord) -> None:
         """See MetadataWaitQueueOwner."""
-        lane = self.append(route, record)
+        lane = self.append(route, record.fields)
         batch = lane.open or lane.closed[-1]
-        batch.deadline_ms = min(batch.deadline_ms, deadline_ms)
+        batch.deadline_ms = min(batch.deadline_ms, record.deadline_ms)
+        if self.ledger.move(record, batch) and not batch.due:
+            self._flush_lanes([lane])
+
+    def refuse_held(self, record: HeldRecord, error: PenstockError) -> None:
+        """See MetadataWaitQueueOwner."""
+        self.ledger.settle(record, None, error)
 
     def open_route(self, route: TopicPartitioner) -> None:
         """See MetadataWaitQueueOwner."""
@@ -486,24 +476,14 @@ class BatchDispatcher:
         for batch, answer, error in settled:
             self.first_burst.settled(batch)
             self._accumulator.release(batch)
-            if error is None and self.transaction is not None:
-                self.transaction.records += batch.record_count
-            elif error is not None and self.transaction is not None:
-                self.transaction.fail(error)  # also if the leader says "fenced": only the coordinator knows why
-            elif error is not None and error.reason is Reason.PRODUCER_FENCED:
+            if error is not None and error.reason is Reason.PRODUCER_FENCED and self.ledger.transaction is None:
                 fenced = error
-            self.deliveries.tell(batch, answer, error, append_time=append_time)
+            self.ledger.settle(batch, answer, error, append_time=append_time)
             if error is not None and batch.request_ids:
                 self.held.give_up_request_ids(batch.lane.topic, error)
-            self._waits.settled(batch)
         self.memory_freed()
         if fenced is not None and self.fatal is None:
             self._fail(fenced)
-
-    def _callback_raised(self, error: BaseException) -> None:
-        """Fail the open transaction, if any: the callback that raised may have left a record unsent."""
-        if self.transaction is not None:
-            self.transaction.fail(callback_failure(error))
 
     def _fail(self, error: PenstockError) -> None:
         """Stop sending for good. All records without a result fail."""
@@ -751,3 +731,4 @@ class BatchDispatcher:
 
 # Former names, which programs may still import.
 Dispatcher = BatchDispatcher
+BufferAndFlushWaiters = BufferWaiters

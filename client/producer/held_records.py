@@ -16,6 +16,7 @@ from penstock.client.network.catalog import CachedTopicMetadata
 from penstock.client.network.metadata import MetadataUpdater
 from penstock.client.producer.accumulator import Waiter
 from penstock.client.producer.collected import RECORD_OVERHEAD
+from penstock.client.producer.ledger import SingleRecord
 from penstock.client.producer.partitioner import TopicPartitioner
 from penstock.client.producer.record_types import fixed_fields, refusal_of
 from penstock.client.producer.sequencing import after_failure
@@ -39,7 +40,21 @@ busy loop the lookup takes longer too.
 """
 
 Held: TypeAlias = tuple[bytes | None, bytes | None, Headers, int, int | None, str | None, Waiter]
-"""A held record: value, key, headers, timestamp, partition, request id and waiter."""
+"""The fields of a record: value, key, headers, timestamp, partition, request id and waiter."""
+
+
+class HeldRecord(SingleRecord):
+    """A record that waits for its topic. It fails at `deadline_ms`: the time spent here counts towards its timeout."""
+
+    __slots__ = ("deadline_ms", "fields")
+
+    def __init__(self, fields: Held, deadline_ms: int) -> None:
+        self.fields, self.waiter, self.deadline_ms = fields, fields[-1], deadline_ms
+
+    @property
+    def has_request_id(self) -> bool:
+        """Whether the application has given it a request id."""
+        return self.fields[-2] is not None
 
 
 class MetadataWaitQueueOwner(Protocol):
@@ -48,8 +63,8 @@ class MetadataWaitQueueOwner(Protocol):
     def begin_route(self, known: CachedTopicMetadata) -> TopicPartitioner:
         """Make the route of a topic. Until `open_route`, only `put` uses it."""
 
-    def put(self, route: TopicPartitioner, record: Held, deadline_ms: int) -> None:
-        """Add a record, which fails at `deadline_ms` at the latest. Raises BufferFullError and other PenstockErrors."""
+    def put(self, route: TopicPartitioner, record: HeldRecord) -> None:
+        """Add a record to a batch. Raises BufferFullError and other PenstockErrors."""
 
     def open_route(self, route: TopicPartitioner) -> None:
         """Let the producer use the route directly from now on."""
@@ -57,7 +72,7 @@ class MetadataWaitQueueOwner(Protocol):
     def flush_route(self, route: TopicPartitioner) -> None:
         """Send the records of the route without lingering."""
 
-    def refuse(self, waiter: Waiter, error: PenstockError) -> None:
+    def refuse_held(self, record: HeldRecord, error: PenstockError) -> None:
         """Report the failure of a record."""
 
     async def wait_for_memory(self) -> None:
@@ -89,8 +104,7 @@ class MetadataWaitQueue:
         self._clock = clock
         self._limit_bytes = limit_bytes
         self._timeout_ms = timeout_ms
-        self._records: dict[str, deque[tuple[Held, int]]] = {}
-        """The held records of each topic, with their delivery deadlines. The time spent here counts towards those."""
+        self._records: dict[str, deque[HeldRecord]] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._timers: dict[str, asyncio.TimerHandle] = {}
         """For the deadline of each topic's oldest record."""
@@ -106,8 +120,8 @@ class MetadataWaitQueue:
         """The number of held records."""
         return sum(map(len, self._records.values()))
 
-    def hold(self, topic: str, record: Held) -> None:
-        """Hold a copy of a record whose types were checked. Raises BufferFullError and RecordTooLargeError."""
+    def hold(self, topic: str, record: Held) -> HeldRecord:
+        """Hold and return a copy of a record whose types were checked. Raises BufferFullError, RecordTooLargeError."""
         size = _size(record)
         if size > self._limit_bytes:
             raise RecordTooLargeError(
@@ -124,11 +138,13 @@ class MetadataWaitQueue:
         self.bytes_held += size
         if self.full_at_bytes != sys.maxsize:
             self.full_at_bytes += RECORD_MEMORY - RECORD_OVERHEAD  # only its size on the wire counts
-        self._records.setdefault(topic, deque()).append((record, self._clock.monotonic_ms() + self._timeout_ms))
+        held = HeldRecord(record, self._clock.monotonic_ms() + self._timeout_ms)
+        self._records.setdefault(topic, deque()).append(held)
         if topic not in self._tasks:
             self._look_up(topic)
         if self.bytes_held > self.full_at_bytes and self._first_wait is None:
             self._first_wait = asyncio.get_running_loop().call_soon(self._wait_first, FIRST_WAIT_STEPS)
+        return held
 
     def _look_up(self, topic: str) -> None:
         self._tasks[topic] = spawn(self._resolve(topic))
@@ -150,7 +166,7 @@ class MetadataWaitQueue:
 
     def _set_timer(self, topic: str) -> None:
         self._stop_timer(topic)
-        left_ms = self._records[topic][0][1] + GRACE_MS - self._clock.monotonic_ms()
+        left_ms = self._records[topic][0].deadline_ms + GRACE_MS - self._clock.monotonic_ms()
         self._timers[topic] = asyncio.get_running_loop().call_later(max(1, left_ms) / 1000, self._expire, topic)
 
     def _stop_timer(self, topic: str) -> None:
@@ -160,7 +176,7 @@ class MetadataWaitQueue:
     def _expire(self, topic: str) -> None:
         """Fail the records whose time is over, whatever the topic's task waits for. End that if none is left."""
         text = f"not sent within the delivery timeout: it has waited for the metadata of {topic!r}, or for memory"
-        while (held := self._records.get(topic)) and held[0][1] + GRACE_MS <= self._clock.monotonic_ms():
+        while (held := self._records.get(topic)) and held[0].deadline_ms + GRACE_MS <= self._clock.monotonic_ms():
             self._refuse_first(topic, RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, text))
         if self._records.get(topic):
             self._set_timer(topic)
@@ -184,17 +200,6 @@ class MetadataWaitQueue:
         if topic in self._tasks:
             self._awaited.add(topic)
 
-    async def handed_over(self) -> None:
-        """Return when all records that are held now were passed on or have failed."""
-        topics = list(dict.fromkeys([*self._tasks, *self._records]))
-        while topics and not self.is_closed:
-            tasks = {topic: self._tasks.get(topic) for topic in topics}
-            if running := [task for task in tasks.values() if task is not None]:
-                await asyncio.wait(running)
-            else:
-                await asyncio.sleep(0)  # `_ended` is about to start them again
-            topics = [topic for topic, task in tasks.items() if self._records.get(topic) and not _is_through(task)]
-
     def refuse_all(self, error: PenstockError) -> None:
         """Let all held records fail."""
         for topic in list(self._records):
@@ -203,12 +208,11 @@ class MetadataWaitQueue:
     def give_up_request_ids(self, topic: str, cause: PenstockError) -> None:
         """Let the topic's records with request ids fail, so that none overtakes an earlier one that has failed."""
         held = self._records.get(topic, ())
-        if given_up := [record for record, _ in held if record[-2] is not None]:
-            self._records[topic] = deque(one for one in held if one[0][-2] is None)
-            self.bytes_held -= sum(map(_size, given_up))
+        if given_up := [record for record in held if record.has_request_id]:
+            self._records[topic] = deque(record for record in held if not record.has_request_id)
             error = after_failure(cause)
             for record in given_up:
-                self._dependencies.refuse(record[-1], error)
+                self._fail(record, error)
 
     async def close(self) -> None:
         """End the tasks."""
@@ -219,8 +223,8 @@ class MetadataWaitQueue:
         try:
             known = await self._metadata.topic(topic, self._timeout_ms)
             self._metadata.catalog.check_own_addresses()
-            # `record[4]` is the partition that the application has chosen, if any.
-            if any((record[4] or 0) >= len(known.partitions) for record, _ in self._records.get(topic, ())):
+            # `fields[4]` is the partition that the application has chosen, if any.
+            if any((held.fields[4] or 0) >= len(known.partitions) for held in self._records.get(topic, ())):
                 known = await self._metadata.newest_topic(topic, self._timeout_ms)  # the partition may be new
             route = self._dependencies.begin_route(known)
             await self._hand_over(topic, route)
@@ -233,17 +237,15 @@ class MetadataWaitQueue:
     async def _hand_over(self, topic: str, route: TopicPartitioner) -> None:
         while held := self._records.get(topic):  # looked up each time: `refuse_all` may have taken them meanwhile
             route.check_open()
-            record, deadline_ms = held[0]
             try:
-                self._dependencies.put(route, record, deadline_ms)
+                self._dependencies.put(route, held[0])
             except BufferFullError:
                 await self._dependencies.wait_for_memory()
                 continue
             except Exception as error:  # noqa: BLE001 - one record must not stop those after it
                 self._refuse_first(topic, refusal_of(error))
                 continue
-            held.popleft()
-            self.bytes_held -= _size(record)
+            self.bytes_held -= _size(held.popleft().fields)
         self._records.pop(topic, None)
         self._dependencies.open_route(route)
         if topic in self._awaited:
@@ -251,22 +253,19 @@ class MetadataWaitQueue:
         self._dependencies.memory_freed()
 
     def _refuse_first(self, topic: str, error: PenstockError) -> None:
-        record, _ = self._records[topic].popleft()
-        self.bytes_held -= _size(record)
-        self._dependencies.refuse(record[-1], error)
-        if record[-2] is not None:
+        record = self._records[topic].popleft()
+        self._fail(record, error)
+        if record.has_request_id:
             self.give_up_request_ids(topic, error)
 
     def _refuse(self, topic: str, error: PenstockError) -> None:
-        for record, _ in self._records.pop(topic, ()):
-            self.bytes_held -= _size(record)
-            self._dependencies.refuse(record[-1], error)
+        for record in self._records.pop(topic, ()):
+            self._fail(record, error)
         self._dependencies.memory_freed()
 
-
-def _is_through(task: "asyncio.Task[None] | None") -> bool:
-    """Return whether a lookup that has ended did so normally, and so has passed on or failed its records."""
-    return task is not None and not task.cancelled() and task.exception() is None
+    def _fail(self, record: HeldRecord, error: PenstockError) -> None:
+        self.bytes_held -= _size(record.fields)
+        self._dependencies.refuse_held(record, error)
 
 
 def _size(record: Held) -> int:

@@ -2,52 +2,46 @@
 
 The accumulator, the partitioner and the sequencing do no IO. One LeaderProduceStream for each broker does. There is no
 task per record: one for each stream, two for the metadata, one for the producer id, and one for the first use of a
-topic. `close` waits for all of them. One timer serves linger, retries and timeouts. With a transactional id, records
-are sent only within transactions.
+topic. ProducerLifecycle ends all of them. One timer serves linger, retries and timeouts. With a transactional id,
+records are sent only within transactions.
 
-Each record gets exactly one result. Its future, its callback or the batch callback gets it. The next `flush` or `close`
-raises the first failure that none of them got. Failures that are never reported are counted in a log line (see
-UnreportedFailures). An `occasion` is the text in that line that says why the producer closed.
+Each record gets exactly one result, from the RecordLedger. Its future, its callback or the batch callback gets it. The
+next `flush` or `close` raises the first failure that none of them got. Failures that are never reported are counted in
+a log line (see UnreportedFailures).
 """
 
 import asyncio
-import os
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from typing import Any, Self
 
 import grpc
 
-from penstock.client import exits, uwsgi
+from penstock.client import exits
 from penstock.client.checks import invalid, not_open
 from penstock.client.errors import ClientClosedError, UnknownPartitionError, UnknownTopicError
 from penstock.client.network.connection import parse_bootstrap
 from penstock.client.network.dependencies import ClientDependencies
-from penstock.client.network.forks import made_elsewhere
 from penstock.client.network.retry import Backoff, CallRetryPolicy
-from penstock.client.network.session import ClientSession, other_loop
+from penstock.client.network.session import ClientSession
 from penstock.client.producer.accumulator import AccumulatorLimits, RecordAccumulator
-from penstock.client.producer.deliveries import CLOSED
 from penstock.client.producer.dispatcher import BatchDispatcher
+from penstock.client.producer.lifecycle import ABORT_AT_CLOSE_S as ABORT_AT_CLOSE_S  # re-exported
+from penstock.client.producer.lifecycle import ProducerLifecycle, State, closed_error
 from penstock.client.producer.options import DELIVERY_TIMEOUT_MS, Acks, CompressionName, OnBatch, ProducerConfig
 from penstock.client.producer.record_sender import RecordSender
 from penstock.client.producer.record_types import check_record, check_request_id
-from penstock.client.producer.transaction import ProducerTransactionDependencies, Transaction, warn_of_abort
+from penstock.client.producer.transaction import ProducerTransactionDependencies, Transaction
 from penstock.client.producer.transaction_manager import TransactionManager
 from penstock.client.producer.transaction_offsets import TransactionalConsumer
 from penstock.client.records import Delivery, K, NewRecord, V
 from penstock.client.schemas.schema import Schema
 from penstock.client.schemas.serdes import RecordSerializer, serializer_of
-from penstock.client.tasks import LoopShutdownTask, cancelled_afterwards, end_tasks, spawn
 from penstock.client.tracing import RecordTracer
 from penstock.protocol.compression import COMPRESSIONS
 from penstock.protocol.limits import DEFAULT_TRANSACTION_TIMEOUT_MS
-from penstock.protocol.reasons import Reason
 from penstock.v1 import producer_service_pb2 as pb
 
 FLUSH_AT_CLOSE_S = 30.0
-ABORT_AT_CLOSE_S = 3.0
-"""How long closing after an exception waits until the cluster knows that an open transaction is aborted."""
 QUIET_ENDS = (SystemExit, GeneratorExit)
 """Exceptions that end a block without a failure. So the producer flushes."""
 
@@ -134,16 +128,9 @@ class Producer(RecordSender[V, K]):
         self._bootstrap = parse_bootstrap(bootstrap)
         self._dependencies = ClientDependencies()
         self._wall_ms = self._dependencies.clock.wall_ms
-        self._is_open = False
         self._refusal = not_open("Producer", is_async=True)  # what `send` raises; None while it takes records
         self._routes = {}
-        self._transactional_id: TransactionManager | None = None
-        self._held: exits.ProducerExitHooks | None = None
-        """The hooks that run at the process's exit. None in a blocking producer, which has its own."""
-        self._closing: asyncio.Future[None] | None = None  # done when the last close has ended
-        self._successor: asyncio.Task[None] | None = None  # finishes the last close, if the loop's end cancelled that
-        self._loop_end: LoopShutdownTask | None = None
-        """The task that closes the producer when its event loop shuts down. `has_come` says that this has begun."""
+        self._lifecycle = ProducerLifecycle(self._refuse_more)
 
     async def __aenter__(self) -> Self:
         await self.open()
@@ -153,7 +140,7 @@ class Producer(RecordSender[V, K]):
         """Close. After an exception in the block, do not wait for deliveries; but do after sys.exit."""
         if not isinstance(kind, type):
             await self.close()
-        elif ends_quietly(kind) or self._is_loop_ending():
+        elif ends_quietly(kind) or self._lifecycle.is_loop_ending:
             await self._close(FLUSH_AT_CLOSE_S, exits.EXITING)
         else:
             await self._close(None, f"{kind.__name__} ended the producer's block")
@@ -167,13 +154,15 @@ class Producer(RecordSender[V, K]):
         With a `transactional_id` this waits for the cluster, and until the transaction of the former instance has
         ended. What that one has committed can be read then.
         """
-        self._drop_orphan()
-        while (closing := self._close_under_way()) is not None:  # another caller may open it, and begin the next close
-            await asyncio.wait([closing])
-        if not self._is_open:
+        self._lifecycle.drop_orphan()
+        while self._lifecycle.is_closing:  # another caller may open it, and begin the next close
+            self._dispatcher.check_loop()
+            await self._lifecycle.wait()
+        if self._lifecycle.state is not State.OPEN:
+            self._lifecycle = ProducerLifecycle(self._refuse_more)
             self._start()
             if self._dependencies.watches_exit:
-                self._watch_exit()
+                self._lifecycle.watch_exit()
             if self.config.is_transactional:
                 await self._take_over()
 
@@ -207,8 +196,7 @@ class Producer(RecordSender[V, K]):
         if config.tracing:
             self.trace_with(RecordTracer.configured(self._bootstrap, config.client_id))
         self._loop = asyncio.get_running_loop()
-        self._is_open = True
-        self._transactional_id = None
+        self._lifecycle.start(self._session, self._dispatcher)
         if not config.is_transactional:
             # Without schemas, `send` uses the dispatcher's partitioners directly. See RecordSender._writing.
             self._routes, self._refusal = {} if self._writing else self._dispatcher.routes, None
@@ -227,6 +215,7 @@ class Producer(RecordSender[V, K]):
     def connect(self, writing: RecordSerializer) -> None:
         """Give a serializer this producer's connections. The blocking producer needs this, as it serializes itself."""
         writing.open(self._session, self.config.delivery_timeout_ms)
+        self._lifecycle.serializer = writing
 
     def transaction(self, *consumers: TransactionalConsumer) -> Transaction[V, K]:
         """Return a new transaction, for `async with`. One is open at a time; it needs a `transactional_id`.
@@ -238,13 +227,13 @@ class Producer(RecordSender[V, K]):
         The records, and the offsets of all records that the consumers have handed out, become visible together at the
         end of the block, or not at all. `Transaction` says which errors to expect there.
         """
-        if not self._is_open:
+        if self._lifecycle.state is not State.OPEN:
             raise self._refused()
         self._dispatcher.check_loop()
-        if self._transactional_id is None:
+        if (manager := self._lifecycle.transactions) is None:
             raise invalid("transactions need a name for this program: Producer(..., transactional_id='billing-1')")
         parts = ProducerTransactionDependencies(
-            self._accumulator, self._dispatcher, self._transactional_id, self._wall_ms, self._writing
+            self._accumulator, self._dispatcher, manager, self._wall_ms, self._writing
         )
         transaction: Transaction[V, K] = Transaction(parts, consumers)
         transaction.trace_with(self._tracing)
@@ -306,196 +295,25 @@ class Producer(RecordSender[V, K]):
         """Close without waiting for deliveries. Records without a result fail as in `close`, and are logged."""
         await self._close(None, "the producer was abandoned")
 
-    # -- closing. The blocking producer calls these steps itself, since it has its own queue of records to handle.
-
     async def _close(self, timeout_s: float | None, occasion: str, *, raises: bool = False) -> None:
-        """Close, without a flush if `timeout_s` is None. A failure without a future is raised if `raises`."""
-        self._drop_orphan()
-        if not self._is_open:
-            if timeout_s is not None and (closing := self._close_under_way()) is not None:
-                await asyncio.wait([closing], timeout=timeout_s)
-            return
-        self._closing = self._loop.create_future()
-        await self._run_close(timeout_s, occasion, raises=raises)
-
-    def _close_under_way(self) -> "asyncio.Future[None] | None":
-        closing, loop = self._closing, asyncio._get_running_loop()  # noqa: SLF001 - a forked child has none
-        return closing if closing is not None and not closing.done() and closing.get_loop() is loop else None
-
-    async def _run_close(self, timeout_s: float | None, occasion: str, *, raises: bool = False) -> None:
-        dispatcher, exit_hooks, closing = self._dispatcher, self._held, self._closing
-        try:
-            occasion = await self._flush_and_end(timeout_s, occasion)
-            if dispatcher.deliveries.losses.has_futures:
-                await asyncio.sleep(0)  # lets the tasks that await those futures get their errors
-            if raises:
-                dispatcher.raise_unobserved()
-        finally:
-            if not self._is_handed_over():
-                if closing is not None:
-                    closing.set_result(None)
-                dispatcher.deliveries.losses.warn(occasion)
-                if exit_hooks is not None:
-                    exits.closed(exit_hooks)
-
-    async def _flush_and_end(self, timeout_s: float | None, occasion: str, spent_s: float = 0.0) -> str:
-        """Flush and end. Return `occasion`, plus why records were left. `spent_s` of the timeout are already used."""
-        if timeout_s is not None and self._transactional_id is None:
-            self._dispatcher.waiting_sends.take_all()
-        self._refuse_more()
-        if self._transactional_id is not None:
-            self._warn_of_transaction(occasion)
-            await self._end(ABORT_AT_CLOSE_S if timeout_s is None else timeout_s)
-            return occasion
-        until_s = self._loop.time() + max(0.0, (timeout_s or 0.0) - spent_s)
-        try:
-            if timeout_s is not None:
-                async with asyncio.timeout_at(until_s):
-                    await self._dispatcher.flush()
-                    await self._dispatcher.finish()
-        except TimeoutError:
-            waited = f", and waited {timeout_s:g} s for the cluster" if timeout_s else ""
-            occasion = "; ".join(filter(None, (occasion + waited, self._dispatcher.hindrance())))
-        except asyncio.CancelledError:
-            end = self._loop_end
-            if end and end.has_come and not end.done() and asyncio.current_task() not in {end, self._successor}:
-                self._hand_over(end, min(exits.EXIT_S, max(0.0, round(until_s - self._loop.time(), 1))))
-            raise
-        finally:
-            if not self._is_handed_over():
-                await self._end()
-        return occasion
-
-    def _hand_over(self, end: LoopShutdownTask, timeout_s: float, *, is_repeated: bool = False) -> None:
-        """Let a new task finish a close that was cancelled while the event loop ends. `end` waits for that task."""
-        closing, exit_hooks = self._closing, self._held
-
-        def ended(_: object) -> None:
-            if closing is not None and not closing.done():  # the task was cancelled before its start
-                if not is_repeated:
-                    self._hand_over(end, timeout_s, is_repeated=True)
-                    return
-                self._give_up(f"{exits.EXITING}, and cancelled all tasks")
-                closing.set_result(None)
-                if exit_hooks is not None:
-                    exits.closed(exit_hooks)
-            end.cancel()
-
-        self._successor = spawn(self._run_close(timeout_s, exits.EXITING))
-        self._successor.add_done_callback(ended)
-
-    def _is_handed_over(self) -> bool:
-        return self._successor is not None and self._successor is not asyncio.current_task()
-
-    def _is_loop_ending(self) -> bool:
-        return self._loop_end is not None and self._loop_end.has_come
-
-    async def _end(self, abort_s: float = ABORT_AT_CLOSE_S) -> None:
-        self._session.restarts.close()
-        with cancelled_afterwards():
-            if self._loop_end is not None and self._successor is None:
-                await end_tasks([self._loop_end])
-            if self._writing is not None:
-                await self._writing.close()
-            try:
-                if self._transactional_id is not None:
-                    self._dispatcher.give_up(self._refused())
-                    self._transactional_id.stop(ClientClosedError(Reason.NOT_SERVING, CLOSED))
-                    with suppress(TimeoutError):
-                        async with asyncio.timeout(abort_s):
-                            await self._transactional_id.wait_for_end()
-            finally:  # also if the application does not wait for the end of the transaction
-                if self._transactional_id is not None:
-                    await self._transactional_id.close()
-                await self._dispatcher.end(self._refused())
-                await self._session.close()
-
-    def _warn_of_transaction(self, why: str) -> None:
-        if self._transactional_id is not None and self._transactional_id.open is not None:
-            warn_of_abort(self._transactional_id.open, self._dispatcher, why)
-
-    # -- closing without a call of `close`: at the end of the process or the event loop, or after a fork
-
-    def _watch_exit(self) -> None:
-        self._successor = None
-        self._held = exits.ProducerExitHooks(
-            self._loop, self._flush_at_exit, self._close, self._is_busy, self._give_up, self._disown
-        )
-        exits.opened(self._held)
-        uwsgi.watch()
-        self._watch_loop()
-
-    def _watch_loop(self) -> None:
-        end = self._loop_end = LoopShutdownTask(self._close_with_loop, self._patience_s)
-        self._dispatcher.waiting_sends.is_loop_ending = lambda: end.has_come
-        self._session.restarts.watch(self._loop_end, self._watch_loop)
-
-    async def _close_with_loop(self) -> None:
-        if (closing := self._close_under_way()) is not None:
-            await asyncio.wait([closing])
-        if self._is_open:
-            await self._close(exits.EXIT_S, "the producer's event loop ended")
-            self._refusal = other_loop("producer", has_ended=True)
-
-    def _patience_s(self) -> float:
-        """Return how long a loop whose end was cut short should go on."""
-        has_records = self._transactional_id is None and (not self._is_open or self._is_busy())
-        return exits.EXIT_S + exits.CLOSING_S if has_records else 0.0
-
-    async def _flush_at_exit(self) -> None:
-        if self._is_open and self._transactional_id is None:
-            await self._dispatcher.flush()
-        if self._is_open:  # otherwise `_close` logs the warning, with its reason
-            self._dispatcher.deliveries.losses.warn()
-
-    def _is_busy(self) -> bool:
-        has_transaction = self._transactional_id is not None and self._transactional_id.open is not None
-        return has_transaction or self._dispatcher.unsettled_records() > 0
-
-    def _give_up(self, why: str, queued: int = 0) -> None:
-        """Stop, and warn of the lost records, when the event loop is no longer there to close the producer.
-
-        `queued` counts the records that a blocking producer has not passed on.
-        """
-        self._refuse_more()
-        self._refusal = other_loop("producer", has_ended=True)
-        self._dispatcher.disown()
-        if self._transactional_id is None:
-            self._dispatcher.deliveries.losses.warn(why, queued + self._dispatcher.unsettled_records())
-        else:
-            self._warn_of_transaction(why)
-
-    def _drop_orphan(self) -> None:
-        """Reset a producer whose event loop ended while it was open. Raises ClientClosedError in a wrong loop."""
-        if self._is_open and self._session.is_orphaned:
-            self._give_up("its event loop ended while the producer was open")
-            if self._held is not None:
-                exits.closed(self._held)
-        elif self._is_open:
-            self._dispatcher.check_loop()
-
-    def _disown(self) -> None:
-        """Stop in a forked child: the records and connections belong to the parent process."""
-        self._closing = None
-        self._refuse_more()
-        self._refusal = made_elsewhere("Producer", os.getppid())
-        self._dispatcher.disown()
+        self._lifecycle.drop_orphan()
+        await self._lifecycle.close(timeout_s, occasion, raises=raises)
 
     async def _take_over(self) -> None:
-        manager = TransactionManager(self._session, self.config)
+        lifecycle, manager = self._lifecycle, TransactionManager(self._session, self.config)
         try:
             await manager.take_over()
         except BaseException:
-            await self._close(None, "")
+            await lifecycle.close(None, "")
             raise
-        self._transactional_id = manager
+        if lifecycle.state is not State.OPEN:
+            raise closed_error()
+        lifecycle.transactions = manager
         text = "this producer has a transactional_id: use `async with producer.transaction() as tx`, and tx.send"
         self._refusal = invalid(text)
 
-    def _refuse_more(self) -> None:
-        self._is_open = False
-        self._refusal = ClientClosedError(Reason.NOT_SERVING, CLOSED)
-        self._routes = {}
+    def _refuse_more(self, refusal: ClientClosedError) -> None:
+        self._routes, self._refusal = {}, refusal
 
 
 async def publish(session: ClientSession, request: pb.PublishRequest, timeout_ms: int) -> pb.PublishResponse:

@@ -244,14 +244,14 @@ class RecordSender(Generic[V, K]):
         record that was sent without a future or callback.
         """
         self._open_loop()
+        dispatcher = self._dispatcher  # the producer may be closed and opened again meanwhile
         try:
             async with asyncio.timeout(timeout):
-                await self._dispatcher.flush()
+                await dispatcher.flush()
         except TimeoutError:
-            unsettled = self._dispatcher.unsettled_records()
-            message = f"{unsettled} records are not acknowledged after {timeout} s"
+            message = f"{dispatcher.unsettled_records()} records are not acknowledged after {timeout} s"
             raise RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, message) from None
-        self._dispatcher.raise_unobserved()
+        dispatcher.raise_unobserved()
 
     def _check_request_id(self, request_id: str) -> None:
         """Raise TypeError or InvalidRequestError unless a record can be sent with this id. Any thread may call it."""

@@ -8,7 +8,7 @@ transaction, an OngoingTransaction. `_id` is the producer's TransactionManager, 
 import asyncio
 import contextlib
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, Self
+from typing import NamedTuple, Self
 
 from penstock.client.checks import invalid
 from penstock.client.errors import ClientClosedError, TransactionAbortedError
@@ -21,7 +21,6 @@ from penstock.client.producer.transaction_offsets import Offsets, TransactionalC
 from penstock.client.producer.transaction_outcomes import after_failure
 from penstock.client.records import K, V
 from penstock.client.schemas.serdes import RecordSerializer
-from penstock.client.tasks import cancelled_afterwards, end_tasks, spawn
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
@@ -81,7 +80,7 @@ class Transaction(RecordSender[V, K]):
             self._leave()
             raise
         self._loop = asyncio.get_running_loop()
-        self._dispatcher.transaction = scope
+        self._dispatcher.ledger.transaction = scope
         scope.failed.add_done_callback(self._failed)
         self._routes, self._refusal = {} if self._writing else self._dispatcher.routes, None
         return self
@@ -184,9 +183,9 @@ class Transaction(RecordSender[V, K]):
         try:
             self._check_open(scope)
             await self._stage_own(scope)
-            await self._complete(scope)
+            await self._complete()
             while scope.failure is None and self._dispatcher.unsettled_records():  # sent by a callback meanwhile
-                await self._complete(scope)
+                await self._complete()
             self._check_open(scope)
         except BaseException:
             self._abort()
@@ -205,26 +204,17 @@ class Transaction(RecordSender[V, K]):
 
     async def _stage_own(self, scope: OngoingTransaction) -> None:
         """Stage the offsets of the consumers that were given at the start, while the last records are sent."""
-        flushing = spawn(self._dispatcher.flush())
-        try:
-            for part in self._own:
-                if scope.failure is None:
-                    with contextlib.suppress(PenstockError):  # `_stage` has recorded it in the scope
-                        # {} stages nothing more; None stages all that the consumer has handed out.
-                        await self._stage(scope, part, {} if part in self._named else None)
-        finally:
-            with cancelled_afterwards():
-                await end_tasks([flushing])
+        self._dispatcher.end_all_lingering()
+        for part in self._own:
+            if scope.failure is None:
+                with contextlib.suppress(PenstockError):  # `_stage` has recorded it in the scope
+                    # {} stages nothing more; None stages all that the consumer has handed out.
+                    await self._stage(scope, part, {} if part in self._named else None)
 
-    async def _complete(self, scope: OngoingTransaction) -> None:
-        """Wait until everything has its result, or something has failed."""
-        flushing = spawn(self._dispatcher.flush())
-        try:
-            waits: set[asyncio.Future[Any]] = {flushing, scope.failed}
-            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            with cancelled_afterwards():
-                await end_tasks([flushing])
+    async def _complete(self) -> None:
+        """Wait until everything has its result. After a failure that is at once, since the rest is given up."""
+        await self._dispatcher.flush()
+        await asyncio.sleep(0)  # the tasks that waited for these results may send more
 
     def _abort(self) -> "asyncio.Task[None] | None":
         self._is_aborted = True

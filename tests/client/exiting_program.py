@@ -99,7 +99,7 @@ def second_close_before_a_hard_exit() -> None:
     send(producer)
     threading.Thread(target=producer.close).start()
     with producer._changed:
-        producer._changed.wait_for(lambda: not producer._is_open)
+        producer._changed.wait_for(lambda: producer._refusal is not None)
     producer.close(float("inf"))
     os._exit(0)
 

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from penstock.client import (
+    BufferFullError,
     ClientClosedError,
     OutcomeUnknownError,
     PenstockError,
@@ -14,6 +15,12 @@ from penstock.client import (
     blocking,
 )
 from penstock.client.blocking import record_sender
+from penstock.client.network.metadata import MetadataUpdater
+from penstock.client.producer import lifecycle
+from penstock.client.producer.dispatcher import BatchDispatcher
+from penstock.client.producer.held_records import HeldRecord
+from penstock.client.producer.partitioner import TopicPartitioner
+from penstock.protocol.reasons import Reason
 from tests.client.conftest import ServedCluster, is_ours
 from tests.client.reference_server import Cluster
 from tests.waiting import until
@@ -173,3 +180,71 @@ async def test_whatever_a_callback_raises_later_records_get_results(cluster: Clu
         later = await producer.send(topic, b"1")
         await producer.flush(30)
         assert (later.exception() is None) == (topic == "orders")
+
+
+async def test_a_flush_does_not_wait_for_later_records(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Not even for those that wait for the same topic and for memory."""
+    put = BatchDispatcher.put
+
+    def put_first(dispatcher: BatchDispatcher, route: TopicPartitioner, record: HeldRecord) -> None:
+        if b"later" in record.fields:
+            raise BufferFullError(Reason.OVERLOADED, "the buffer is full")
+        put(dispatcher, route, record)
+
+    monkeypatch.setattr(BatchDispatcher, "put", put_first)
+    cluster.create("orders")
+    async with Producer(cluster.bootstrap(), linger_ms=60_000) as producer:
+        first = await producer.send("orders", b"first")
+        flushing = asyncio.create_task(producer.flush(30))
+        await asyncio.sleep(0)
+        later = await producer.send("orders", b"later")
+        await flushing
+        assert (first.done(), later.done()) == (True, False)
+        await producer.abandon()
+
+
+async def test_no_record_lingers_while_a_flush_waits_for_another_topic(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster.create("orders")
+    async with Producer(cluster.bootstrap(), linger_ms=60_000) as producer:
+        await producer.send_and_wait("orders", b"0")
+        monkeypatch.setattr(MetadataUpdater, "topic", lambda *_: asyncio.Event().wait())
+        producer.send_nowait("unknown", b"")
+        lingering = await producer.send("orders", b"1")
+        flushing = asyncio.create_task(producer.flush())
+        await asyncio.wait_for(lingering, 30)
+        flushing.cancel()
+        await producer.abandon()
+
+
+async def test_the_end_of_the_process_brings_the_deadline_of_a_close_forward(cluster: Cluster) -> None:
+    cluster.create("orders")
+    cluster.hold_answers = True
+    producer = Producer(cluster.bootstrap())
+    await producer.open()
+    result = await producer.send("orders", b"0")
+    closing = asyncio.create_task(producer.close(float("inf")))
+    await until(lambda: bool(cluster.records("orders")))
+    producer._lifecycle.exit_hooks.close(0, "the program ended")
+    await closing
+    assert isinstance(result.exception(), OutcomeUnknownError)
+
+
+async def test_a_further_close_does_not_shorten_the_first(cluster: Cluster) -> None:
+    cluster.create("orders")
+    cluster.hold_answers = True
+    producer = Producer(cluster.bootstrap())
+    await producer.open()
+    result = await producer.send("orders", b"0")
+    closing = asyncio.create_task(producer.close(600))
+    await until(lambda: bool(cluster.records("orders")))
+    await producer.close(0)
+    await producer.abandon()
+    cluster.answer_gate.set()
+    await closing
+    assert result.result().offset == 0
+
+
+def test_no_state_is_entered_twice() -> None:
+    assert all(after.value > before.value for (before, _), after in lifecycle.TRANSITIONS.items())

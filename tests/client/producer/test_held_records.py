@@ -53,8 +53,8 @@ async def test_records_after_one_that_failed_while_it_was_held_are_no_duplicates
     cluster.create("orders")
     put = BatchDispatcher.put
 
-    def no_memory_for_large(dispatcher, route, record, deadline_ms):
-        (no_memory if b"large" in record else put)(dispatcher, route, record, deadline_ms)
+    def no_memory_for_large(dispatcher, route, record):
+        (no_memory if b"large" in record.fields else put)(dispatcher, route, record)
 
     monkeypatch.setattr(BatchDispatcher, "wait_for_memory", never)
     monkeypatch.setattr(BatchDispatcher, "put", no_memory_for_large)

@@ -252,8 +252,11 @@ def run_slowed_down(served, monkeypatch, program):
     async def main():
         producer = Producer(cluster.bootstrap(), buffer_bytes=4 * MIB, request_timeout_ms=100_000)
         await producer.open()
-        refuse_more = producer._refuse_more
-        producer._refuse_more = lambda: (refuse_more(), served.loop.call_soon_threadsafe(cluster.answer_gate.set))
+        refuse = producer._lifecycle._refuse
+        producer._lifecycle._refuse = lambda why: (
+            refuse(why),
+            served.loop.call_soon_threadsafe(cluster.answer_gate.set),
+        )
         for _ in range(FILLING):
             producer.send_nowait("orders", VALUE)
         await until(producer.must_wait)

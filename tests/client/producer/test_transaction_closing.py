@@ -99,7 +99,7 @@ async def test_closing_waits_for_a_commit_that_was_sent(orders: Cluster) -> None
     writing = asyncio.create_task(write())
     await until(lambda: "end" in orders.transactions.calls)
     closing = asyncio.create_task(producer.close())
-    await until(lambda: not producer._is_open)
+    await until(lambda: producer._lifecycle.is_closing)
     gate.set()
     await writing
     await closing
@@ -228,7 +228,7 @@ def test_a_blocking_producer_that_is_closed_by_another_thread_leaves_nobody_wait
         wait_until(lambda: len(tx._handed) == 10)
         closing = threading.Thread(target=producer.close)
         closing.start()
-        wait_until(lambda: not producer._is_open)
+        wait_until(lambda: isinstance(producer._refusal, ClientClosedError))
         free.set()
         closing.join()
 

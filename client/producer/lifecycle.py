@@ -1,0 +1,373 @@
+"""The life of a producer from one opening to its end: its states, and the one task that closes it.
+
+Only the closing task flushes for a close, fails the records that are left, and ends the other tasks. Every way to end a
+producer only gives that task a deadline:
+
+| end | deadline |
+| --- | --- |
+| `close`, and the end of the block | its timeout. A further `close` sets none, and only waits |
+| `abandon`, and an exception in the block | now; ABORT_AT_CLOSE_S for the abort of a transaction |
+| the first `close` is cancelled, or interrupted by Ctrl-C | now; EXIT_S if the end of the event loop has cancelled it |
+| the event loop or the process ends | what `exits` allows |
+
+Invariants: a state is never entered twice, and a deadline never moves later. All progress is in the state, so a closing
+task that is cancelled from outside is replaced by one that goes on. Only `give_up` and `disown` end a life without that
+task, because no event loop can run it then.
+
+An `occasion` is the text that says why the producer closed, in the log line about records that nobody waited for.
+"""
+
+import asyncio
+import logging
+import math
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from enum import Enum, auto
+
+from penstock.client import exits, uwsgi
+from penstock.client.errors import ClientClosedError
+from penstock.client.network import forks
+from penstock.client.network.session import ClientSession, other_loop
+from penstock.client.producer.deliveries import CLOSED
+from penstock.client.producer.dispatcher import BatchDispatcher
+from penstock.client.producer.transaction import warn_of_abort
+from penstock.client.producer.transaction_manager import TransactionManager
+from penstock.client.schemas.serdes import RecordSerializer
+from penstock.client.tasks import LoopShutdownTask, spawn
+from penstock.protocol.reasons import Reason
+
+ABORT_AT_CLOSE_S = 3.0
+"""How long closing after an exception waits until the cluster knows that an open transaction is aborted."""
+MAX_CANCELLATIONS = 10
+"""When the closing task was cancelled from outside so often, the program insists, and the deadline is now."""
+_LOG = logging.getLogger("penstock.client")
+
+
+class State(Enum):
+    """The state of a producer."""
+
+    NEW = auto()
+    OPEN = auto()
+    DRAINING = auto()
+    """It takes no more records, and waits for their results, or for the end of its last transaction."""
+    ABORTING = auto()
+    """It fails the records that are left, and ends its tasks and connections."""
+    CLOSED = auto()
+
+
+class Event(Enum):
+    """What changes the state of a producer."""
+
+    START = auto()
+    CLOSE = auto()
+    DRAINED = auto()
+    DEADLINE = auto()
+    ENDED = auto()
+    LOOP_GONE = auto()
+    """The event loop has ended, is stuck, or belongs to the parent process."""
+
+
+TRANSITIONS = {
+    (State.NEW, Event.START): State.OPEN,
+    (State.NEW, Event.CLOSE): State.CLOSED,
+    (State.OPEN, Event.CLOSE): State.DRAINING,
+    (State.DRAINING, Event.DRAINED): State.ABORTING,
+    (State.DRAINING, Event.DEADLINE): State.ABORTING,
+    (State.ABORTING, Event.ENDED): State.CLOSED,
+    (State.NEW, Event.LOOP_GONE): State.CLOSED,
+    (State.OPEN, Event.LOOP_GONE): State.CLOSED,
+    (State.DRAINING, Event.LOOP_GONE): State.CLOSED,
+    (State.ABORTING, Event.LOOP_GONE): State.CLOSED,
+}
+"""An event without a row has no effect."""
+
+
+def closed_error() -> ClientClosedError:
+    """Make the error of a record that a closed producer has not sent."""
+    return ClientClosedError(Reason.NOT_SERVING, CLOSED)
+
+
+class ProducerLifecycle:
+    """One life of a producer. Made in any thread, and used from the producer's event loop unless a method says more."""
+
+    _session: ClientSession
+    _dispatcher: BatchDispatcher
+    _ended: "asyncio.Future[None]"
+    """Done when the closing task has finished."""
+
+    def __init__(self, refuse: Callable[[ClientClosedError], None]) -> None:
+        """`refuse` makes the producer refuse further records with that error."""
+        self.state = State.NEW
+        self.transactions: TransactionManager | None = None
+        """Set when the producer has taken over its transactional id."""
+        self.serializer: RecordSerializer | None = None
+        self.exit_hooks: exits.ProducerExitHooks | None = None
+        """They stay registered until the producer has closed and warned of its losses."""
+        self._refuse = refuse
+        self._occasion = ""
+        self._deadline: asyncio.TimerHandle | None = None
+        self._closer: asyncio.Task[None] | None = None
+        self._cancellations = 0
+        self._has_caller = False
+        """The call that began the close still waits. It then reports the losses, since it may raise one instead."""
+        self._loop_end: LoopShutdownTask | None = None
+
+    def start(self, session: ClientSession, dispatcher: BatchDispatcher) -> None:
+        """Open the producer with these parts, which the close will end."""
+        self._session, self._dispatcher, self._ended = session, dispatcher, session.loop.create_future()
+        self._on(Event.START)
+
+    @property
+    def is_closing(self) -> bool:
+        """Whether the closing task has work to do."""
+        return self.state in (State.DRAINING, State.ABORTING)
+
+    @property
+    def is_loop_ending(self) -> bool:
+        """Whether the event loop shuts down, as at the end of asyncio.run."""
+        return self._loop_end is not None and self._loop_end.has_come
+
+    def _on(self, event: Event) -> bool:
+        """Make the transition for this event. Return False if there is none."""
+        if (state := TRANSITIONS.get((self.state, event))) is not None:
+            self.state = state
+        return state is not None
+
+    # -- the ways to end
+
+    async def close(self, timeout_s: float | None, occasion: str, *, raises: bool = False) -> None:
+        """Close, without a flush if `timeout_s` is None. With `raises`, raise the first failure that nobody got.
+
+        A cancellation ends the flush, and is raised when all has ended. If a close is under way, only wait for it.
+        """
+        if self.state is not State.OPEN:
+            if self.state is State.NEW:
+                self.end_within(timeout_s, occasion)
+            elif timeout_s is not None:
+                await self.wait(timeout_s)
+            return
+        self._has_caller = True
+        try:
+            self.end_within(timeout_s, occasion)
+            await self._wait_as_caller()
+            if raises:
+                self._dispatcher.raise_unobserved()
+        finally:
+            self._has_caller = False
+            if self.state is State.CLOSED:
+                self._report()
+
+    async def wait(self, timeout_s: float | None = None) -> None:
+        """Wait for the close that is under way in the running event loop, if there is one."""
+        if self.is_closing and self._session.loop is asyncio.get_running_loop():
+            await asyncio.wait([self._ended], timeout=timeout_s)
+
+    def end_within(self, timeout_s: float | None, occasion: str) -> None:
+        """Begin to close, or bring the deadline forward. With None, wait for no record."""
+        if self._on(Event.CLOSE):
+            self._begin(occasion, flushes=timeout_s is not None)
+        if timeout_s is not None:
+            self._set_deadline(timeout_s, f", and waited {timeout_s:g} s for the cluster" if timeout_s else "")
+        elif self.transactions is not None:
+            self._set_deadline(ABORT_AT_CLOSE_S, "")
+        else:
+            self._stop_draining("")
+
+    def interrupt(self, occasion: str) -> None:
+        """Close now, because the program has stopped waiting for its close."""
+        if self._on(Event.CLOSE):
+            self._begin(occasion, flushes=False)
+        self._stop_draining(", and its wait for the cluster was interrupted")
+
+    async def _wait_as_caller(self) -> None:
+        try:
+            await self.wait()
+        except asyncio.CancelledError:
+            if self._loop_end is not None and self._loop_end.has_come and not self._loop_end.done():
+                self._occasion = exits.EXITING  # the loop waits for that task, and that waits for the close
+                self.end_within(exits.EXIT_S, exits.EXITING)
+                raise
+            self.interrupt(self._occasion)
+            while self.is_closing:
+                with suppress(asyncio.CancelledError):
+                    await self.wait()
+            raise
+
+    def _set_deadline(self, timeout_s: float, remark: str) -> None:
+        if self.state is not State.DRAINING or timeout_s == math.inf:
+            return
+        at_s = self._session.loop.time() + timeout_s
+        if self._deadline is None or at_s < self._deadline.when():
+            self._cancel_deadline()
+            self._deadline = self._session.loop.call_at(at_s, self._time_out, remark)
+
+    def _cancel_deadline(self) -> None:
+        if self._deadline is not None:
+            self._deadline.cancel()
+
+    def _time_out(self, remark: str) -> None:
+        self._stop_draining("; ".join([remark, why]) if (why := self._dispatcher.hindrance()) else remark)
+
+    def _stop_draining(self, remark: str) -> None:
+        if self._on(Event.DEADLINE) and self._closer is not None:
+            self._occasion += remark
+            self._closer.cancel()
+
+    # -- the closing task
+
+    def _begin(self, occasion: str, *, flushes: bool) -> None:
+        if self.state is State.CLOSED:  # it was never started
+            self._release_exit()
+            return
+        self._occasion = occasion
+        self._run_closer()
+        if self.transactions is not None:
+            self._warn_of_transaction(occasion)
+        elif flushes:
+            self._dispatcher.waiting_sends.take_all()
+        # The records in a blocking producer's queue were accepted, and must still get in. It refuses others itself.
+        if self.transactions is not None or not self._dispatcher.ledger.queued_records():
+            self._refuse(closed_error())
+        if self.transactions is not None:
+            self.transactions.stop(closed_error())
+            self._dispatcher.give_up(closed_error())
+
+    def _run_closer(self) -> None:
+        self._closer = spawn(self._close())
+        self._closer.add_done_callback(self._closer_ended)
+
+    def _closer_ended(self, closer: "asyncio.Task[None]") -> None:
+        """Replace a closing task that was cancelled, or in which a signal handler has raised."""
+        if not closer.cancelled():
+            closer.exception()  # else asyncio logs it
+        if not self.is_closing:
+            return
+        self._cancellations += 1
+        if self._cancellations >= MAX_CANCELLATIONS:
+            self.interrupt(self._occasion)
+        self._run_closer()
+
+    async def _close(self) -> None:
+        steps = (State.DRAINING, self._drain, Event.DRAINED), (State.ABORTING, self._abort, Event.ENDED)
+        for state, step, event in steps:
+            if self.state is state:
+                try:
+                    await step()
+                except Exception:  # noqa: BLE001 - the close must end all the same
+                    _LOG.exception("a step of closing a producer has failed")
+                self._on(event)
+        if self._loop_end is not None:
+            self._loop_end.cancel()  # it ends before the waiters go on
+        self._ended.set_result(None)
+        if not self._has_caller:
+            self._report()
+
+    async def _drain(self) -> None:
+        if self.transactions is not None:
+            await self.transactions.wait_for_end()
+            return
+        await self._dispatcher.ledger.entered()
+        self._refuse(closed_error())
+        await self._dispatcher.flush()
+        await self._dispatcher.finish()
+
+    async def _abort(self) -> None:
+        """End everything. Each step may be repeated."""
+        self._cancel_deadline()
+        self._refuse(closed_error())
+        self._session.restarts.close()
+        if self.serializer is not None:
+            await self.serializer.close()
+        if self.transactions is not None:
+            await self.transactions.close()
+        await self._dispatcher.end(closed_error())
+        await self._session.close()
+        await self._dispatcher.ledger.entered()  # what was left in the queue is refused
+        if self._dispatcher.ledger.deliveries.losses.has_futures:
+            await asyncio.sleep(0)  # lets the tasks that await those futures get their errors
+
+    def _report(self) -> None:
+        self._dispatcher.ledger.deliveries.losses.warn(self._occasion)
+        self._release_exit()
+
+    def _release_exit(self) -> None:
+        if self.exit_hooks is not None:
+            exits.closed(self.exit_hooks)
+
+    def _warn_of_transaction(self, why: str) -> None:
+        if self.transactions is not None and self.transactions.open is not None:
+            warn_of_abort(self.transactions.open, self._dispatcher, why)
+
+    # -- the end of the event loop or the process, and forks
+
+    def watch_exit(self) -> None:
+        """Close the producer when its event loop or its process ends."""
+        self.hold(
+            exits.ProducerExitHooks(
+                self._session.loop, self.flush_at_exit, self.end_within, self._is_busy, self.give_up, self.disown
+            )
+        )
+        uwsgi.watch()
+        self._watch_loop()
+
+    def hold(self, exit_hooks: exits.ProducerExitHooks) -> None:
+        """Register the hooks for the end of the process. Any thread may call it, before the close."""
+        self.exit_hooks = exit_hooks
+        exits.opened(exit_hooks)
+
+    def _watch_loop(self) -> None:
+        self._loop_end = LoopShutdownTask(self._end_with_loop, self._patience_s)
+        self._dispatcher.waiting_sends.is_loop_ending = lambda: self.is_loop_ending
+        self._session.restarts.watch(self._loop_end, self._watch_loop)
+
+    async def _end_with_loop(self) -> None:
+        was_open = self.state is State.OPEN
+        self.end_within(exits.EXIT_S, "the producer's event loop ended")
+        with suppress(asyncio.CancelledError):  # by the closing task, at its end
+            await self.wait()
+        if was_open:
+            self._refuse(other_loop("producer", has_ended=True))
+
+    def _patience_s(self) -> float:
+        """Return how long a loop whose end was cut short should go on."""
+        has_records = self.transactions is None and (self.is_closing or self._is_busy())
+        return exits.EXIT_S + exits.CLOSING_S if has_records else 0.0
+
+    def _is_busy(self) -> bool:
+        has_transaction = self.transactions is not None and self.transactions.open is not None
+        return has_transaction or self._dispatcher.unsettled_records() > 0
+
+    async def flush_at_exit(self) -> None:
+        """Wait for the results of the records so far, and warn of the failures that nobody has seen."""
+        if self.state is State.OPEN and self.transactions is None:
+            await self._dispatcher.flush()
+        if self.state is State.OPEN:  # otherwise the close logs the warning, with its occasion
+            self._dispatcher.ledger.deliveries.losses.warn()
+
+    def drop_orphan(self) -> None:
+        """Give up a producer whose event loop has ended. Raises ClientClosedError if it is open in another one."""
+        if (self.state is State.OPEN or self.is_closing) and self._session.is_orphaned:
+            self.give_up("its event loop ended while the producer was open")
+        elif self.state is State.OPEN:
+            self._dispatcher.check_loop()
+
+    def give_up(self, why: str) -> None:
+        """Stop a producer that was started, and warn of the lost records. It needs no event loop, and any thread."""
+        self._stop_without_loop(other_loop("producer", has_ended=True))
+        if self.transactions is None:
+            self._dispatcher.ledger.deliveries.losses.warn(why, self._dispatcher.unsettled_records())
+        else:
+            self._warn_of_transaction(why)
+        self._release_exit()
+
+    def disown(self) -> None:
+        """Stop in a forked child: the records and connections belong to the parent process."""
+        forks.keep(self)
+        self._stop_without_loop(forks.made_elsewhere("Producer", os.getppid()))
+
+    def _stop_without_loop(self, refusal: ClientClosedError) -> None:
+        was_started = self.state is not State.NEW
+        if self._on(Event.LOOP_GONE) and was_started:
+            self._refuse(refusal)
+            self._dispatcher.disown()
