@@ -16,8 +16,6 @@ from contextlib import contextmanager
 from types import SimpleNamespace
 from typing import Any
 
-from grpc._cython import cygrpc  # type: ignore[attr-defined]  # its stubs leave this out
-
 from penstock.client.errors import ClientClosedError
 from penstock.protocol.reasons import Reason
 
@@ -82,6 +80,7 @@ def native_grpc_threads() -> Iterator[None]:
     its blocking API.
     """
     asyncio.log.logger.addFilter(_is_no_late_event)
+    cygrpc: Any = importlib.import_module("grpc._cython.cygrpc")  # a forked process may have replaced it
     name = library()
     if name is not None or sys.version_info[:2] == (3, 12):
         getattr(cygrpc, "set_async_callback_func", lambda _: None)(_call_plugin)

@@ -1,8 +1,9 @@
 """The base class of the blocking clients, which run asyncio clients on a background thread. It also handles forks.
 
-A client that needs no broker to open starts with its first call. So a client that was opened before a fork and not used
-works in the new processes: each has its own thread and connections. A client that was used before the fork raises an
-error in the child.
+A client that needs no broker to open starts with its first call, and does so again in each forked process, with a
+thread and connections of that process. Any other client that was open at the fork raises an error in the child.
+
+Invariant: a deferred start and a close exclude each other, by the lock `_starting`. Nobody waits for the loop under it.
 """
 
 import os
@@ -36,7 +37,7 @@ class BlockingClient:
         """The context of `open`. The client starts in it, and not in that of the job that makes the first call."""
         self._starting = threading.RLock()
         self._parent_pid: int | None = None
-        """The id of the parent process, if it had used this client before the fork."""
+        """The id of the parent process, if this client cannot start again after the fork."""
 
     def _note_settings(self, bootstrap: str | Sequence[str], credentials: object, address_map: object) -> None:
         """Keep settings for the first call to check, since an error during the deferred opening would reach nobody."""
@@ -45,16 +46,18 @@ class BlockingClient:
     def _start(self, opening: Callable[[], Coroutine[Any, Any, None]]) -> None:
         notice()
         _started.add(self)
-        self._thread, self._parent_pid = EventLoopThread.acquire(), None
+        thread = self._thread = EventLoopThread.acquire()
+        self._parent_pid = None
         try:
-            self._thread.run(opening())
+            thread.run(opening())
         except BaseException:
             self._release()
             raise
-        self._started_on(self._thread)
+        self._started_on(thread)
 
     def _start_later(self, opening: Callable[[], Coroutine[Any, Any, None]]) -> None:
         if self._thread is None:
+            _started.add(self)
             self._opening, self._opened_in, self._parent_pid = opening, copy_context(), None
 
     def _begin(self) -> None:
@@ -64,13 +67,12 @@ class BlockingClient:
             refuse_reentry(self._starting)
             guard_before_locks()
         with self._starting:  # do not wait for the loop here: its callbacks may use this client too
-            if self._thread is not None or self._opening is None:
+            if self._thread is not None or (opening := self._opening) is None:
                 return
             check()
             self._check_settings()
-            _started.add(self)
-            thread, self._parent_pid = EventLoopThread.acquire(), None
-            thread.call_soon(partial(_run_at_once, self._opening), self._opened_in)  # before the client's other calls
+            thread = EventLoopThread.acquire()
+            thread.call_soon(partial(_run_at_once, opening), self._opened_in)  # before the client's other calls
             with log_relay.diverted():  # a handler may use this client
                 self._started_on(thread)
             self._thread = thread
@@ -84,26 +86,27 @@ class BlockingClient:
         except BaseException:
             coroutine.close()
             raise
-        if self._thread is None:
+        if (thread := self._thread) is None:
             coroutine.close()
             raise self._not_open()
-        return self._thread.run(coroutine)
+        return thread.run(coroutine)
 
     def _check_may_wait(self) -> None:
         """Raise RuntimeError inside a callback. Call it before a change that ends with a wait."""
         notice()
-        if self._thread is not None:
-            self._thread.check_may_wait()
+        if (thread := self._thread) is not None:
+            thread.check_may_wait()
 
     def _not_open(self) -> PenstockError:
         name = type(self).__name__
         return not_open(name, is_async=False) if self._parent_pid is None else made_elsewhere(name, self._parent_pid)
 
     def _leave(self, pid: int) -> None:
-        """Become unusable in a child of process `pid`, because the thread and the connections stay in the parent."""
-        self._thread = self._opening = None
+        """Forget the thread and the connections in a child of process `pid`, because they stay in the parent."""
+        if self._thread is not None and self._opening is None:
+            self._parent_pid = pid
+        self._thread = None
         self._starting = threading.RLock()  # a thread of the parent may have held the lock
-        self._parent_pid = pid
 
     def _share(self, other: "BlockingClient") -> None:
         """Run on another client's thread until `_release`, even if that client is closed meanwhile."""
@@ -115,7 +118,8 @@ class BlockingClient:
         self._thread = thread
 
     def _stop(self) -> None:
-        self._opening = None
+        with self._starting:
+            self._opening = None
         self._release()
 
     def _release(self, unless: Callable[[], bool] = bool) -> None:
@@ -130,16 +134,16 @@ class BlockingClient:
 
 
 _started: WeakSet[BlockingClient] = WeakSet()
-"""The clients that run in this process."""
+"""The clients that are open in this process."""
 
 
 def _after_fork_in_child() -> None:
-    if started := list(_started):
-        keep(*[dict(vars(client)) for client in started])
+    clients = list(_started)
+    if running := [dict(vars(client)) for client in clients if client._thread]:  # noqa: SLF001 - of this module
+        keep(*running)
     EventLoopThread.forget()
-    for client in started:
+    for client in clients:
         client._leave(os.getppid())  # noqa: SLF001 - applications must not call it
-    _started.clear()
 
 
 in_child(_after_fork_in_child)

@@ -1,7 +1,8 @@
 """The event loop that runs the blocking clients, in a background thread. A process has one while a client is open.
 
 Other threads use the loop only through `run` and `call_soon`. An interrupt (Ctrl-C) during a wait cancels the coroutine
-that is waited for, and is raised. Under gevent and eventlet the thread is a greenlet (see `green`).
+that is waited for, and is raised. Each call ends with its own result or a PenstockError, also if another thread closes
+the last client meanwhile. Under gevent and eventlet the thread is a greenlet (see `green`).
 """
 
 import _thread
@@ -10,7 +11,7 @@ import logging
 import threading
 import weakref
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
+from concurrent.futures import CancelledError, Future
 from contextlib import ExitStack, nullcontext, suppress
 from contextvars import Context
 from functools import partial
@@ -20,12 +21,17 @@ from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 import grpc
 
 from penstock.client import clock, green, log_relay, tasks, uwsgi
+from penstock.client.errors import ClientClosedError, OutcomeUnknownError
 from penstock.client.network import forks
+from penstock.protocol.reasons import Reason
 
 _shared_conditions: set[weakref.ref[Any]] = set()
 """The conditions that application threads share with the background thread. See `unlocked`."""
 ENDED_S = 0.1
 """How often a thread that waits for a turn of the loop looks whether the loop has ended."""
+LAST_CALLS_S = 2.0
+"""How long the loop goes on for the calls of other threads, when its last client has closed. That close has ended what
+they wait for, so they need only a few turns."""
 T = TypeVar("T")
 
 # ---- Locks and waits that are safe against signal handlers.
@@ -147,6 +153,10 @@ class EventLoopThread:
         self._thread: threading.Thread | None = None
         """None if the loop runs in a greenlet."""
         self._ended = threading.Event()
+        self._calls: dict[Future[Any], Coroutine[Any, Any, Any]] = {}
+        """The submitted coroutines that have not ended."""
+        self._cut_short: list[Future[Any]] = []
+        """The calls that were still under way after LAST_CALLS_S."""
         if green.library() is None:
             loop_future: Future[_ForkAwareEventLoop] = Future()
             self._thread = threading.Thread(
@@ -195,9 +205,22 @@ class EventLoopThread:
                 forks.prepare()
 
     def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
-        """Start a coroutine on the loop."""
-        protect(future := asyncio.run_coroutine_threadsafe(coroutine, self.loop))
-        return future
+        """Start a coroutine on the loop. Raises ClientClosedError. The end of the loop cancels the future."""
+        if self.users:
+            try:
+                future = asyncio.run_coroutine_threadsafe(coroutine, self.loop)
+            except RuntimeError:
+                if not self.loop.is_closed():  # a signal handler has raised it
+                    raise
+            else:
+                protect(future)
+                self._calls[future] = coroutine
+                future.add_done_callback(self._calls.pop)
+                if self.loop.is_closed():  # its thread may have looked at `_calls` already
+                    future.cancel()
+                return future
+        coroutine.close()
+        raise ClientClosedError(Reason.NOT_SERVING, "the client is closed")
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the loop and return its result. Raises RuntimeError on the loop's own thread."""
@@ -209,6 +232,10 @@ class EventLoopThread:
             with unlocked():
                 return future.result()
         except BaseException as error:
+            if isinstance(error, CancelledError) and not self.users:
+                if future in self._cut_short:
+                    raise OutcomeUnknownError(Reason.OUTCOME_UNKNOWN, "the client was closed during the call") from None
+                raise ClientClosedError(Reason.NOT_SERVING, "the client is closed") from None
             if future.cancel():  # it was not done, so this is an interrupt
                 error.__traceback__ = None  # the wait's frames would only be noise
             raise
@@ -275,6 +302,9 @@ class EventLoopThread:
         finally:
             self._ident = None
             self.loop.close()
+            for future, coroutine in self._calls.copy().items():  # they came too late to begin
+                coroutine.close()
+                future.cancel()
             self._ended.set()
 
     def _serve(self) -> None:
@@ -289,6 +319,10 @@ class EventLoopThread:
                 return
 
     async def _wind_up(self) -> None:
+        until_s = self.loop.time() + LAST_CALLS_S
+        while self._calls and self.loop.time() < until_s:  # noqa: ASYNC110 - other threads change it
+            await asyncio.sleep(0.001)
+        self._cut_short = list(self._calls)
         await tasks.end_tasks(asyncio.all_tasks())
         await self.loop.shutdown_asyncgens()
         grpc.aio.shutdown_grpc_aio()

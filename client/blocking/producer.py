@@ -270,6 +270,10 @@ class Producer(BlockingRecordSender[V, K]):
     def _renew(self) -> None:
         self._inner._lifecycle = ProducerLifecycle(self._inner._refuse_more)
 
+    def _leave(self, pid: int) -> None:
+        super()._leave(pid)
+        self._renew()
+
     def _started_on(self, thread: EventLoopThread) -> None:
         lifecycle = self._inner._lifecycle
         lifecycle.hold(

@@ -253,7 +253,8 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         """See BlockingClient. The queued records are sent by the parent process, which accepted them."""
         super()._leave(pid)
         self._clear()
-        self._refusal = self._not_open()
+        if self._opening is None:
+            self._refusal = self._not_open()
 
     def _slow_down(self) -> None:
         if (thread := self._thread) is not None and self._inner.must_wait() and not thread.is_current():

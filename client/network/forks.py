@@ -1,8 +1,8 @@
-"""Detects forks, after which clients may be unusable.
+"""Detects forks, and lets clients work after them.
 
 gRPC does not survive a fork: in a process that was forked while gRPC was running, every new connection hangs or crashes
-the process. So opening a client fails there, and the error says what to do. If all clients were closed before the fork,
-gRPC had ended, and new clients work.
+the process. So the first client that opens there loads a second copy of gRPC (see `grpc_copy`). If all clients were
+closed before the fork, gRPC had ended, and needs no copy. The parent's connections are never touched.
 """
 
 import gc
@@ -17,6 +17,7 @@ from penstock import _system
 from penstock.client import green
 from penstock.client.clock import real_monotonic_s
 from penstock.client.errors import ClientClosedError
+from penstock.client.network import grpc_copy
 from penstock.protocol.reasons import Reason
 
 GRPC_THREADS = ("event_engine", "grpc_global_tim", "lifeguard")
@@ -46,9 +47,11 @@ class _ForkState:
         self.has_closed = False
         """A client has closed since the last fork, so gRPC may be about to end."""
         self.ran_grpc = False
-        """Whether gRPC was running at the last fork."""
+        """Whether gRPC was running at the last fork, or was started since."""
         self.parent: int | None = None
-        """The process that ran gRPC when it forked this one."""
+        """The process that ran gRPC when it forked this one, until this one has its own copy of gRPC."""
+        self.lock = threading.RLock()
+        """Held while that copy is loaded."""
 
 
 _process = _ForkState()
@@ -80,7 +83,7 @@ def starting_grpc() -> Iterator[None]:
     The environment is changed only while gRPC may not run yet: a process that another thread starts at that moment can
     fail with EFAULT.
     """
-    _process.uses_grpc = True
+    _process.uses_grpc = _process.ran_grpc = True  # another thread may be about to fork
     is_unset = not _process.has_started_grpc and FORK_SUPPORT not in os.environ
     if is_unset:
         os.environ[FORK_SUPPORT] = "0"
@@ -94,15 +97,23 @@ def starting_grpc() -> Iterator[None]:
 
 
 def check() -> None:
-    """Raise ClientClosedError in a process where gRPC cannot run."""
+    """Make gRPC usable in this process. Raises ClientClosedError where that is impossible."""
     notice()
-    if _process.parent is not None:
-        text = (
-            f"no client can be opened in this process: process {_process.parent} forked it while a client was open "
-            "there (or another user of gRPC), and gRPC does not survive that. Open the first client after the fork, "
-            "close all clients before it, or start the process with multiprocessing's 'spawn' or 'forkserver'"
-        )
-        raise ClientClosedError(Reason.NOT_SERVING, text)
+    if _process.parent is None:
+        return
+    with _process.lock:
+        if _process.parent is None:
+            return
+        try:
+            grpc_copy.load()
+        except (OSError, ImportError) as error:
+            text = (
+                f"no client can be opened in this process: process {_process.parent} forked it while a client was open "
+                f"there (or another user of gRPC), and a second copy of gRPC cannot be loaded: {error}. Open the first "
+                "client after the fork, close all clients before it, or use multiprocessing's 'spawn' or 'forkserver'"
+            )
+            raise ClientClosedError(Reason.NOT_SERVING, text) from error
+        _process.parent = None
 
 
 def opened(session: object) -> None:
@@ -153,7 +164,9 @@ def prepare() -> None:
         while _is_grpc_running() and real_monotonic_s() < until_s:
             time.sleep(0.001)
     _process.has_closed = False  # if gRPC still runs, another library uses it, and the next fork need not wait
-    _process.ran_grpc = _is_grpc_running()
+    _process.ran_grpc = False
+    if _is_grpc_running():  # no assignment of the result, since another thread may start gRPC meanwhile
+        _process.ran_grpc = True
 
 
 def _after_fork_in_child() -> None:
@@ -163,7 +176,7 @@ def _after_fork_in_child() -> None:
     for hook in _in_child:
         hook()
     _process.pid, _process.uses_grpc, _process.ran_grpc = os.getpid(), False, False
-    _process.sessions, _process.has_started_grpc = WeakSet(), False
+    _process.sessions, _process.has_started_grpc, _process.lock = WeakSet(), False, threading.RLock()
 
 
 if hasattr(os, "register_at_fork"):

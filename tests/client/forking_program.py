@@ -1,12 +1,19 @@
 """Programs that fork, as web servers and task queues do: BOOTSTRAP NAME. Each process prints what it got."""
 
+import asyncio
 import faulthandler
+import itertools
 import multiprocessing
 import os
 import sys
+import threading
 from collections.abc import Callable
 
-from penstock.client import PenstockError, TopicPartition
+import grpc
+
+import penstock.client
+from penstock import _system
+from penstock.client import PenstockError, TopicPartition, tls
 from penstock.client.blocking import Admin, Consumer, Producer
 
 BOOTSTRAP = sys.argv[1]
@@ -83,18 +90,17 @@ def in_use() -> None:
         first = next(records).offset
 
         def work() -> None:
-            tell("send", lambda: producer.send("orders", b"lost"))
-            tell("send_nowait", lambda: producer.send_nowait("orders", b"lost"))
-            tell("send_and_wait", lambda: producer.send_and_wait("orders", b"lost"))
             tell("flush", producer.flush)
-            tell("wait_for_room", producer.wait_for_room)
+            tell("send", lambda: producer.send("orders", b"child").result().offset)
+            tell("send_and_wait", lambda: producer.send_and_wait("orders", b"child").offset)
             tell("poll", consumer.poll)
             tell("next", lambda: next(records))
             tell("pause", lambda: consumer.pause(P0))
             tell("position", lambda: consumer.position(P0))
-            tell("admin", admin.list_topics)
-            tell("new", lambda: Producer(BOOTSTRAP).__enter__().send("orders", b"lost"))
-            tell("new consumer", Consumer(BOOTSTRAP).open)
+            tell("topics", lambda: len(admin.list_topics()))
+            tell("new", lambda: Producer(BOOTSTRAP).__enter__().send_and_wait("orders", b"child").offset)
+            with Consumer(BOOTSTRAP, topics="orders") as own:
+                tell("new consumer", lambda: next(iter(own)).offset)
             for client in (producer, consumer, admin):
                 client.close()
 
@@ -102,8 +108,108 @@ def in_use() -> None:
         say(f"parent: {first} {next(records).offset} {producer.send_and_wait('orders', b'more').offset}")
 
 
-PROGRAMS = {each.__name__: each for each in (opened_and_not_used, closed_before, in_use)}
+def again_and_again(children: str) -> None:
+    """Threads send all the time, and others fork. Each child forks too. The parent prints how many it has sent."""
+    numbers, has_ended = itertools.count(), threading.Event()
+
+    def send() -> None:
+        while not has_ended.is_set():
+            futures = [producer.send("orders", b"parent %d" % next(numbers)) for _ in range(5)]
+            for future in futures:
+                future.result()
+
+    def work(name: bytes, generations: int) -> None:
+        producer.send_and_wait("orders", b"child " + name)
+        if generations:
+            forked(lambda: work(name + b"'", generations - 1))
+        producer.send("orders", b"end of " + name)
+        producer.close()
+
+    def fork(names: range) -> None:
+        for name in names:
+            forked(lambda name=name: work(b"%d" % name, 2 if name == 0 else 0))
+
+    with Producer(BOOTSTRAP, linger_ms=20) as producer:
+        producer.send_and_wait("orders", b"parent %d" % next(numbers))
+        senders = [threading.Thread(target=send) for _ in range(2)]
+        forker = threading.Thread(target=fork, args=[range(1, int(children), 2)])
+        for thread in (*senders, forker):
+            thread.start()
+        fork(range(0, int(children), 2))
+        forker.join()
+        has_ended.set()
+        for thread in senders:
+            thread.join()
+    say(next(numbers))
+
+
+def forked(work: Callable[[], object]) -> None:
+    """Run this in a child, and say so if that fails."""
+    if (pid := os.fork()) == 0:
+        try:
+            work()
+        except BaseException as error:  # noqa: BLE001 - the test looks at it
+            say(repr(error))
+        os._exit(0)
+    if status := os.waitpid(pid, 0)[1]:
+        say(f"status {status}")
+
+
+def with_asyncio() -> None:
+    """A child has an event loop of its own, in which it opens its parent's producer again."""
+
+    async def work() -> None:
+        tell("inherited", lambda: producer.send_nowait("orders", b"lost"))
+        async with producer:
+            say((await producer.send_and_wait("orders", b"child")).offset)
+
+    async def main() -> None:
+        async with producer:
+            await producer.send_and_wait("orders", b"parent")
+            lingering = await producer.send("orders", b"pending at the fork")
+            forked(lambda: asyncio.run(work()))
+        say(lingering.result().offset)
+
+    producer = penstock.client.Producer(BOOTSTRAP, linger_ms=60_000)
+    asyncio.run(main())
+
+
+def with_tls(folder: str) -> None:
+    """Credentials from before the fork."""
+    credentials = tls(f"{folder}/ca.pem", f"{folder}/alice.pem", f"{folder}/alice-key.pem", token="secret")
+    foreign = Producer(BOOTSTRAP, credentials=grpc.ssl_channel_credentials())
+
+    def work() -> None:
+        tell("tls", lambda: producer.send_and_wait("orders", b"child").offset)
+        tell("foreign", lambda: foreign.__enter__().send("orders", b"lost"))
+
+    with Producer(BOOTSTRAP, credentials=credentials) as producer:
+        producer.send_and_wait("orders", b"parent")
+        in_children(work)
+
+
+def in_a_transaction() -> None:
+    """A child must not take the transactional id from its parent."""
+
+    def work() -> None:
+        tell("send", lambda: tx.send("orders", b"lost"))
+        tell("transaction", producer.transaction)
+
+    with Producer(BOOTSTRAP, transactional_id="billing") as producer, producer.transaction() as tx:
+        tx.send_and_wait("orders", b"parent")
+        in_children(work)
+
+
+def without_a_copy() -> None:
+    def refuse(_: bytes) -> None:
+        raise PermissionError("no file may be made")
+
+    _system.private_file = refuse
+    with Producer(BOOTSTRAP) as producer:
+        producer.send_and_wait("orders", b"parent")
+        in_children(lambda: tell("send", lambda: producer.send("orders", b"lost")))
+
 
 if __name__ == "__main__":
-    faulthandler.dump_traceback_later(30, exit=True)
-    PROGRAMS[sys.argv[2]]()
+    faulthandler.dump_traceback_later(200, exit=True)
+    globals()[sys.argv[2]](*sys.argv[3:])

@@ -52,7 +52,7 @@ def first_used_elsewhere() -> None:
 
 
 def forked() -> None:
-    """The first child publishes. The second one cannot, and says so."""
+    """The first child is forked before the parent has published, and the second one after."""
     for name in ("first", "second"):
         if os.fork() == 0:
             LOG.info("%s child", name)

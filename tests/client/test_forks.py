@@ -1,4 +1,4 @@
-"""Blocking clients in programs that fork. They work in the new processes, or say at the first call what to do."""
+"""Clients in programs that fork. They work in the new processes, or say at the first call what to do."""
 
 import os
 import subprocess
@@ -8,15 +8,17 @@ from pathlib import Path
 
 import pytest
 
+from tests.client.certificates.made import certificates, server_credentials
 from tests.client.conftest import ServedCluster
 
 pytestmark = pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here")
 PROJECT = Path(__file__).parents[2]
+MADE = "was made in process PARENT; make one in each process, after the fork"
 
 
-def run(served: ServedCluster, name: str) -> list[str]:
+def run(served: ServedCluster, *arguments: str) -> list[str]:
     """Run a program of `forking_program` in a process of its own: this one runs gRPC's server."""
-    command = [sys.executable, "-m", "tests.client.forking_program", served.cluster.bootstrap(), name]
+    command = [sys.executable, "-m", "tests.client.forking_program", served.cluster.bootstrap(), *arguments]
     done = subprocess.run(command, cwd=PROJECT, capture_output=True, text=True, timeout=280, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout.splitlines()
@@ -34,20 +36,70 @@ def test_clients_that_were_closed_do_not_stand_in_the_way(served: ServedCluster)
     assert run(served, "closed_before") == ["partition: 0", "again: 0", "topics: 1", "exit 0"]
 
 
-def test_clients_in_use_say_so_at_the_first_call(served: ServedCluster) -> None:
+def test_clients_in_use_start_again_except_consumers(served: ServedCluster) -> None:
     served.cluster.create("orders")
     *child, ended, parent = run(served, "in_use")
     said = dict(line.split(": ", 1) for line in child)
-    made = "was made in process PARENT; make one in each process, after the fork"
-    for name in ("send", "send_nowait", "send_and_wait", "flush", "wait_for_room"):
-        assert said.pop(name) == f"ClientClosedError: the producer {made}"
     for name in ("poll", "next", "pause", "position"):
-        assert said.pop(name) == f"ClientClosedError: the consumer {made}"
-    assert said.pop("admin") == f"ClientClosedError: the admin client {made}"
-    for name in ("new", "new consumer"):
-        assert said.pop(name).startswith(
-            "ClientClosedError: no client can be opened in this process: process PARENT forked it while a client was"
-        )
-    assert not said
-    assert (ended, parent) == ("exit 0", "parent: 0 1 10")
-    assert len(served.cluster.records("orders")) == 11
+        assert said.pop(name) == f"ClientClosedError: the consumer {MADE}"
+    assert said == {
+        "flush": "None",
+        "send": "10",
+        "send_and_wait": "11",
+        "topics": "1",
+        "new": "12",
+        "new consumer": "0",
+    }
+    assert (ended, parent) == ("exit 0", "parent: 0 1 13")
+    assert len(served.cluster.records("orders")) == 14
+
+
+@pytest.mark.parametrize(
+    "children", [pytest.param(6, marks=pytest.mark.long), pytest.param(100, marks=pytest.mark.nightly)]
+)
+def test_forks_among_threads_that_send_lose_and_double_nothing(served: ServedCluster, children: int) -> None:
+    served.cluster.create("orders")
+    (sent,) = run(served, "again_and_again", str(children))
+    names = [b"0'", b"0''", *(b"%d" % name for name in range(children))]
+    expected = [b"parent %d" % number for number in range(int(sent))]
+    expected += [what + name for name in names for what in (b"child ", b"end of ")]
+    assert sorted(record.value for record in served.cluster.records("orders")) == sorted(expected)
+
+
+@pytest.mark.long
+def test_a_child_opens_an_asyncio_producer_again_without_its_parents_records(served: ServedCluster) -> None:
+    served.cluster.create("orders")
+    assert run(served, "with_asyncio") == [f"inherited: ClientClosedError: the producer {MADE}", "1", "2"]
+    assert len(served.cluster.records("orders")) == 3
+
+
+@pytest.mark.long
+def test_credentials_of_tls_work_in_a_child_and_others_say_why_not(served: ServedCluster, tmp_path: Path) -> None:
+    folder = certificates(tmp_path / "tls", "alice")
+    served.cluster.create("orders")
+    served.cluster.credentials = server_credentials(folder, of_clients=folder)
+    for broker in served.cluster.brokers.values():
+        served.run(broker.stop())
+        served.run(broker.start())
+    own, foreign, ended = run(served, "with_tls", str(folder))
+    assert (own, ended) == ("tls: 1", "exit 0")
+    assert foreign.startswith("foreign: ClientClosedError: these credentials belong to the gRPC of the parent process")
+
+
+@pytest.mark.long
+def test_a_child_leaves_its_parents_transaction_alone(served: ServedCluster) -> None:
+    served.cluster.create("orders")
+    assert run(served, "in_a_transaction") == [
+        f"send: ClientClosedError: the transaction {MADE}",
+        f"transaction: ClientClosedError: the producer {MADE}",
+        "exit 0",
+    ]
+    assert served.cluster.transactions.committed("orders") == [b"parent"]
+
+
+@pytest.mark.long
+def test_a_child_that_cannot_load_grpc_again_says_what_to_do(served: ServedCluster) -> None:
+    served.cluster.create("orders")
+    said, ended = run(served, "without_a_copy")
+    assert said.startswith("send: ClientClosedError: no client can be opened in this process: process PARENT forked it")
+    assert ("no file may be made" in said, ended) == (True, "exit 0")

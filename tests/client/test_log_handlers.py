@@ -115,10 +115,10 @@ def test_under_gevent_the_client_starts_in_the_callers_greenlet(served: ServedCl
 
 @LONG
 @pytest.mark.skipif(sys.platform == "win32", reason="there is no fork here")
-def test_a_forked_child_publishes_or_says_why_not(served: ServedCluster) -> None:
+def test_a_forked_child_publishes(served: ServedCluster) -> None:
     served.cluster.create("logs")
-    assert "make one in each process" in run(served, "forked").stderr
-    assert published(served) == ["first child", "parent", "parent"]
+    assert run(served, "forked").stderr == ""
+    assert published(served) == ["first child", "parent", "second child", "parent"]
 
 
 @LONG
