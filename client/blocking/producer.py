@@ -206,22 +206,23 @@ class Producer(BlockingRecordSender[V, K]):
     def open(self) -> None:
         """Open the producer. It starts with the first call, in the process that makes it.
 
-        With a `transactional_id` it starts now, and waits as penstock.client.Producer.open does.
+        With a `transactional_id` it starts now, and waits as penstock.client.Producer.open does. If another thread
+        is closing the producer, this waits for that.
         """
         if self._wants_tracing:
             self.trace_with(RecordTracer.configured(parse_bootstrap(self._bootstrap), self._inner.config.client_id))
-        self._wait_for_close()
-        if not self._inner.config.is_transactional:
+        while True:
+            self._wait_for_close()
+            if self._inner.config.is_transactional:
+                self._open_now()
+                return
             with self._changed, self._starting:
-                if self._opening is None:
+                if self._thread is None and self._opening is None:
                     self._renew()
-                self._start_later(self._open)
-                self._refusal = None
-        elif self._thread is None:
-            self._renew()
-            self._start(self._open)
-            text = "this producer has a transactional_id: use `with producer.transaction() as tx`, and tx.send"
-            self._refusal = invalid(text)
+                    self._start_later(self._open)
+                    self._refusal = None
+                if self._opening is not None:  # else the next close has begun
+                    return
 
     def transaction(self, *consumers: TransactionalConsumer) -> Transaction[V, K]:
         """See penstock.client.Producer.transaction. Use it in `with`."""
@@ -266,6 +267,13 @@ class Producer(BlockingRecordSender[V, K]):
             await self._inner._take_over()  # fences earlier producers with this transactional id
         if self._writing is not None:
             self._inner.connect(self._writing)
+
+    def _open_now(self) -> None:
+        if self._thread is None:
+            self._renew()
+            self._start(self._open)
+            text = "this producer has a transactional_id: use `with producer.transaction() as tx`, and tx.send"
+            self._refusal = invalid(text)
 
     def _renew(self) -> None:
         self._inner._lifecycle = ProducerLifecycle(self._inner._refuse_more)

@@ -212,6 +212,8 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         The next flush raises the error of an invalid record, except TypeError, which is raised at once.
         """
         stamp = time.time_ns() // 1_000_000
+        if self._thread is None and len(values):
+            self._begin()  # not under the lock: a start lets go of it, and a close may take it and wait for the start
         with self._changed:
             for taken, value in enumerate(values):
                 try:

@@ -99,8 +99,6 @@ def starting_grpc() -> Iterator[None]:
 def check() -> None:
     """Make gRPC usable in this process. Raises ClientClosedError where that is impossible."""
     notice()
-    if _process.parent is None:
-        return
     with _process.lock:
         if _process.parent is None:
             return

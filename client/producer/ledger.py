@@ -71,10 +71,12 @@ class RecordLedger:
 
     def move(self, record: SingleRecord, batch: PendingBatch) -> bool:
         """Close the entry of a record that has joined this batch. Return whether a flush waits for the record."""
+        self.enter(record)  # a signal handler may have raised in the `send` of the one or the other
+        self.enter(batch)
         number, own = self._open[record], self._open[batch]
         if number < own:  # the two exchange their numbers, so the counts stay right
             self._open[batch], self._open[record] = number, own
-        self._close(record)
+        self._close(record)  # this ends no flush, since the batch is open
         return bool(self._flushes) and number <= next(reversed(self._flushes))
 
     def settle(
@@ -85,7 +87,8 @@ class RecordLedger:
         *,
         append_time: bool = False,
     ) -> None:
-        """Give each record of an entry its result, and close it. This is the only way to a future or callback."""
+        """Close an entry, and give each of its records its result. This is the only way to a future or callback."""
+        self._close(entry)
         try:
             if self.transaction is not None and error is None:
                 self.transaction.records += entry.record_count
@@ -96,7 +99,7 @@ class RecordLedger:
             elif error is not None:
                 self.deliveries.refuse(entry.waiter, error)
         finally:
-            self._close(entry)  # last, so that a flush goes on after all who wait for these results
+            self._end_flushes()  # last, so that a flush goes on after all who wait for these results
 
     def queued_records(self) -> int:
         """Return the number of records in the intake."""
@@ -129,9 +132,9 @@ class RecordLedger:
         self._counts[number] -= 1
         if not self._counts[number]:
             del self._counts[number]
-            self._end_flushes(next(iter(self._counts), self._number))
 
-    def _end_flushes(self, lowest_open: int) -> None:
+    def _end_flushes(self) -> None:
+        lowest_open = next(iter(self._counts), self._number)
         while self._flushes and (number := next(iter(self._flushes))) < lowest_open:
             if not (flush := self._flushes.pop(number)).done():
                 flush.set_result(None)

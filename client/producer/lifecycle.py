@@ -12,7 +12,7 @@ producer only gives that task a deadline:
 
 Invariants: a state is never entered twice, and a deadline never moves later. All progress is in the state, so a closing
 task that is cancelled from outside is replaced by one that goes on. Only `give_up` and `disown` end a life without that
-task, because no event loop can run it then.
+task, because it cannot run then.
 
 An `occasion` is the text that says why the producer closed, in the log line about records that nobody waited for.
 """
@@ -40,7 +40,8 @@ from penstock.protocol.reasons import Reason
 ABORT_AT_CLOSE_S = 3.0
 """How long closing after an exception waits until the cluster knows that an open transaction is aborted."""
 MAX_CANCELLATIONS = 10
-"""When the closing task was cancelled from outside so often, the program insists, and the deadline is now."""
+"""When the closing task was cancelled from outside so often, the program insists, and the deadline is now. After twice
+as many, the task may never get a turn, and the producer is given up."""
 _LOG = logging.getLogger("penstock.client")
 
 
@@ -65,7 +66,7 @@ class Event(Enum):
     DEADLINE = auto()
     ENDED = auto()
     LOOP_GONE = auto()
-    """The event loop has ended, is stuck, or belongs to the parent process."""
+    """No task can run: the event loop has ended, is stuck, cancels each one, or belongs to the parent process."""
 
 
 TRANSITIONS = {
@@ -155,7 +156,7 @@ class ProducerLifecycle:
                 self._dispatcher.raise_unobserved()
         finally:
             self._has_caller = False
-            if self.state is State.CLOSED:
+            if not self.is_closing:
                 self._report()
 
     async def wait(self, timeout_s: float | None = None) -> None:
@@ -246,7 +247,14 @@ class ProducerLifecycle:
         self._cancellations += 1
         if self._cancellations >= MAX_CANCELLATIONS:
             self.interrupt(self._occasion)
-        self._run_closer()
+        if self._cancellations < 2 * MAX_CANCELLATIONS:
+            self._run_closer()
+            return
+        self._refuse(closed_error())
+        self._dispatcher.give_up(closed_error())
+        self.give_up(f"{self._occasion}, and all tasks were cancelled again and again", closed_error())
+        self._cancel_deadline()
+        self._ended.set_result(None)
 
     async def _close(self) -> None:
         steps = (State.DRAINING, self._drain, Event.DRAINED), (State.ABORTING, self._abort, Event.ENDED)
@@ -352,9 +360,9 @@ class ProducerLifecycle:
         elif self.state is State.OPEN:
             self._dispatcher.check_loop()
 
-    def give_up(self, why: str) -> None:
+    def give_up(self, why: str, refusal: ClientClosedError | None = None) -> None:
         """Stop a producer that was started, and warn of the lost records. It needs no event loop, and any thread."""
-        self._stop_without_loop(other_loop("producer", has_ended=True))
+        self._stop_without_loop(refusal or other_loop("producer", has_ended=True))
         if self.transactions is None:
             self._dispatcher.ledger.deliveries.losses.warn(why, self._dispatcher.unsettled_records())
         else:

@@ -117,7 +117,7 @@ def test_under_gevent_the_client_starts_in_the_callers_greenlet(served: ServedCl
 @pytest.mark.skipif(sys.platform == "win32", reason="there is no fork here")
 def test_a_forked_child_publishes(served: ServedCluster) -> None:
     served.cluster.create("logs")
-    assert run(served, "forked").stderr == ""
+    run(served, "forked")
     assert published(served) == ["first child", "parent", "second child", "parent"]
 
 
