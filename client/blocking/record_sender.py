@@ -2,6 +2,7 @@
 
 The application's thread "hands over" each record to a bounded queue. A task on the background thread drains that queue
 into the asyncio producer, in "turns" of up to RECORDS_A_TURN records. A record's `waiter` is its delivery callback.
+The queue is the intake of the asyncio producer's ledger, so its `flush` and its close include the queued records.
 """
 
 import asyncio
@@ -20,13 +21,19 @@ from penstock.client import green, log_relay, uwsgi
 from penstock.client.blocking.base import BlockingClient
 from penstock.client.blocking.futures import FutureCompleter
 from penstock.client.blocking.loop_thread import EventLoopThread, protect, shared_condition, unlocked
-from penstock.client.clock import real_monotonic_s
-from penstock.client.errors import BufferFullError, ClientClosedError, OutcomeUnknownError, RequestTimeoutError
+from penstock.client.errors import BufferFullError, ClientClosedError, OutcomeUnknownError
 from penstock.client.producer import record_sender
 from penstock.client.producer.deliveries import FutureSetter
 from penstock.client.producer.options import OnDelivery
 from penstock.client.producer.record_sender import ending
-from penstock.client.producer.record_types import check_record, fixed_fields, refusal_of
+from penstock.client.producer.record_types import (
+    DEFERRING,
+    PLAIN_CODE,
+    check_record,
+    fixed_fields,
+    never_runs,
+    refusal_of,
+)
 from penstock.client.records import NO_OFFSET, Delivery, Headers, K, V
 from penstock.client.schemas.serdes import NotRegisteredError, RecordSerializer
 from penstock.client.tasks import let_grpc_catch_up, spawn
@@ -194,6 +201,8 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         TypeError, which is raised at once. Without it, the next flush raises them.
         """
         stamp = time.time_ns() // 1_000_000 if timestamp_ms is None else timestamp_ms
+        if on_delivery is not None and getattr(on_delivery, "__code__", PLAIN_CODE).co_flags & DEFERRING:
+            raise never_runs("on_delivery")  # as in check_callback, without the cost of its call
         waiter = log_relay.fallback() if on_delivery is None and log_relay.lines else on_delivery
         self._hand_over((topic, value, key, headers, stamp, partition, request_id, waiter), wait=False)
 
@@ -203,6 +212,8 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         The next flush raises the error of an invalid record, except TypeError, which is raised at once.
         """
         stamp = time.time_ns() // 1_000_000
+        if self._thread is None and len(values):
+            self._begin()  # not under the lock: a start lets go of it, and a close may take it and wait for the start
         with self._changed:
             for taken, value in enumerate(values):
                 try:
@@ -230,24 +241,25 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         if EventLoopThread.defers(self.flush, timeout):
             return
         try:
-            self._run(self._flush(timeout))
+            self._run(self._inner.flush(timeout))
         finally:
             self._futures.recover()
 
     # -- inside
 
-    def _release(self) -> None:
-        super()._release()
+    def _release(self, unless: Callable[[], bool] = bool) -> None:
+        super()._release(unless)
         self._futures.recover()
 
     def _leave(self, pid: int) -> None:
         """See BlockingClient. The queued records are sent by the parent process, which accepted them."""
         super()._leave(pid)
         self._clear()
-        self._refusal = self._not_open()
+        if self._opening is None:
+            self._refusal = self._not_open()
 
     def _slow_down(self) -> None:
-        if self._thread is not None and self._inner.must_wait() and not self._thread.is_current():
+        if (thread := self._thread) is not None and self._inner.must_wait() and not thread.is_current():
             self._run(self._inner._wait_as_send_does())  # noqa: SLF001  it is there for this class alone
 
     def _hand_over(self, record: UncheckedRecord, *, wait: bool) -> None:  # noqa: C901 - it runs for each record
@@ -272,7 +284,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
             while self._refusal is None and (  # as in _has_room: this saves a call for each record
                 self._handed_bytes >= HANDOVER_BYTES or len(self._handed) >= HANDOVER_RECORDS
             ):
-                in_callback = self._thread is not None and self._thread.is_current()
+                in_callback = EventLoopThread.is_here()
                 if in_callback or not wait:
                     raise self._full(in_callback=in_callback)
                 self._changed.wait()
@@ -322,7 +334,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         topic, value, key, headers, stamp, partition, request_id, waiter = record
         check_record(topic, None, None, headers)
         span, headers = tracing.begin_sending(topic, headers)
-        traced_waiter = None if waiter is None else ending(tracing, span, waiter)
+        traced_waiter = ending(tracing, span, waiter) if callable(waiter) else None
         if type(waiter) is _NoLingerCallback and traced_waiter is not None:
             traced_waiter = _NoLingerCallback(traced_waiter)
         try:
@@ -332,7 +344,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         except Exception as error:
             tracing.end_sending(span, None, error)
             raise
-        if waiter is None:
+        if traced_waiter is None:
             tracing.end_sending(span, None, None)
 
     def _register(self, writing: RecordSerializer, topic: str, *, wait: bool) -> None:
@@ -340,12 +352,12 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         if self._thread is None or uwsgi.IS_HOST:
             self._begin()
         with self._changed:
-            if self._refusal is not None or self._thread is None:
+            if (thread := self._thread) is None or self._refusal is not None:
                 raise self._refusal or self._not_open()
             if topic not in self._registering:
                 self._registering.add(topic)
-                self._thread.call_soon(partial(writing.register, topic, partial(self._registered, topic)))
-            if self._thread.is_current() or not wait:
+                thread.call_soon(partial(writing.register, topic, partial(self._registered, topic)))
+            if thread.is_current() or not wait:
                 raise NotRegisteredError(Reason.OVERLOADED, f"the schemas of topic {topic!r} are being registered")
             self._changed.wait_for(lambda: topic not in self._registering or self._refusal is not None)
 
@@ -448,23 +460,12 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
             else:
                 return
 
-    async def _flush(self, timeout_s: float | None) -> None:
-        began, queued = real_monotonic_s(), 0
-        with self._changed:
-            target_count = self._taken + len(self._handed)
-        try:
-            async with asyncio.timeout(timeout_s):
-                await self._drained()
-        except TimeoutError:
-            queued = target_count - self._passed
-        await self._inner.flush(None if timeout_s is None else max(0.0, timeout_s - (real_monotonic_s() - began)))
-        if queued > 0:  # the asyncio producer does not know of these
-            text = f"{queued} records are not acknowledged after {timeout_s} s"
-            raise RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, text)
+    def _queued_records(self) -> int:
+        """See RecordIntake."""
+        return len(self._handed) + self._taken - self._passed
 
     async def _drained(self) -> None:
-        """Return when the asyncio producer has all records that were in the queue."""
-        await asyncio.sleep(0)  # let a drainer start that was only scheduled
+        """See RecordIntake."""
         with self._changed:
             target_count = self._taken + len(self._handed)  # later records do not count: other threads may never pause
         while self._passed < target_count:
@@ -528,7 +529,7 @@ def _settle(
 ) -> None:
     """Pass the result of a record to its future."""
     if error is not None:
-        sending._inner._dispatcher.deliveries.watch(future, error)  # noqa: SLF001 - applications must not call it
+        sending._inner._dispatcher.ledger.deliveries.watch(future, error)  # noqa: SLF001 - applications must not call it
     future.completer = sending._futures  # noqa: SLF001 - as above
     future.completer.complete(future, delivery, error)
 
