@@ -177,7 +177,7 @@ class Consumer(ConsumerBase[V, K]):
         return self._runtime.paused()
 
     def position(self, partition: TopicPartition) -> int:
-        """Return the offset of the next record that will be given out. Also for partitions that are being given up."""
+        """Return the offset at which reading goes on. Also for partitions that are being given up."""
         return self._runtime.position(partition)
 
     # -- reading
