@@ -56,6 +56,19 @@ async def test_a_worker_that_collects_a_batch_gets_it_before_its_leases_end(calm
         await queue.until(done=3)
 
 
+async def test_the_wait_for_a_suspect_takes_no_time_from_the_work_on_a_batch(calm_cluster):
+    async with raw_queue(calm_cluster, max_deliveries=2) as queue, worker(queue, lease_ms=LONG_LEASE_MS) as consumer:
+        await suspects(queue, 3)
+        batch = await poll_exactly(consumer, 1)
+        lease = batch[0].lease
+        until_ms, lease.until_ms = lease.until_ms, lease.until_ms - LONG_LEASE_MS * 3 // 4
+        batch += await poll_exactly(consumer, 1)
+        await consumer.commit()
+        assert lease.until_ms >= until_ms
+        consumer.done(batch + await poll_exactly(consumer, 1))  # the new lease begins no new wait
+        await queue.until(done=3)
+
+
 @pytest.mark.long
 async def test_a_polled_job_keeps_its_lease(calm_cluster):
     """The extension has half of the lease, which must outlast a stall of this process or of any node."""

@@ -251,6 +251,21 @@ def test_draining_begins_nothing_that_would_end_too_late(took_ms: int, goes_on: 
     assert bool(begin_all(made, took_ms)) == goes_on
 
 
+@pytest.mark.parametrize("drained", [[P0], [P0, P1]])
+@pytest.mark.parametrize(("took_ms", "goes_on"), [(1000, True), (1001, False)])
+def test_a_slow_handler_ends_the_draining_of_other_partitions_too(
+    took_ms: int, goes_on: bool, drained: list[TopicPartition]
+) -> None:
+    made = core()
+    made.add_records([record(0, b"a"), record(1, b"a"), record(2, b"b"), record(0, b"c", partition=1)], 0)
+    a, b, c = begin_all(made)
+    made.finish(a, 0)
+    made.finish(b, 0)
+    made.drain(drained, 2000)
+    made.finish(c, took_ms)
+    assert bool(begin_all(made, took_ms)) == goes_on
+
+
 def test_what_is_lost_is_not_committed_and_its_key_waits_for_the_handler_that_still_runs() -> None:
     made = core()
     made.add_records([record(0, b"a"), record(1, b"b")], 0)
