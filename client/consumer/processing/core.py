@@ -252,6 +252,8 @@ class RecordScheduler:
         self._running: dict[InFlightRecord, None] = {}
         self._aside: dict[TopicPartition, None] = {}
         """Partitions that are paused because their backlog behind one slow record would leave no room for others."""
+        self._draining: dict[CommitPositionTracker, None] = {}
+        """The partitions that are being given up, and are not cut yet."""
 
     # -- adding and handling records
 
@@ -287,12 +289,12 @@ class RecordScheduler:
         """Note that a record is done: processed, skipped or written to the dead-letter topic."""
         self._end(work)
         work.progress.finish(work, now_ms)
-        if work.progress.is_ending:
-            self._check_time(work, now_ms)
+        if self._draining:  # the worker's next record may be of any of them
+            self._check_time(work, now_ms, self._draining)
 
     def postpone(self, work: InFlightRecord, due_ms: int) -> None:
         """Handle the record again at `due_ms`, unless its partition was cut."""
-        self._check_time(work, due_ms)
+        self._check_time(work, due_ms, [work.progress])
         if work.progress.is_cut:
             self.give_up(work)
         else:
@@ -307,10 +309,11 @@ class RecordScheduler:
             self._end(work)
             work.progress.give_up()
 
-    def _check_time(self, work: InFlightRecord, next_ms: int) -> None:
-        """Cut the partition if a record that begins at `next_ms`, and takes as long as this one, would end too late."""
-        if next_ms + (next_ms - work.begun_ms) > work.progress.until_ms and not work.progress.is_cut:
-            self.cut([work.progress.partition])
+    def _check_time(self, work: InFlightRecord, next_ms: int, trackers: Iterable[CommitPositionTracker]) -> None:
+        """Cut those partitions for which a record that begins at `next_ms`, and is as slow as this one, is too late."""
+        end_ms = next_ms + (next_ms - work.begun_ms)
+        if late := [one.partition for one in trackers if end_ms > one.until_ms and not one.is_cut]:
+            self.cut(late)
 
     def _end(self, work: InFlightRecord) -> None:
         del self._running[work]
@@ -383,11 +386,13 @@ class RecordScheduler:
     def drain(self, partitions: Iterable[TopicPartition], until_ms: int = _NEVER_MS) -> list[CommitPositionTracker]:
         """Handle only the records of these partitions that lie before one whose handler was called. Drop the others.
 
-        A partition is cut as soon as its handlers turn out too slow to end by `until_ms`.
+        A partition is cut as soon as any handler turns out too slow to end by `until_ms`.
         """
         drained = self._trackers_of(partitions)
         for progress in drained:
             progress.is_ending, progress.until_ms = True, min(progress.until_ms, until_ms)
+            if not progress.is_cut:
+                self._draining[progress] = None
         self._drop(lambda work: work.progress.is_ending and work.record.offset > work.progress.last_begun)
         return drained
 
@@ -396,6 +401,7 @@ class RecordScheduler:
         ended = self._trackers_of(partitions)
         for progress in ended:
             progress.is_ending = progress.is_cut = True
+            self._draining.pop(progress, None)
         self._drop(lambda work: work.progress.is_cut)
         return ended
 
