@@ -113,6 +113,8 @@ class WorkerCore:
         """While the last suspect is held, no jobs are taken before this time."""
         self.has_waiting_suspect = False
         """The queue keeps a suspect back until this worker is no longer busy."""
+        self._renewed: Lease | None = None
+        """The oldest started job's lease at the last `renew_if_pressed`."""
 
     @property
     def held(self) -> int:
@@ -148,13 +150,22 @@ class WorkerCore:
         return False
 
     def is_pressed(self, now_ms: int) -> bool:
-        """Return whether the oldest started job has less than a quarter of its lease left.
+        """Return whether the oldest started job has less than a quarter of its lease left, or was renewed for that.
 
         An application that polls may be collecting a batch, and settle nothing until it has more jobs. From here on,
         holding those back would cost it the leases that it has.
         """
         oldest = next(iter(self._started.values()), None)
-        return oldest is not None and 4 * (oldest.until_ms - now_ms) < oldest.duration_ms
+        return oldest is not None and (oldest is self._renewed or 4 * (oldest.until_ms - now_ms) < oldest.duration_ms)
+
+    def renew_if_pressed(self, now_ms: int) -> None:
+        """Extend the started jobs once when holding back must end, since it has used up the time to work on them."""
+        oldest = next(iter(self._started.values()), None)
+        if oldest is not self._renewed and self.is_pressed(now_ms) and self.holds_back(now_ms):
+            self._renewed = oldest
+            for lease in self._started.values():
+                if lease.extend_until_ms is None and not lease.is_extending:
+                    self.extend(lease)
 
     def is_busy(self, now_ms: int) -> bool:
         """Return whether a suspect should wait, because it and the jobs here could cost each other a delivery."""

@@ -437,6 +437,7 @@ class QueueReader:
         polls = [poll for poll in self._polls if now_ms < poll.until_ms or not poll.is_answered]
         if not polls or self.core.unstarted or self._holds_back(now_ms):
             return 0, 0
+        self.core.renew_if_pressed(now_ms)
         count = sum(poll.jobs or 1 for poll in polls)
         if any(poll.jobs is None for poll in polls):
             count += min(POLL_RECORDS - 1, self.core.ahead(now_ms))
