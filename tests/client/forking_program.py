@@ -61,6 +61,24 @@ def opened_and_not_used() -> None:
     work()
 
 
+def during_the_start() -> None:
+    """The fork comes right after the first `send`, while the background thread starts the producer."""
+    with Producer(BOOTSTRAP) as producer:
+        start, has_come, goes_on = producer._inner._start, threading.Event(), threading.Event()
+
+        def paused() -> None:
+            start()
+            if not has_come.is_set():
+                has_come.set()
+                goes_on.wait(60)
+
+        producer._inner._start = paused
+        producer.send("orders", b"parent")
+        has_come.wait(60)
+        in_children(lambda: tell("send", lambda: producer.send("orders", b"child").result(20).offset))
+        goes_on.set()
+
+
 def closed_before() -> None:
     """A program that prepares something and then forks. The variables of the closed clients remain."""
     with Admin(BOOTSTRAP) as admin, Producer(BOOTSTRAP) as producer, Consumer(BOOTSTRAP, topics="orders") as consumer:

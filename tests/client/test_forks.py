@@ -36,6 +36,12 @@ def test_clients_that_were_closed_do_not_stand_in_the_way(served: ServedCluster)
     assert run(served, "closed_before") == ["partition: 0", "again: 0", "topics: 1", "exit 0"]
 
 
+def test_a_producer_that_was_just_starting_works_in_the_child(served: ServedCluster) -> None:
+    served.cluster.create("orders")
+    assert run(served, "during_the_start") == ["send: 0", "exit 0"]
+    assert [record.value for record in served.cluster.records("orders")] == [b"child", b"parent"]
+
+
 def test_clients_in_use_start_again_except_consumers(served: ServedCluster) -> None:
     served.cluster.create("orders")
     *child, ended, parent = run(served, "in_use")
