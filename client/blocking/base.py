@@ -72,7 +72,8 @@ class BlockingClient:
             check()
             self._check_settings()
             thread = EventLoopThread.acquire()
-            thread.call_soon(partial(_run_at_once, opening), self._opened_in)  # before the client's other calls
+            context = self._opened_in.copy()  # one that is in use at a fork can never be entered in the child
+            thread.call_soon(partial(_run_at_once, opening), context)  # before the client's other calls
             with log_relay.diverted():  # a handler may use this client
                 self._started_on(thread)
             self._thread = thread
