@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
@@ -86,6 +87,33 @@ def test_a_close_during_the_first_call_leaves_no_thread(served, monkeypatch, kin
         goes_on.set()
         closing.result(60)
         assert isinstance(calling.exception(60), ClientClosedError | OutcomeUnknownError | None)
+    assert not has_background_thread()
+
+
+def test_a_close_just_before_the_first_call_of_an_admin_leaves_no_connections(served, monkeypatch):
+    admin = blocking.Admin(served.cluster.bootstrap())
+    admin.open()
+    has_come, goes_on = pause_first(monkeypatch, admin, "_stop")
+    with ThreadPoolExecutor(1) as pool:
+        closing = pool.submit(admin.close)
+        assert has_come.wait(60)
+        with suppress(ClientClosedError):
+            admin.list_topics()
+        goes_on.set()
+        closing.result(60)
+    assert admin._inner._caller.session is None
+    assert not has_background_thread()
+
+
+def test_a_close_of_an_admin_that_another_one_overtakes_returns(served, monkeypatch):
+    with ThreadPoolExecutor(1) as pool:
+        with blocking.Admin(served.cluster.bootstrap()) as admin:
+            admin.list_topics()
+            has_come, goes_on = pause_first(monkeypatch, EventLoopThread, "submit")
+            closing = pool.submit(admin.close)
+            assert has_come.wait(60)
+        goes_on.set()
+        closing.result(60)
     assert not has_background_thread()
 
 
