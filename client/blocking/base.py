@@ -18,6 +18,7 @@ from weakref import WeakSet
 from penstock.client import log_relay
 from penstock.client.blocking.loop_thread import EventLoopThread, guard_before_locks, refuse_reentry
 from penstock.client.checks import not_open
+from penstock.client.errors import ClientClosedError
 from penstock.client.network.forks import check, in_child, keep, made_elsewhere, notice
 from penstock.client.network.session import resolve_settings
 from penstock.protocol.errors import PenstockError
@@ -117,6 +118,18 @@ class BlockingClient:
             raise other._not_open()  # noqa: SLF001 - of the same class
         _started.add(self)
         self._thread = thread
+
+    def _stop_after(self, closing: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Close a client with a deferred start. Run `closing` only if it has started."""
+        self._check_may_wait()
+        with self._starting:  # from here on no call starts the client
+            self._opening, thread = None, self._thread
+        try:
+            if thread is not None:
+                with suppress(ClientClosedError):  # another close has ended meanwhile
+                    thread.run(closing())
+        finally:
+            self._stop()
 
     def _stop(self) -> None:
         with self._starting:

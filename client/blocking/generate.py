@@ -43,14 +43,7 @@ class Admin(BlockingClient):
 
     def close(self) -> None:
         """Close the connections."""
-        if self._thread is None:
-            self._stop()
-            return
-        self._check_may_wait()
-        try:
-            self._run(self._inner.close())
-        finally:
-            self._stop()
+        self._stop_after(self._inner.close)
 
 {methods}
 '''
