@@ -1,6 +1,7 @@
 """A callback whose call only makes a coroutine or a generator would never run. It is refused, or reported."""
 
 from functools import partial
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -57,6 +58,15 @@ async def test_such_a_function_is_refused_as_on_delivery(cluster, tracing):
 def test_the_blocking_producer_refuses_it_in_the_callers_thread(callback):
     with blocking.Producer(REFUSING) as producer, pytest.raises(TypeError, match="on_delivery would never run"):
         producer.send_nowait("orders", b"refused", on_delivery=callback)
+
+
+@pytest.mark.parametrize("kind", [Mock, MagicMock])
+def test_a_mock_of_a_plain_function_is_called(served, kind):
+    served.cluster.create("orders")
+    on_batch, on_delivery = kind(spec=lambda _batch: None), kind(spec=lambda _delivery, _error: None)
+    with blocking.Producer(served.cluster.bootstrap(), on_batch=on_batch) as producer:
+        producer.send_nowait("orders", b"taken", on_delivery=on_delivery)
+    assert (on_batch.call_count, on_delivery.call_count) == (1, 1)
 
 
 @pytest.mark.parametrize("tracing", [False, True])
