@@ -15,6 +15,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 from functools import partial
 from itertools import repeat, starmap
+from types import CodeType
 from typing import Any, Generic, TypeAlias
 
 from penstock.client import green, log_relay, uwsgi
@@ -28,7 +29,6 @@ from penstock.client.producer.options import OnDelivery
 from penstock.client.producer.record_sender import ending
 from penstock.client.producer.record_types import (
     DEFERRING,
-    PLAIN_CODE,
     check_record,
     fixed_fields,
     never_runs,
@@ -201,7 +201,11 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         TypeError, which is raised at once. Without it, the next flush raises them.
         """
         stamp = time.time_ns() // 1_000_000 if timestamp_ms is None else timestamp_ms
-        if on_delivery is not None and getattr(on_delivery, "__code__", PLAIN_CODE).co_flags & DEFERRING:
+        if (
+            on_delivery is not None
+            and type(code := getattr(on_delivery, "__code__", None)) is CodeType
+            and code.co_flags & DEFERRING
+        ):
             raise never_runs("on_delivery")  # as in check_callback, without the cost of its call
         waiter = log_relay.fallback() if on_delivery is None and log_relay.lines else on_delivery
         self._hand_over((topic, value, key, headers, stamp, partition, request_id, waiter), wait=False)

@@ -10,6 +10,7 @@ another only if the program has given it.
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from types import CodeType
 from typing import TYPE_CHECKING, Any, Generic
 
 from penstock.client.errors import (
@@ -27,7 +28,6 @@ from penstock.client.producer.options import OnDelivery
 from penstock.client.producer.partitioner import TopicPartitioner
 from penstock.client.producer.record_types import (
     DEFERRING,
-    PLAIN_CODE,
     check_callback,
     check_record,
     fixed_fields,
@@ -165,7 +165,11 @@ class RecordSender(Generic[V, K]):
             timestamp_ms = self._wall_ms()
         if request_id is not None:
             self._check_request_id(request_id)
-        if on_delivery is not None and getattr(on_delivery, "__code__", PLAIN_CODE).co_flags & DEFERRING:
+        if (
+            on_delivery is not None
+            and type(code := getattr(on_delivery, "__code__", None)) is CodeType
+            and code.co_flags & DEFERRING
+        ):
             raise never_runs("on_delivery")  # as in check_callback, without the cost of its call
         route = self._routes.get(topic)
         if route is None:  # unknown topic; or the producer is closed or has failed, and has no routes

@@ -7,6 +7,7 @@ values need no copy: only bytes are accepted, and those cannot change.
 import inspect
 from collections.abc import Iterator, Mapping
 from operator import index
+from types import CodeType
 from typing import Any, SupportsIndex, TypeVar
 
 from penstock.client.errors import InvalidRequestError, WrongTypeError
@@ -34,13 +35,11 @@ def check_record(
 
 DEFERRING = inspect.CO_COROUTINE | inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 """The flags of a function whose call only makes a coroutine or a generator."""
-PLAIN_CODE = check_record.__code__
-"""Stands in for the code of a callback that has none."""
 
 
 def check_callback(name: str, callback: object) -> None:
     """Raise WrongTypeError for a function that a call does not run. A wrapper of one is noticed by its result."""
-    if getattr(callback, "__code__", PLAIN_CODE).co_flags & DEFERRING:
+    if type(code := getattr(callback, "__code__", None)) is CodeType and code.co_flags & DEFERRING:  # not a mock's
         raise never_runs(name)
 
 
