@@ -248,3 +248,24 @@ def test_a_blocking_producer_that_is_closed_by_another_thread_leaves_nobody_wait
     assert all(isinstance(result.exception(), PenstockError) for result in results)
     assert served.cluster.transactions.committed("orders") == []
     assert not any(thread.name == "penstock-client" for thread in threading.enumerate())
+
+
+async def test_a_commit_that_is_cancelled_before_its_records_have_results_is_logged(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster.create("orders")
+    async with Producer(cluster.bootstrap(), transactional_id="billing") as producer:
+        block_has_ended = asyncio.Event()
+
+        async def write() -> None:
+            async with producer.transaction() as tx:
+                tx.send_nowait("orders", b"dropped")
+                block_has_ended.set()
+
+        writing = asyncio.create_task(write())
+        await block_has_ended.wait()
+        writing.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await writing
+    assert caplog.text.count("aborted its open transaction with 1 record: its commit was interrupted") == 1
+    assert cluster.transactions.committed("orders") == []
