@@ -187,7 +187,9 @@ class Transaction(RecordSender[V, K]):
             while scope.failure is None and self._dispatcher.unsettled_records():  # sent by a callback meanwhile
                 await self._complete()
             self._check_open(scope)
-        except BaseException:
+        except BaseException as error:
+            if not isinstance(error, Exception) and self._id.open is scope:  # as in the block
+                warn_of_abort(scope, self._dispatcher, "its commit was interrupted")
             self._abort()
             raise
         if scope.failure is None:
