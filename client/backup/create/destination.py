@@ -147,7 +147,7 @@ class BackupDestination:
             is_claimed = await self.repository.owner() not in {None, cluster_uuid}  # the claim holds the latest one
             for name in last_without_successor(manifests.values()):
                 if not is_own(manifests[name]) and not (is_claimed and name == latest.name):
-                    self.progress.note(await self.repository.hold(name, "it is the last one of a former cluster"))
+                    self.progress.note(await self.repository.hold(name, "it has the last state of a former cluster"))
             self._taken_over = latest.name
             return latest
         if is_own(latest):

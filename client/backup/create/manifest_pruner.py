@@ -11,7 +11,7 @@ from penstock.client.backup.errors import MISSING, BackupError, DamagedObjectErr
 from penstock.client.backup.formats.backup_format import BackupManifest, decode_manifest, path_of
 from penstock.client.backup.locations.leases import BackupLease, leases_in
 from penstock.client.backup.locations.repository import BackupRepository, holds_in, names_in
-from penstock.client.backup.plans.backup_plan import StoredObjectInfo, unneeded_objects
+from penstock.client.backup.plans.backup_plan import StoredObjectInfo, pruning, segments_without_room
 from penstock.client.backup.plans.expiry import BackupExpiry, BackupOutline, KeptBackups, expiry, outline_of
 
 REMEMBERED_BYTES = 16 * 1024 * 1024
@@ -33,7 +33,7 @@ class ManifestPruner:
     ) -> None:
         """`made` is a backup that was just made."""
         self.validate_only = validate_only
-        self.plan = BackupExpiry([], {}, [])
+        self.plan = BackupExpiry([], {}, [], {})
         self.deleted: list[str] = []
         self._repository = repository
         self._kept = kept
@@ -44,6 +44,8 @@ class ManifestPruner:
         self._outlines: list[BackupOutline] = []
         """The newest backup comes first."""
         self._remembered: dict[str, bytes] = {}
+        self._replaced: set[str] = set()
+        """The segments of the expired backups."""
 
     async def read(self) -> BackupManifest | None:
         """List and read all manifests, and return the newest one."""
@@ -80,6 +82,7 @@ class ManifestPruner:
         portion, size = dict[str, bytes](), 0
         for name in self.plan.expired:
             if (found := await self._read(name)) is not None:
+                self._replaced.update(one.path for one in found[0].segments)
                 portion[name], size = found[1], size + len(found[1])
             if size >= REMEMBERED_BYTES:
                 await self._delete(portion, spare)
@@ -120,10 +123,12 @@ class ManifestPruner:
     def unneeded(self, unnamed: Mapping[str, StoredObjectInfo], newest: BackupManifest) -> list[str]:
         """Return the segments and metadata that may go, of the objects that no remaining backup names.
 
-        One that is later than the newest manifest may be of a backup that is not listed. A backup that is being made
-        may have any that is later than the one which it continues.
+        A backup that is being made may reuse what an interrupted one has left, however old that is. An object that is
+        later than the newest manifest may be of a backup that is not listed.
         """
-        names = [self._outlines[0].name, *(one.first for one in self._leases() if one.is_of_writer)]
-        last_ms = min(self._listed.get(path_of(name), StoredObjectInfo(0, -1)).modified_ms for name in names)
-        before = {path: one for path, one in unnamed.items() if one.modified_ms <= last_ms}
-        return unneeded_objects(before, sum(one.size for one in newest.segments), self._now_ms)
+        due = segments_without_room(unnamed, self._replaced, sum(one.size for one in newest.segments))
+        if any(one.is_of_writer for one in self._leases()):
+            return sorted(due)
+        newest_ms = self._listed[path_of(self._outlines[0].name)].modified_ms
+        before = {path: one for path, one in unnamed.items() if one.modified_ms <= newest_ms}
+        return sorted(due.union(pruning((), 1, before, self._now_ms).objects))

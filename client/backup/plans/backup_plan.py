@@ -27,9 +27,9 @@ from penstock.v1.backup_service_pb2 import ListTiersResponse
 
 DAY_MS = 24 * 3_600_000
 KEPT_MS = DAY_MS
-"""An object that no backup needs is kept this long, for a reader that cannot write a lease."""
+"""An object that no backup needs is kept until it is this old, for the next run and for readers without a lease."""
 UNNEEDED_SHARE = 0.5
-"""But such segments take at most this share of the newest backup's size."""
+"""But segments go with their last backup if the unneeded ones take more than this share of the newest backup's size."""
 MIN_ARCHIVED_BYTES = 128 * 1024
 """By default, S3's lifecycle rules do not archive objects below this size."""
 _CHECKSUM_PATH = re.compile(rf"(?:{SEGMENTS}|{METADATA})[0-9a-f]{{64}}")
@@ -162,15 +162,20 @@ def pruning(
     return BackupPrunePlan(names, tuple(map(path_of, names)), tuple(sorted(unneeded)))
 
 
-def unneeded_objects(unnamed: Mapping[str, StoredObjectInfo], newest_bytes: int, now_ms: int) -> list[str]:
-    """Return what is due of the objects that no backup names. The newest one's segments have `newest_bytes`."""
-    due, room = {*pruning((), 1, unnamed, now_ms).objects}, newest_bytes * UNNEEDED_SHARE
-    segments = (path for path in unnamed if path.startswith(SEGMENTS) and is_own_object(path) and path not in due)
-    for path in sorted(segments, key=lambda path: (unnamed[path].modified_ms, path), reverse=True):
-        room -= unnamed[path].size
-        if room < 0:
+def segments_without_room(
+    unnamed: Mapping[str, StoredObjectInfo], replaced: Collection[str], newest_bytes: int
+) -> set[str]:
+    """Return the segments of expired backups that go at once, since all `unnamed` ones exceed their share together.
+
+    `newest_bytes` is the size of the newest backup's segments. The largest go first.
+    """
+    sizes = {path: one.size for path, one in unnamed.items() if path.startswith(SEGMENTS)}
+    excess, due = sum(sizes.values()) - newest_bytes * UNNEEDED_SHARE, set[str]()
+    for path in sorted(sizes.keys() & replaced, key=lambda path: (sizes[path], path), reverse=True):
+        if excess > 0:
             due.add(path)
-    return sorted(due)
+            excess -= sizes[path]
+    return due
 
 
 def last_of_days(manifests: Iterable[BackupManifest], days: int) -> list[str]:

@@ -71,6 +71,8 @@ class BackupExpiry(NamedTuple):
     """Each backup that stays only for what it has of a topic, with the name of one such topic."""
     of_other_clusters: list[str]
     """The latest backup of each cluster that has no successor here, except for that of the newest backup."""
+    unrestored: dict[str, str]
+    """Each last backup of a topic that no successor of its cluster was given, with the name of one such topic."""
 
 
 def outline_of(manifest: BackupManifest) -> BackupOutline:
@@ -119,15 +121,21 @@ def expiry(backups: Iterable[BackupOutline], kept: KeptBackups, protected: Colle
         staying.update(one.name for one in _Series([*own, *successors], kept).chosen.intersection(own))
         if not successors and own[-1] is not ordered[-1]:
             without_successor.append(own[-1].name)
-    for_topics: dict[str, str] = {}
+    for_topics, unrestored = dict[str, str](), dict[str, str]()
     for (having, lacking), topic_ids in _topic_series(ordered, succession).items():
         series = _Series([*having, *lacking], kept)
         for topic_id in topic_ids:
+            if lacking and not succession.has_given_up(topic_id, having[-1], lacking):
+                last = _Series(having, KeptBackups(1)).chosen
+                unrestored |= {one.name: one.topics[topic_id].name for one in last}
             for backup in _kept_for_topic(topic_id, having, series):
                 if backup.name not in staying:
                     for_topics.setdefault(backup.name, backup.topics[topic_id].name)
-    expired = [one.name for one in ordered if one.name not in staying and one.name not in for_topics]
-    return BackupExpiry(expired, dict(sorted(for_topics.items())), sorted(without_successor))
+    staying.update(for_topics, unrestored)
+    expired = [one.name for one in ordered if one.name not in staying]
+    return BackupExpiry(
+        expired, dict(sorted(for_topics.items())), sorted(without_successor), dict(sorted(unrestored.items()))
+    )
 
 
 # ---- Which cluster has written what.
@@ -159,17 +167,14 @@ class ClusterSuccession:
 
         return [one for one in self._ordered if one.name > older.name and follows(one)]
 
-    def lacking(self, topic_id: str, last: BackupOutline, later: Iterable[BackupOutline]) -> list[BackupOutline]:
-        """Return those of the backups `after` a topic's last one which prove that it was deleted or replaced.
-
-        One that has merely left it out proves nothing. Neither does a successor that was never given the topic.
-        """
-        without = [one for one in later if one.omitted is not None and topic_id not in one.omitted]
-        if any(self._cluster_of[one] == self._cluster_of[last] for one in without):
-            return without
-        return [
-            one for one in without if topic_id in self._restored[self._cluster_of[one]] or last.name <= one.taken_over
-        ]
+    def has_given_up(self, topic_id: str, last: BackupOutline, lacking: Iterable[BackupOutline]) -> bool:
+        """Return whether a backup that lacks a topic is of a cluster that has had it, or has taken it over."""
+        return any(
+            self._cluster_of[one] == self._cluster_of[last]
+            or topic_id in self._restored[self._cluster_of[one]]
+            or last.name <= one.taken_over
+            for one in lacking
+        )
 
 
 def _clusters_of(ordered: Sequence[BackupOutline]) -> dict[BackupOutline, str]:
@@ -192,9 +197,13 @@ def _clusters_of(ordered: Sequence[BackupOutline]) -> dict[BackupOutline, str]:
 
 
 def last_without_successor(manifests: Iterable[BackupManifest]) -> list[str]:
-    """Return the latest backup of each cluster that has no successor."""
+    """Return the latest backup of each cluster that has no successor, and of each topic that it may lack."""
     succession = ClusterSuccession(sorted(map(outline_of, manifests), key=lambda backup: backup.name))
-    return sorted(own[-1].name for own in succession.by_cluster.values() if not succession.after(own[-1]))
+    names = set[str]()
+    for own in (own for own in succession.by_cluster.values() if not succession.after(own[-1])):
+        omitted, last = own[-1].omitted, {topic_id: one.name for one in own for topic_id in one.topics}
+        names.update([own[-1].name], (name for one, name in last.items() if omitted is None or one in omitted))
+    return sorted(names)
 
 
 def is_continued(older: BackupManifest, newer: BackupManifest) -> bool:
@@ -241,7 +250,7 @@ def _period_of(backup: BackupOutline, length_ms: int, *, by_own_clock: bool) -> 
 def _topic_series(
     ordered: Sequence[BackupOutline], succession: ClusterSuccession
 ) -> dict[tuple[_Backups, _Backups], list[str]]:
-    """Group the topics by the backups that have them, and by the later ones that prove them to be gone."""
+    """Group the topics by the backups that have them, and by the later ones whose cluster no longer has them."""
     having = defaultdict[str, list[BackupOutline]](list)
     for backup in ordered:
         for topic_id in backup.topics:
@@ -249,7 +258,7 @@ def _topic_series(
     later = {last: succession.after(last) for last in {backups[-1] for backups in having.values()}}
     groups = defaultdict[tuple[_Backups, _Backups], list[str]](list)
     for topic_id, backups in having.items():
-        lacking = succession.lacking(topic_id, backups[-1], later[backups[-1]])
+        lacking = (one for one in later[backups[-1]] if one.omitted is not None and topic_id not in one.omitted)
         groups[tuple(backups), tuple(lacking)].append(topic_id)
     return groups
 

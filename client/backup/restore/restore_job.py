@@ -187,14 +187,19 @@ class RestoreJob:
         return f"warning: backup {manifest.name} has no topic, so no record is restored. {advice}"
 
     async def _tell_omitted(self, manifest: BackupManifest) -> None:
-        """Name an earlier backup with topics that this one has left out."""
+        """Name the earlier backups with the topics that this one has left out."""
         omitted = {*(manifest.omitted or ())}
         names = [name for name in await self._repository.names() if name < manifest.name][-MAX_EARLIER:]
-        having = await self._repository.latest_where(names, lambda one: any(t.topic_id in omitted for t in one.topics))
-        if having is not None:
+
+        def has_some(one: BackupManifest) -> bool:
+            return any(topic.topic_id in omitted for topic in one.topics)
+
+        while omitted and (having := await self._repository.latest_where(names, has_some)) is not None:
             topics = some([one.name for one in having.topics if one.topic_id in omitted])
             advice = f"Restore them afterwards with --backup {having.name} --skip-existing"
             self.say(f"warning: backup {manifest.name} has left out these topics: {topics}. {advice}")
+            omitted.difference_update(one.topic_id for one in having.topics)
+            names = [name for name in names if name < having.name]
 
     async def _holder(self) -> str:
         """Return the name under which restores into this cluster hold their backups."""

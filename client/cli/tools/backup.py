@@ -255,12 +255,17 @@ def _show_created(settings: Settings, manifest: BackupManifest, progress: Backup
 
 
 def _other_clusters(plan: BackupExpiry) -> list[str]:
-    """Return a line for each cluster whose last backups no later ones replace."""
-    advice = "Restore from it, or if that cluster is gone for good, run `backup create --take-over` once"
-    return [
-        f"backup {name} is the latest of another cluster, so pruning keeps it and those before it. {advice}"
+    """Return a line for each former cluster, and each topic of one, whose last backup no later one replaces."""
+    clusters = (
+        f"backup {name} is the latest of another cluster, so pruning keeps it and those before it"
         for name in plan.of_other_clusters[-NAMED:]
-    ]
+    )
+    topics = (
+        f"backup {name} stays, since no backup shows that topic {printable(topic)} was restored from it"
+        for name, topic in [*plan.unrestored.items()][-NAMED:]
+    )
+    advice = "Restore from it, or if you need it no longer, run `backup create --take-over` once"
+    return [f"{text}. {advice}" for text in (*clusters, *topics)]
 
 
 def _before_option(text: str | None, name: str | None) -> int | None:

@@ -146,14 +146,14 @@ def test_rule_119_a_backup_that_leaves_a_topic_out_replaces_none_of_its_backups(
 
 
 @pytest.mark.parametrize("older", [{}, {"clusters": (), "omitted": None}], ids=["today", "0.19"])
-def test_rule_119_a_topic_that_was_never_restored_keeps_its_backups_until_a_take_over(older):
+def test_rule_119_a_topic_that_was_never_restored_keeps_its_last_backup_until_a_take_over(older):
     site = with_orders(KeptBackups(1, days=2))
-    whole = site.back_up(**older)
+    whole = site.back_up(3, every_ms=DAY_MS, **older)
     site.back_up(only={"other"}, **older)
     del site.topics["orders"]
     site.lose("second", restores=True)
     last = site.back_up(5, every_ms=DAY_MS)
-    assert site.plan.for_topics == {whole.name: "orders"}
+    assert (site.plan.unrestored, site.left[:-2]) == ({whole.name: "orders"}, [whole])
     site.taken_over = last.name
     site.back_up(2, every_ms=DAY_MS)
     assert whole not in site.left
@@ -308,15 +308,15 @@ MUTANTS = {
     ),
     "an omitted topic counts as deleted": SourceMutant(
         test_rule_119_a_backup_that_leaves_a_topic_out_replaces_none_of_its_backups,
-        plans.ClusterSuccession,
-        "lacking",
+        plans,
+        "_topic_series",
         " and topic_id not in one.omitted",
         "",
     ),
     "a topic that was never restored counts as deleted": SourceMutant(
-        lambda: test_rule_119_a_topic_that_was_never_restored_keeps_its_backups_until_a_take_over({}),
+        lambda: test_rule_119_a_topic_that_was_never_restored_keeps_its_last_backup_until_a_take_over({}),
         plans.ClusterSuccession,
-        "lacking",
+        "has_given_up",
         "topic_id in self._restored[self._cluster_of[one]]",
         "True",
     ),

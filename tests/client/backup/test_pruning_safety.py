@@ -122,8 +122,10 @@ async def test_young_segments_outlast_their_backups_only_while_they_are_small(tm
     for age_s, name, cut in zip((20, 10, 0), NAMES, cuts, strict=False):
         await write_backup(location, name, {"orders": [[cut]]})
         os.utime(tmp_path / cut.segment.path, (time.time() - age_s - 1,) * 2)
+    await location.store.write(left := f"segments/{'0' * 64}", b"of an interrupted run")
+    os.utime(tmp_path / left, (time.time() - 60,) * 2)
     assert (await pruned(location, 1)).backups == NAMES[:2]
-    assert {*await location.objects("segments/")} == {cut.segment.path for cut in cuts[1:]}
+    assert {*await location.objects("segments/")} == {left, *(cut.segment.path for cut in cuts[1:])}
     await pruned(location, 1, later_ms=86_400_000)
     assert [*await location.objects("segments/")] == [cuts[2].segment.path]
 
@@ -176,7 +178,7 @@ async def test_rule_120_a_reader_that_has_its_backup_keeps_it_whenever_it_has_co
 async def test_rule_120_a_backup_that_is_being_made_keeps_what_it_reuses(tmp_path):
     location = await filled(tmp_path)
     await location.store.write(reused := f"segments/{'0' * 64}", b"of an interrupted run")
-    os.utime(tmp_path / reused, (time.time() - 2 * 86_400,) * 2)
+    os.utime(tmp_path / reused, (0,) * 2)
     async with leases.writing(location, await location.find(NAMES[2])):
         await add(location, LATER)
         await pruned(location, 1)
@@ -269,7 +271,7 @@ MUTANTS = {
         run(STAYS_SHORT, "one between", ""), ManifestPruner, "read", "newest.earlier if", "() if"
     ),
     "objects after the newest backup are pruned": SourceMutant(
-        run(STAYS_SHORT, "the newest", ""), ManifestPruner, "unneeded", " if one.modified_ms <= last_ms", ""
+        run(STAYS_SHORT, "the newest", ""), ManifestPruner, "unneeded", " if one.modified_ms <= newest_ms", ""
     ),
     "a late lease is not seen": SourceMutant(
         run(test_rule_120_a_reader_that_has_its_backup_keeps_it_whenever_it_has_come),

@@ -86,7 +86,8 @@ def test_another_clusters_backups_go_after_a_take_over(tmp_path, penstock):
     place = tmp_path / "main"
     with tiered_cluster(tmp_path / "lost", "", name="production") as cluster:
         write(cluster, "orders", range(10))
-        lost = [penstock(cluster, "create", place)["backup"] for _ in range(2)]
+        write(cluster, "ledger", range(10))
+        lost = [penstock(cluster, "create", place, *some)["backup"] for some in ((), (), ("--topics", "orders"))]
     with tiered_cluster(tmp_path / "new", place, name="production") as cluster:
         write(cluster, "other", range(10), TIERED)
         own = [penstock(cluster, "create", place, "--keep", 2)["backup"] for _ in range(3)]
@@ -94,7 +95,7 @@ def test_another_clusters_backups_go_after_a_take_over(tmp_path, penstock):
         assert f"use --backup {lost[-1]}" in penstock(cluster, "restore", place, code=1)["said"]
         penstock(cluster, "create", place, "--take-over")
         own = [penstock(cluster, "create", place, "--keep", 2)["backup"] for _ in range(2)]
-        assert (names(place), penstock(None, "list", place)["held"]) == ([lost[-1], *own], lost[-1:])
+        assert (names(place), penstock(None, "list", place)["held"]) == ([*lost[1:], *own], lost[1:])
 
 
 @pytest.mark.parametrize("config", [{}, TIERED], ids=["plain", "tiered"])
