@@ -27,6 +27,8 @@ LEFT_OUT = {
     "penstock topic trim mails ": "it needs a full disk, and the offset that `topic describe` names then",
     "penstock queue job ": "it needs these jobs and this worker: tests/cluster/queues/test_queue_commands.py",
     "penstock backup restore": "it needs an empty cluster: tests/cluster/backups/test_backup.py",
+    "penstock backup create s3://backups/main --every": "it goes on until it is interrupted",
+    "penstock backup unregister": "it needs a service that has reported: test_backup_services.py",
     "penstock bench produce --duration 10": "it loads the machine for seconds",
     "penstock bench e2e --rate 1000": "it loads the machine for seconds",
     "penstock mirror ": "it needs a source: test_mirror_commands.py, tests/client/cli/mirror/test_options.py",
