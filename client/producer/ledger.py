@@ -94,7 +94,7 @@ class RecordLedger:
                 self.transaction.records += entry.record_count
             elif self.transaction is not None and error is not None:
                 self.transaction.fail(error)  # also if the leader says "fenced": only the coordinator knows why
-            if isinstance(entry, PendingBatch):
+            if not isinstance(entry, SingleRecord):
                 self.deliveries.tell(entry, answer, error, append_time=append_time)
             elif error is not None:
                 self.deliveries.refuse(entry.waiter, error)
