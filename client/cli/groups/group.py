@@ -26,7 +26,7 @@ from penstock.client import (
     TopicPartition,
     UnknownGroupError,
 )
-from penstock.client.admin.groups import GroupState
+from penstock.client.admin.groups import GroupState, commit_resets
 from penstock.client.cli.common.arguments import confirm, delete_each, each, finish, with_errors
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, Cell, OutputTable, ask, say, show
 from penstock.client.cli.common.times import parse_time, place_option, time_text
@@ -46,6 +46,7 @@ from penstock.client.cli.groups.group_text import (
     summary_document,
 )
 from penstock.client.cli.settings import Format, Settings, command
+from penstock.client.consumer.finished import is_note
 
 ASKED_AT_ONCE = 8
 """How many groups are described in parallel."""
@@ -355,11 +356,22 @@ def seek(  # noqa: PLR0913  the options of the command
         if settings.dry_run:
             return _show(settings, group_id, planned, "could move")
         if not changes:
-            return _show(settings, group_id, planned, "moves")
+            return _show(settings, group_id, await _forget_finished(admin, group_id, planned), "moves")
         _ask(settings, group_id, changes)
         return _show(settings, group_id, await move(admin, dry=False), "moved")
 
     return ask(settings, once)
+
+
+async def _forget_finished(admin: Admin, group: str, unmoved: list[OffsetReset]) -> list[OffsetReset]:
+    """Commit again those offsets that list finished records after them, so that the group gets these records too."""
+    resets = {TopicPartition(one.topic, one.partition): one for one in unmoved}
+    wanted = [partition for partition, one in resets.items() if one.error is None]
+    committed = await admin.group_offsets(group, wanted) if wanted else {}
+    if noted := [resets[partition] for partition, one in committed.items() if is_note(one.metadata)]:
+        for one in await commit_resets(noted, partial(admin.alter_offsets, group)):
+            resets[TopicPartition(one.topic, one.partition)] = one
+    return list(resets.values())
 
 
 def register_seek(app: typer.Typer) -> None:

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from penstock.client import Admin, CommitPoint, Consumer, HandlerError, Producer, TopicPartition
+from penstock.client.cli import run
 from tests.names import new_name
 from tests.waiting import until
 
@@ -50,9 +51,8 @@ class Backlog:
 
 @pytest.fixture
 async def backlog(calm_cluster, monkeypatch):
-    monkeypatch.setattr(
-        "penstock.client.consumer.processing.run.GAPS_MS", -1
-    )  # with 0, the millisecond of the stop counts
+    # With 0, the millisecond of the stop would count.
+    monkeypatch.setattr("penstock.client.consumer.processing.run.GAPS_MS", -1)
     made = Backlog(calm_cluster.bootstrap)
     async with Admin(made.boot) as admin, Producer(made.boot) as producer:
         await admin.create_topic(made.name, partitions=1)
@@ -93,7 +93,7 @@ async def test_after_a_revocation_the_next_member_does_only_the_rest(backlog):
         await running
 
 
-@pytest.mark.parametrize("how", ["seek", "reset", "copy"])
+@pytest.mark.parametrize("how", ["seek", "reset", "command", "copy"])
 async def test_all_records_come_again_when_somebody_asks_for_them(backlog, how):
     async with backlog.member() as first, Admin(backlog.boot) as admin:
         await backlog.stop_midway(first)
@@ -103,7 +103,9 @@ async def test_all_records_come_again_when_somebody_asks_for_them(backlog, how):
             await first.seek(backlog.partition, 2)
         await first.close()
         group = f"{backlog.name}-copy" if how == "copy" else backlog.name
-        if how != "seek":
+        if how == "command":
+            assert await asyncio.to_thread(run, ("group", "seek", group, "--to", "2", "-b", backlog.boot)) == 0
+        elif how != "seek":
             point = CommitPoint(2, metadata=noted.metadata if how == "copy" else "")
             await admin.alter_offsets(group, {backlog.partition: point})
     async with backlog.member(group=group) as second:
