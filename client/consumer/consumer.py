@@ -418,6 +418,9 @@ class Consumer(ConsumerBase[V, K]):
         Handlers may call it, also from their threads, and so may signal handlers. If process() is not running, the
         next one ends at once. The exception is a task or thread that calls it after one process(), as in a `finally`,
         and then starts another: that one works.
+
+        If a handler calls it, the records before those that were begun are processed too, for up to half of
+        `rebalance_timeout_ms`. Any other stop gives them 2 s.
         """
         self.processor.stop()
 

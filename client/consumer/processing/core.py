@@ -20,7 +20,7 @@ from typing import Literal, NamedTuple
 from penstock.client.consumer.finished import Finished, includes, ranges_of
 from penstock.client.records import CommitPoint, Record, TopicPartition
 
-_NEVER_MS = 1 << 62
+NEVER_MS = 1 << 62
 STALL_MS = 2_000
 """A partition is set aside if its commit position stands still for this long and it fills its share of the window."""
 
@@ -58,7 +58,7 @@ class CommitPositionTracker:
         """The consumer has lost the partition: nothing is committed any more."""
         self.is_ending = False
         """The partition is being given up: no more records are added."""
-        self.until_ms = _NEVER_MS
+        self.until_ms = NEVER_MS
         """While it is being given up, no record is begun that is expected to end after this time."""
         self.is_cut = False
         """No more handlers are called for the partition."""
@@ -383,7 +383,7 @@ class RecordScheduler:
 
     # -- giving partitions up
 
-    def drain(self, partitions: Iterable[TopicPartition], until_ms: int = _NEVER_MS) -> list[CommitPositionTracker]:
+    def drain(self, partitions: Iterable[TopicPartition], until_ms: int = NEVER_MS) -> list[CommitPositionTracker]:
         """Handle only the records of these partitions that lie before one whose handler was called. Drop the others.
 
         A partition is cut as soon as any handler turns out too slow to end by `until_ms`.

@@ -123,7 +123,8 @@ class HandlerRun(ABC, Generic[A]):
         """The first error that has ended the run."""
         self._attempts: dict[A, None] = {}
         self._tasks: list[asyncio.Task[None]] = []
-        self._bystander: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._loop = asyncio.get_running_loop()
+        self._bystander: asyncio.Future[None] = self._loop.create_future()
         """A task that nobody knows waits for this. So it is cancelled in the moment in which all tasks are."""
         self._deadline: asyncio.TimerHandle | None = None
         self._idle: deque[asyncio.Future[None]] = deque()
@@ -180,14 +181,16 @@ class HandlerRun(ABC, Generic[A]):
 
     # -- what the RecordProcessor calls
 
-    def stop(self) -> None:
+    def stop(self, *, by_handler: bool = False) -> None:  # noqa: ARG002 - a group's run uses it
         """Request a graceful end. This changes nothing else, because a signal handler may call it at any point."""
         if self._phase is Phase.RUNNING:
             self._phase = Phase.ASKED_TO_STOP
             self._stopped.set()
 
     def is_within(self) -> bool:
-        """Return whether the caller is a handler of this run, or a coroutine that such a handler waits for."""
+        """Return whether the caller, in any thread, is a handler of this run or a coroutine that one waits for."""
+        if asyncio._get_running_loop() is not self._loop:  # noqa: SLF001 - asyncio exports it; None is no error here
+            return self._calls.are_waiting()
         task = asyncio.current_task()
         return any(attempt.task is task for attempt in self._attempts) or self._calls.are_waiting()
 

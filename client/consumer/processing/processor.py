@@ -23,7 +23,7 @@ from penstock.client.consumer.processing.options import STOP, Handler, ProcessCo
 from penstock.client.consumer.processing.policies import DeadLetter, Policy, end_of, unintended_span_ms
 from penstock.client.consumer.processing.queue_run import Decode, JobProcessingLoop
 from penstock.client.consumer.processing.run import FinishedRecords, ProcessingLoop, RecordSource
-from penstock.client.consumer.processing.stops import StopsBetweenRuns
+from penstock.client.consumer.processing.stops import StopsBetweenRuns, is_in_signal_handler
 from penstock.client.consumer.queue.reader import QueueReader
 from penstock.client.consumer.runtime import ConsumerRuntime
 from penstock.client.errors import UnknownTopicError
@@ -148,16 +148,16 @@ class RecordProcessor:
         """See Consumer.stop."""
         if (between := self._between) is None or not between.take() or between is not self._between:
             self.must_stop = True
-        if self._run is not None and self._loop is not None:
-            call_on(self._loop, self._stop)
+        if (run := self._run) is not None and self._loop is not None:
+            call_on(self._loop, partial(self._stop, by_handler=run.is_within() and not is_in_signal_handler()))
 
     def forget_stop(self) -> None:
         """Let no earlier `stop` count for the next run."""
         self.must_stop, self._between = False, None
 
-    def _stop(self) -> None:
+    def _stop(self, *, by_handler: bool = False) -> None:
         if self._run is not None and self.must_stop:
-            self._run.stop()
+            self._run.stop(by_handler=by_handler)
 
     def check_ending(self) -> None:
         """Refuse to wait for the end of the run in one of its handlers, or in a listener that it calls."""

@@ -19,6 +19,7 @@ from penstock.client.consumer.finished import Finished
 from penstock.client.consumer.listener import RevocationDrainer
 from penstock.client.consumer.processing.calls import HandlerInvoker
 from penstock.client.consumer.processing.core import (
+    NEVER_MS,
     CommitPositionTracker,
     InFlightRecord,
     ProcessingLimits,
@@ -40,7 +41,8 @@ TURN_MS = 10
 """How long handlers that never wait may run one after the other before other tasks get a turn."""
 GAPS_MS = 2_000
 """For so long after a stop or a revocation, records are begun that lie before one that was begun. Then the offset alone
-says what is done, also to readers that know no notes."""
+says what is done, also to readers that know no notes. A handler's own stop has half of the rebalance timeout: programs
+stop at their last record, and expect the earlier ones to be done."""
 POLICY_MS = 4_000
 """How long a stop or a revocation waits for a dead letter that is being written."""
 _POLICY_APPLIES = (Exception, SystemExit, KeyboardInterrupt, asyncio.CancelledError)
@@ -127,11 +129,19 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
         failures.counters = self.counters
         self._core = RecordScheduler(ProcessingLimits(config.max_in_flight, config.keyless))
         self._feeding: asyncio.Task[None] | None = None
+        self._gaps_end_ms = NEVER_MS
+        """Until when a stop begins records that lie before one that was begun. It only comes forward."""
 
     @property
     def statistics(self) -> ProcessingStatistics:
         """See HandlerRun."""
         return self.counters.snapshot(len(self._attempts), self._core.in_flight)
+
+    def stop(self, *, by_handler: bool = False) -> None:
+        """See HandlerRun."""
+        self._gaps_end_ms = min(self._gaps_end_ms, self._gaps_until_ms(NEVER_MS if by_handler else GAPS_MS))
+        super().stop()
+        self._loop.call_soon_threadsafe(self._notify)
 
     def is_feeding(self) -> bool:
         """See HandlerRun."""
@@ -188,8 +198,10 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
     def _next(self, task: "asyncio.Task[None]") -> _RecordAttempt | None:
         if self._phase is Phase.ASKED_TO_STOP:
             self._wind_down()
-        core = self._core
-        work = core.next(self._now_ms())
+        core, now_ms = self._core, self._now_ms()
+        if now_ms > self._gaps_end_ms:
+            core.cut(core.partitions)
+        work = core.next(now_ms)
         if work is None:
             return None
         if self._idle and (core.has_ready or core.next_due_ms is not None):
@@ -235,17 +247,21 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
 
     async def drain(self, partitions: tuple[TopicPartition, ...]) -> Mapping[TopicPartition, CommitPoint]:
         """See RevocationDrainer."""
-        ending = self._core.drain(partitions, self._gaps_until_ms())
-        await self._drained(ending)
+        until_ms = self._gaps_until_ms(GAPS_MS)
+        ending = self._core.drain(partitions, until_ms)
+        await self._drained(ending, until_ms)
         points = self._core.to_commit(_not_lost(ending))
         points |= self._noted(points, ending)
         self._core.lose(_not_lost(ending))
         return points
 
-    def _gaps_until_ms(self) -> int:
-        return self._now_ms() + min(GAPS_MS, self._source.rebalance_timeout_ms // 2)
+    def _gaps_until_ms(self, wanted_ms: int) -> int:
+        return self._now_ms() + min(wanted_ms, self._source.rebalance_timeout_ms // 2)
 
-    async def _drained(self, ending: Sequence[CommitPositionTracker]) -> None:
+    def _are_gaps_settled(self, ending: Sequence[CommitPositionTracker]) -> bool:
+        return self._phase >= Phase.OVERDUE or self._core.is_drained(_not_lost(ending))
+
+    async def _drained(self, ending: Sequence[CommitPositionTracker], gaps_end_ms: int) -> None:
         """Wait until no record of these partitions is under way, or the run is overdue."""
 
         def awaited() -> list[_RecordAttempt]:
@@ -253,8 +269,8 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
             return [one for one in attempts if one.work.progress in trackers and not one.work.progress.is_lost]
 
         trackers, began_ms = set(ending), self._now_ms()
-        running, gaps_s = awaited(), (self._gaps_until_ms() - began_ms) / 1000
-        await self._until(lambda: self._phase >= Phase.OVERDUE or self._core.is_drained(_not_lost(ending)), gaps_s)
+        running = awaited()
+        await self._until(lambda: self._are_gaps_settled(ending), (gaps_end_ms - began_ms) / 1000)
         self._core.cut(_not_lost(ending))
         await self._until(lambda: all(one.ended_ms is not None for one in awaited()), None)
         until_ms = max([began_ms, *(one.ended_ms for one in running if one.ended_ms is not None)]) + POLICY_MS
@@ -316,7 +332,7 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
     # -- the end
 
     def _take_no_more(self) -> int | None:
-        self._core.drain(self._core.partitions, self._gaps_until_ms())
+        self._core.drain(self._core.partitions, self._gaps_end_ms)
         return self._config.stop_timeout_ms
 
     def _halt(self) -> None:
@@ -330,7 +346,13 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
             self._feeding.cancel()
 
     async def _await_handlers(self) -> None:
-        await self._drained(self._core.ending)
+        def ms_to_spare() -> int:
+            """A handler's own stop has some, until another stop comes."""
+            return self._gaps_end_ms - GAPS_MS - self._now_ms()
+
+        core = self._core
+        await self._until(lambda: ms_to_spare() <= 0 or self._are_gaps_settled(core.ending), ms_to_spare() / 1000)
+        await self._drained(core.drain(core.partitions, self._gaps_end_ms), self._gaps_end_ms)
         if self._feeding is not None:
             await asyncio.wait([self._feeding])  # it ends soon, but it may be running a listener
 

@@ -42,7 +42,7 @@ class StopsBetweenRuns:
             present = threading.current_thread() if self._has_threads else asyncio.current_task()
         except RuntimeError:  # this thread has no event loop
             return False
-        if present not in self._older or _is_in_signal_handler():
+        if present not in self._older or is_in_signal_handler():
             return False
         if not (present is self._last or self._parents_may_wake):
             return False
@@ -64,7 +64,7 @@ class StopsBetweenRuns:
         return set(threading.enumerate()) if self._has_threads else asyncio.all_tasks()
 
 
-def _is_in_signal_handler() -> bool:
+def is_in_signal_handler() -> bool:
     """Return whether the caller runs in a handler of `signal.signal`, which gets the frame that it interrupts."""
     frame = inspect.currentframe() if threading.current_thread() is threading.main_thread() else None
     while frame is not None and (outer := frame.f_back) is not None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import functools
+import signal
 from contextvars import ContextVar
 
 import pytest
@@ -20,7 +21,7 @@ from penstock.client import (
 from penstock.client.consumer.processing.policies import PREFIX, Failure, reason_of
 from tests.client.consumer.processing.test_process import P0, consumer, fill  # noqa: F401 - a fixture
 from tests.refusing import REFUSING
-from tests.waiting import until
+from tests.waiting import until, wait_until
 
 # ruff: noqa: F811 - the argument of the tests is that fixture
 
@@ -29,9 +30,12 @@ CONNECTION = ContextVar("connection", default=None)
 
 @pytest.fixture
 def no_time_for_gaps(monkeypatch):
-    monkeypatch.setattr(
-        "penstock.client.consumer.processing.run.GAPS_MS", -1
-    )  # with 0, the millisecond of the stop counts
+    """With 0, the millisecond of the stop would count."""
+    monkeypatch.setattr("penstock.client.consumer.processing.run.GAPS_MS", -1)
+
+
+async def stop_from_outside(consumer):
+    await asyncio.to_thread(consumer.stop)
 
 
 # ---- stopping
@@ -103,7 +107,7 @@ async def test_the_next_run_leaves_finished_records_out_unless_a_seek_asks_for_t
         if record.offset == 0:
             await until(lambda: done)
         if record.offset in {0, 3}:
-            consumer.stop()
+            await stop_from_outside(consumer)
         done.append(record.offset)
 
     await consumer.process(handle)
@@ -112,6 +116,51 @@ async def test_the_next_run_leaves_finished_records_out_unless_a_seek_asks_for_t
         await consumer.seek(P0, 1)
     await consumer.process(handle)
     assert (sorted(done[2:]), consumer.position(P0)) == (then, 4)
+
+
+@pytest.mark.usefixtures("no_time_for_gaps")
+@pytest.mark.parametrize("is_plain", [False, True])
+async def test_a_handler_that_stops_at_the_last_record_has_the_earlier_ones_done(cluster, consumer, is_plain):
+    fill(cluster, [b"a", b"a", b"a", b"last"])
+    done = []
+
+    def finish(record):
+        if record.key == b"last":
+            consumer.stop()
+        done.append(record.offset)
+
+    def plain(record):
+        wait_until(lambda: done or record.key == b"last")
+        finish(record)
+
+    async def handle(record):
+        await until(lambda: done or record.key == b"last")
+        finish(record)
+
+    await consumer.process(plain if is_plain else handle)
+    assert (done, consumer.position(P0)) == ([3, 0, 1, 2], 4)
+
+
+@pytest.mark.usefixtures("no_time_for_gaps")
+@pytest.mark.parametrize("has_stopped_itself", [False, True])
+async def test_a_signal_that_interrupts_a_handler_leaves_the_backlog_alone(cluster, consumer, has_stopped_itself):
+    fill(cluster, [b"a", b"a", b"a", b"last"])
+    done = []
+
+    async def handle(record):
+        if record.key == b"a":
+            await until(lambda: done)
+            signal.raise_signal(signal.SIGUSR1)
+        elif has_stopped_itself:
+            consumer.stop()
+        done.append(record.offset)
+
+    former = signal.signal(signal.SIGUSR1, lambda *_: consumer.stop())
+    try:
+        await consumer.process(handle)
+    finally:
+        signal.signal(signal.SIGUSR1, former)
+    assert (done, consumer.position(P0)) == ([3, 0], 1)
 
 
 async def test_a_stop_does_not_wait_for_a_late_retry(cluster, consumer, monkeypatch):
@@ -132,8 +181,8 @@ async def test_a_stop_does_not_wait_for_a_dead_letter_that_cannot_be_written(clu
     monkeypatch.setattr(Producer, "send", lambda *_, **__: asyncio.Event().wait())
     fill(cluster, [b"a"])
 
-    def handle(record):
-        consumer.stop()
+    async def handle(record):
+        await stop_from_outside(consumer)
         raise ConnectionError
 
     statistics = await asyncio.wait_for(consumer.process(handle, on_failure=DeadLetter("dead")), 20)
