@@ -92,7 +92,7 @@ _INTEGER = re.compile(r"([+-]?[0-9]+)(?:\.00?)?")  # pandas writes 2.0 in a colu
 _NUMBER = re.compile(r"[+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]{1,4})?")
 _NOT_FINITE = {"nan": "NaN", "inf": "Infinity", "infinity": "Infinity", "-inf": "-Infinity", "-infinity": "-Infinity"}
 _BOOLEANS = dict.fromkeys(("true", "t", "yes", "1"), "true") | dict.fromkeys(("false", "f", "no", "0"), "false")
-_ISO_DAY = re.compile(r"[0-9]{4}(?:-[0-9W].*|(?:[0-9]{4}|W[0-9]{2,3})(?:[Tt ].*)?)")
+_ISO_DAY = re.compile(r"[0-9]{4}(?:-[0-9W].*|(?:[0-9]{4}|W[0-9]{2,3})(?:[^0-9].*)?)")
 """`fromisoformat` takes any character after the day, so it would find a time in a long number too."""
 _FRACTION = re.compile(r"[.,]([0-9]+)")
 _SECOND_DIGITS = {"millis": 3, "micros": 6, "nanos": 9}
@@ -174,9 +174,9 @@ def _date(cell: str) -> str:
 
 def _time(cell: str) -> str:
     with suppress(ValueError):
-        if ":" in cell and (moment := time_of_day.fromisoformat(cell.strip())).tzinfo is None:
-            return f'"{moment}"'
-    raise ValueError("is no time of day like 12:00:00, without a zone")
+        if not (cell.strip().isdecimal() and len(cell.strip()) > len("120000")):  # it may count milliseconds
+            return f'"{time_of_day.fromisoformat(cell.strip()).replace(tzinfo=None)}"'
+    raise ValueError("is no time of day like 12:00:00")
 
 
 def _moment(cell: str) -> tuple[datetime, str]:
@@ -198,8 +198,8 @@ def _timestamp(logical: str, cell: str) -> str:
         moment, nanos = _moment(cell)
     except ValueError as error:
         raise ValueError(f"{error}, nor {_EPOCH_DIGITS + digits} digits of {unit}econds since 1970") from None
-    if moment.tzinfo and logical.startswith("local"):
-        raise ValueError("has a zone, unlike a local time")
+    if logical.startswith("local"):
+        moment = moment.replace(tzinfo=None)
     if unit != "nanos":  # as text, so that a union can tell it from a number
         return f'"{moment.replace(microsecond=int(nanos[:6])).isoformat()}"'
     return str((moment.replace(tzinfo=moment.tzinfo or UTC) - _EPOCH) // timedelta(seconds=1) * 10**9 + int(nanos))
