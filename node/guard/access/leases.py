@@ -125,8 +125,10 @@ class AccessLease:
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         self.release()
+        limit = self._limit
+        del self._limit  # it has the task, whose context has this lease: a cycle that would keep the call's memory
         try:
-            await self._limit.__aexit__(kind, error, traceback)
+            await limit.__aexit__(kind, error, traceback)
         except TimeoutError:
             if self._loss is None:
                 raise

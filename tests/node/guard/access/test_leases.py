@@ -1,6 +1,8 @@
 """What a call is told when it loses a right, and which calls a change concerns."""
 
 import asyncio
+import gc
+import weakref
 from dataclasses import replace
 
 import pytest
@@ -113,3 +115,25 @@ async def test_a_stream_drops_a_response_that_it_has_made_after_the_loss():
     with pytest.raises(PenstockError, match="may not READ"):
         async with AccessLease(node.leases, caller, is_stream=True):
             node.change()
+
+
+async def test_a_cancelled_call_is_freed_without_the_garbage_collector():
+    """Its task keeps the cancellation, and so the frames with their responses. A node collects garbage rarely."""
+    node = Node()
+
+    async def call():
+        async with AccessLease(node.leases, node.caller(), is_stream=True):
+            pass
+        await asyncio.Event().wait()
+
+    gc.disable()
+    try:
+        task = weakref.ref(started := asyncio.create_task(call()))
+        await asyncio.sleep(0)
+        started.cancel()
+        await asyncio.wait([started])
+        del started
+        await asyncio.sleep(0)
+        assert task() is None
+    finally:
+        gc.enable()
