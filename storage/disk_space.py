@@ -140,7 +140,7 @@ class DiskSpaceGuard:
         if self.state is DiskSpaceState.FULL or self._needed > self._capacity:
             self._needed -= appended
             text = f"the store at {self._environment.path} is full: it needs {self._needed} of {self._capacity} bytes"
-            if self._needed <= self._capacity:
+            if RESUME_SHARE * self._capacity <= self._needed <= self._capacity:
                 text += f", and stays full until that is below {RESUME_SHARE:.0%}"
             raise StoreFullError(f"{text}; {self._remedy()}")
 
@@ -210,8 +210,12 @@ class DiskSpaceGuard:
         return DiskSpaceState.NEARLY_FULL if share >= threshold else DiskSpaceState.OK
 
     def share_used(self) -> float:
-        """Return the share of the capacity in use. It can be above 1."""
-        return self._needed / max(1, self._capacity)
+        """Return the share of the capacity in use. It can be above 1.
+
+        On a full file system, a small store's room counts against EXHAUSTED_BYTES: a few free pages take no append.
+        """
+        share = self._needed / max(1, self._capacity)
+        return max(share, 1 - (self._capacity - self._needed) / EXHAUSTED_BYTES) if self._is_cramped else share
 
     def is_exhausted(self) -> bool:
         """Whether the file system has no space at all, so that this is why a commit failed."""

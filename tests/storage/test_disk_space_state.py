@@ -256,6 +256,19 @@ def test_who_takes_the_disk_is_noticed_without_an_append(shared: Path) -> None:
         assert look(store) is DiskSpaceState.OK
 
 
+@pytest.mark.parametrize("batches", range(4))
+def test_a_store_that_holds_next_to_nothing_is_full_on_a_full_disk(shared: Path, batches: int) -> None:
+    """Its capacity is a few pages then. One that is free would be a large share of it."""
+    with contextlib.closing(open_default(formatted(shared / "store"))) as store:
+        log = new_log(store)
+        for _ in range(batches):
+            append(store, log, batch(log.state.log_end_offset, value=b"small"))
+        fill_disk(shared)
+        assert look(store) is DiskSpaceState.FULL
+        empty_disk(shared)
+        assert look(store) is DiskSpaceState.OK
+
+
 def test_the_reserve_stays_when_the_state_store_has_many_free_pages(shared: Path) -> None:
     with contextlib.closing(open_default(formatted(shared / "store"))) as store:
         look(store)
