@@ -63,6 +63,24 @@ def _group_of_its_own(request: pytest.FixtureRequest, monkeypatch: pytest.Monkey
         monkeypatch.setattr(request.module, "GroupCoordinator", coordinator)
 
 
+@pytest.fixture(autouse=True)
+def _start_waits_for_all_members(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """This test expects the first member to have its new assignment as soon as the second one has started."""
+    if request.node.name != "test_kip_345_enabled":
+        return
+    listeners = []
+
+    class Consumer(request.module.AIOKafkaConsumer):
+        async def start(self) -> None:
+            await super().start()
+            listeners.append(self._subscription.listener)
+            async with asyncio.timeout(60):
+                while any(one.assign_mock.call_count < one.revoke_mock.call_count for one in listeners):  # noqa: ASYNC110 - mocks wake nobody
+                    await asyncio.sleep(0.01)
+
+    monkeypatch.setattr(request.module, "AIOKafkaConsumer", Consumer)
+
+
 @pytest.fixture(scope="class")
 def loop() -> Iterator[asyncio.AbstractEventLoop]:
     made = asyncio.new_event_loop()

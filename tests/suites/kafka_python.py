@@ -1,5 +1,6 @@
 """kafka-python's integration tests, from its source package, in the version that our own tests use."""
 
+import shutil
 import sys
 import tarfile
 from importlib.metadata import version
@@ -10,6 +11,7 @@ from tests.suites.results import Result
 
 NEEDED = ("lz4==4.4.5", "pytest-mock==3.17.0", "pytest-timeout", "python-snappy==0.7.3", "zstandard==0.26.0")
 """What the tests need beside pytest. The other versions are in our own lock."""
+PLUGIN = Path(__file__).with_name("kafka_python_plugin.py")
 KAFKA_VERSION = "4.0"
 """The tests make their clients expect the APIs of this Kafka, in its versions. We offer all that they use."""
 SERVICE = """
@@ -26,13 +28,14 @@ def run() -> list[Result]:
     """Run the tests. Raises UnavailableError."""
     source = _source()
     python = running.environment(source, "pytest", "crc32c", *NEEDED, str(source))
+    shutil.copy(PLUGIN, source)
     with running.cluster(nodes=1) as cluster:
         settings = {
             "KAFKA_URI": f"kafka://{cluster.bootstrap}",
             "KAFKA_VERSION": KAFKA_VERSION,
             "KAFKA_ROOT": str(source),  # must exist, and is not used
         }
-        return running.pytest("kafka-python", python, source, ["test/integration"], settings)
+        return running.pytest("kafka-python", python, source, ["test/integration", "-p", PLUGIN.stem], settings)
 
 
 def _source() -> Path:
