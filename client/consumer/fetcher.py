@@ -192,11 +192,14 @@ class ConsumerFetcher:
             self.ready.pop(cursor, None)
 
     async def close(self) -> None:
-        """End all tasks and all waits."""
+        """End all tasks and all waits, and drop what was fetched."""
         self.is_closed = True
         self._session.metadata.listeners.remove(self._metadata_changed)
         returning = [] if self._return_task is None else [self._return_task]
         await end_tasks([*self._mending.values(), *self._ending, *self._tasks, *returning])
+        for cursor in self.cursors.values():
+            cursor.rewind()
+        self.ready.clear()
         self._changed.set()
 
     # -- what streams call (ConsumeStreamListener)

@@ -10,6 +10,7 @@ import contextvars
 import socket
 import ssl
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import cached_property, partial
 from typing import Any, NamedTuple, cast
 from weakref import WeakMethod
@@ -502,6 +503,11 @@ class _ServerConnection(Http2Connection):
     def _on_handler_end(self, task: "asyncio.Task[None]") -> None:
         self._handler_count -= 1
         self._server.handlers.discard(task)
+        if task.cancelled():
+            # Until its result is taken, a task keeps its cancellation with the handler's frames. A timeout in one of
+            # those keeps the task, so the call's responses would wait for a garbage collection.
+            with suppress(asyncio.CancelledError):
+                task.result()
 
     def drain(self) -> None:
         """Take only the calls that are on their way, and close when all have ended (RFC 9113, 6.8)."""

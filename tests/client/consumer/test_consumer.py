@@ -64,6 +64,18 @@ async def test_all_records_come_once_and_in_order(cluster: Cluster) -> None:
         assert set((await consumer.lag()).values()) == {0}
 
 
+async def test_a_closed_consumer_keeps_no_fetched_records(cluster: Cluster) -> None:
+    """A node has a consumer for each subscriber, and collects garbage rarely."""
+    cluster.create("orders")
+    fill(cluster)
+    async with Consumer(cluster.bootstrap()) as consumer:
+        await consumer.assign_topics(["orders"], start="earliest")
+        await read(consumer, 1)
+        cursor = consumer._runtime.fetcher.cursors[P0]
+        assert cursor.has_data
+    assert not cursor.has_data
+
+
 @pytest.mark.parametrize(
     ("start", "first"), [("earliest", 0), ("latest", 50), (17, 17), (Timestamp(1023), 23), (Timestamp(9999), 50)]
 )

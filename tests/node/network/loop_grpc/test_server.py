@@ -232,6 +232,19 @@ async def test_a_call_that_has_ended_is_freed_without_the_garbage_collector() ->
             gc.enable()
 
 
+async def test_a_cancelled_call_is_freed_although_something_keeps_its_task() -> None:
+    """A timeout does, or a context variable. The task would keep its cancellation, and so the handler's frames."""
+    async with serving() as served:
+        async with raw_client(served.address) as client:
+            client.writer.write(call(1, "Wait", message(b"")))
+            await served.service.until(lambda: served.service.began == 1)
+            (task,), context = served.server.handlers, weakref.ref(served.service.context)
+            served.service.context = None
+        await asyncio.wait([task])
+        gc.collect()
+        assert (task.cancelled(), context()) == (True, None)
+
+
 @pytest.mark.parametrize("option", [("grpc.max_connection_age_ms", 1), ("grpc.http2.bdp_probe", 1)])
 def test_an_option_without_effect_is_refused(option: tuple[str, int]) -> None:
     with pytest.raises(ValueError, match=option[0]):
