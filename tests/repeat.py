@@ -28,7 +28,9 @@ MARK = "PENSTOCK_TEST_ROUND"
 """A variable that all processes of a round inherit. It finds also those that have left their parent and its session."""
 TEARDOWN_S = 30
 """How long an interrupted pytest may take to end what it has started."""
-BUSY = "import sys; from penstock._system import end_with_parent; end_with_parent(int(sys.argv[1]))\nwhile True: pass"
+AS_CHILD = "import sys; from penstock._system import end_with_parent; end_with_parent(int(sys.argv.pop(1)))\n"
+BUSY = AS_CHILD + "while True: pass"
+PYTEST = AS_CHILD + "import pytest; sys.exit(pytest.console_main())"
 ENDING_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 INTERRUPTED = 130
 
@@ -103,6 +105,12 @@ class Tally:
     failures: dict[str, list[int]] = field(default_factory=dict)
     """The seeds of the rounds in which each test has failed."""
 
+    def add(self, seed: int, failed: set[str]) -> None:
+        """Count a round."""
+        self.rounds += 1
+        for test in failed:
+            self.failures.setdefault(test, []).append(seed)
+
 
 @contextmanager
 def _marked_environment() -> Iterator[dict[str, str]]:
@@ -136,7 +144,7 @@ def _run(arguments: Sequence[str], load: int, log: Path) -> int:
 
         for _ in range(load):
             start("-c", BUSY, str(os.getpid()))
-        tests = start("-m", "pytest", *arguments)
+        tests = start("-c", PYTEST, str(os.getpid()), *arguments)
         try:
             return tests.wait()
         except KeyboardInterrupt:
@@ -164,15 +172,19 @@ def _round(options: argparse.Namespace, tests: Sequence[str], seed: int, tally: 
         arguments = ["--all-tiers", f"--random-order-seed={seed}", f"--report-log={report}", "--verbose"]
         if options.jobs > 1:
             arguments += [f"--numprocesses={options.jobs}", "--dist=loadfile", "--no-loadscope-reorder"]
-        code = _run([*arguments, *tests], options.load, log)
+        try:
+            code = _run([*arguments, *tests], options.load, log)
+        except KeyboardInterrupt:
+            if failed := _outcomes(report)["failed"]:
+                tally.add(seed, failed)
+            raise
         outcomes = _outcomes(report)
-    if code >= pytest.ExitCode.INTERRUPTED and not tally.rounds and not outcomes["passed"]:
+    has_run = outcomes["passed"] or (outcomes["failed"] and code < pytest.ExitCode.INTERRUPTED)
+    if not (has_run or tally.rounds):
         sys.exit(f"{log.read_text()}\npytest has run no test")
     if code and not outcomes["failed"]:
         outcomes["failed"].add(f"pytest itself, with exit code {code}")
-    tally.rounds += 1
-    for test in outcomes["failed"]:
-        tally.failures.setdefault(test, []).append(seed)
+    tally.add(seed, outcomes["failed"])
     counts = ", ".join(f"{len(names)} {outcome}" for outcome, names in outcomes.items() if names)
     print(f"round {tally.rounds}, seed {seed}: {counts} in {time.monotonic() - began:.0f} s", flush=True)
 
@@ -202,8 +214,8 @@ def _options() -> argparse.Namespace:
     add("--out", type=Path, default=Path("build/repeat"), help="the folder for the output of each round")
     add("tests", nargs="*", help="after --: paths, names of tests and options for pytest")
     options = parser.parse_args()
-    if options.rounds < 1:
-        parser.error("--rounds must be at least 1")
+    if min(options.rounds, options.jobs) < 1 or options.load < 0:
+        parser.error("--rounds and --jobs must be at least 1, and --load at least 0")
     return options
 
 

@@ -97,8 +97,12 @@ def test_a_test_that_depends_on_the_order_is_reported_with_a_seed_that_repeats_i
 
 
 LEAVES_A_PROCESS = """
-import pathlib, subprocess, sys
-def test_it():
+import pathlib, pytest, subprocess, sys
+ran = []
+@pytest.mark.parametrize("turn", [0, 1])
+def test_it(turn):
+    ran.append(turn)
+    assert len(ran) == 2
     subprocess.Popen([sys.executable, "-c", "import signal; signal.pause()"], start_new_session=True)
     pathlib.Path("started").touch()
     while True: pass
@@ -107,18 +111,29 @@ def test_it():
 
 @pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM], ids=["SIGINT", "SIGTERM"])
-def test_an_interruption_leaves_no_process(tmp_path: Path, number: signal.Signals) -> None:
+def test_an_interruption_reports_the_failures_so_far_and_leaves_no_process(
+    tmp_path: Path, number: signal.Signals
+) -> None:
     (tmp_path / "test_some.py").write_text(LEAVES_A_PROCESS)
     command = [*REPEAT, "--load=1", "--", "test_some.py"]
-    with subprocess.Popen(command, cwd=tmp_path, env=os.environ | ENVIRONMENT) as program:
+    with subprocess.Popen(command, cwd=tmp_path, env=os.environ | ENVIRONMENT, stdout=subprocess.PIPE) as program:
         try:
             wait_until((tmp_path / "started").exists)
             started = psutil.Process(program.pid).children(recursive=True)
         finally:
             program.send_signal(number)
+        assert b"FAILED in 1 of 1 rounds: test_some.py::test_it" in program.stdout.read()
     assert program.returncode == repeat.INTERRUPTED
     assert len(started) == 3  # the load, pytest, and what the test has left
     wait_until(lambda: not any(map(runs, started)))
+
+
+@pytest.mark.long
+def test_skipped_tests_are_no_success(tmp_path: Path) -> None:
+    (tmp_path / "test_some.py").write_text("import pytest\ndef test_it(): pytest.skip('no tool')")
+    command = [*REPEAT, "--load=0", "--", "test_some.py"]
+    done = subprocess.run(command, cwd=tmp_path, env=os.environ | ENVIRONMENT, capture_output=True, check=False)
+    assert (done.returncode, done.stderr.endswith(b"pytest has run no test\n")) == (1, True)
 
 
 def runs(process: psutil.Process) -> bool:
