@@ -5,7 +5,6 @@ import json
 import os
 import signal
 import subprocess
-import sys
 from contextlib import contextmanager
 from dataclasses import replace
 
@@ -16,6 +15,7 @@ from penstock.client import Admin, Consumer, Producer, Timestamp, TopicPartition
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.protocol.lineage import TopicAncestor
+from tests import forks
 from tests.client.backup.seaweed import BUCKET, needs_seaweed, seaweed
 from tests.cluster.conftest import CALM
 from tests.nodes import formatted, running
@@ -44,7 +44,7 @@ def location(tmp_path):
 
 async def backup(cluster, *arguments, code=0):
     """Return the command's JSON document, or what it says about its failure."""
-    command = [sys.executable, "-m", "penstock", "backup", *map(str, arguments), "--format", "json"]
+    command = [*forks.program("penstock.client.cli"), "backup", *map(str, arguments), "--format", "json"]
     environment = os.environ | {"PENSTOCK_BOOTSTRAP": cluster.bootstrap}
     done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, env=environment)
     assert done.returncode == code, done.stdout + done.stderr

@@ -2,7 +2,6 @@
 
 import re
 import subprocess
-import sys
 import urllib.request
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -15,6 +14,7 @@ from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.v1 import consumer_service_pb2, consumer_service_pb2_grpc
+from tests import forks
 from tests.cluster.conftest import CALM
 from tests.nodes import formatted, running
 from tests.waiting import wait_until
@@ -52,7 +52,7 @@ def with_our_client(cluster: DevCluster) -> list[bytes]:
 
 def with_the_command(cluster: DevCluster) -> list[bytes]:
     words = f"consume t --bootstrap-server {cluster.bootstrap} --from-beginning --exit-at-end --rack c".split()
-    done = subprocess.run([sys.executable, "-m", "penstock", *words], capture_output=True, check=True, timeout=60)
+    done = subprocess.run([*forks.program("penstock.client.cli"), *words], capture_output=True, check=True, timeout=60)
     return done.stdout.splitlines()
 
 

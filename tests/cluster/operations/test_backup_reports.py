@@ -2,7 +2,6 @@
 
 import json
 import subprocess
-import sys
 from urllib.request import urlopen
 
 import grpc
@@ -14,6 +13,7 @@ from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.v1.backup_service_pb2 import UpdateTierLocationRequest
 from penstock.v1.backup_service_pb2_grpc import BackupServiceStub
+from tests import forks
 from tests.cluster.conftest import CALM
 from tests.nodes import formatted, running
 from tests.waiting import wait_until
@@ -34,7 +34,14 @@ def report(cluster, **fields):
 
 
 def health(cluster, *options):
-    command = [sys.executable, "-m", "penstock", "cluster", "health", "--bootstrap-server", cluster.bootstrap, *options]
+    command = [
+        *forks.program("penstock.client.cli"),
+        "cluster",
+        "health",
+        "--bootstrap-server",
+        cluster.bootstrap,
+        *options,
+    ]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode in {0, 10}, done.stderr
     return done.stdout
