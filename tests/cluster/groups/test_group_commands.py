@@ -90,7 +90,7 @@ def test_a_group_is_read_to_the_end_moved_back_and_deleted(penstock: Program, fi
     assert [(one["former_offset"], one["offset"]) for one in dry["partitions"]] == [(EACH, EACH - 2)] * PARTITIONS
     assert penstock.json("group", "lag", "billing")["groups"][0]["lag"] == 0
     assert penstock.json("group", "seek", "billing", "--to", "-2", "--yes")["partitions"] == dry["partitions"]
-    (lag,) = penstock.json("group", "lag", "--all")["groups"]
+    (lag,) = [one for one in penstock.json("group", "lag", "--all")["groups"] if one["group_id"] == "billing"]
     assert (lag["lag"], lag["lag_time_ms"] > 0) == (2 * PARTITIONS, True)
     assert len(penstock(*member, "--commit", "none").split()) == 2 * PARTITIONS
     assert len(penstock(*member, "--max-records", "1").split()) == 1

@@ -18,7 +18,8 @@ from tests.docs.repository import ROOT
 from tests.docs.test_guides import SHELL_PAGES
 from tests.nodes import formatted, running
 
-pytestmark = pytest.mark.long
+# A command may need what an earlier one has made.
+pytestmark = [pytest.mark.long, pytest.mark.random_order(disabled=True)]
 
 LEFT_OUT = {
     "penstock topic create orders": "it was typed before all others",

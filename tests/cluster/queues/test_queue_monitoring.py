@@ -64,6 +64,7 @@ async def said(admin, **about):
     return {one.reason: one for one in (*health.problems, *health.warnings) if about.items() <= one.metadata.items()}
 
 
+@pytest.mark.own_cluster  # it counts all queues
 async def test_only_its_coordinator_exports_a_queue_until_it_is_deleted(cluster):
     async with raw_queue(cluster, lease=seconds(600), max_open=40) as queue:
         await queue.send(*[b"job"] * 20)

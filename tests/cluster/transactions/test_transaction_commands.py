@@ -38,6 +38,7 @@ def penstock(
     program.end()
 
 
+@pytest.mark.own_cluster  # it lists all transactions, and reads the whole topic
 def test_an_open_transaction_is_found_and_aborted(penstock: Program, boot: str) -> None:
     read = ("consume", "orders", "--from-beginning", "--exit-at-end")
 
