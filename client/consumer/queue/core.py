@@ -113,6 +113,9 @@ class WorkerCore:
         """While the last suspect is held, no jobs are taken before this time."""
         self.has_waiting_suspect = False
         """The queue keeps a suspect back until this worker is no longer busy."""
+        self.extends_leases = True
+        """Whether started jobs are extended in the background. If not, the application may leave a job unsettled on
+        purpose. So suspects are then kept apart only from each other, and new jobs go on."""
         self._renewed: Lease | None = None
         """The oldest started job's lease at the last `renew_if_pressed`."""
 
@@ -141,13 +144,16 @@ class WorkerCore:
 
     def holds_back(self, now_ms: int) -> bool:
         """Return whether no jobs are taken now, so that a suspect runs alone."""
-        if now_ms < self._pause_until_ms and _is_held(self._suspects[-1], now_ms):
+        if (self.extends_leases or self.has_waiting_suspect) and self._runs_suspect(now_ms):
             self.due_ms = min(self.due_ms, self._pause_until_ms)
             return True
         if self.has_waiting_suspect and self.is_busy(now_ms):
             self.due_ms = min(self.due_ms, now_ms + UNSTARTED_MS)
             return True
         return False
+
+    def _runs_suspect(self, now_ms: int) -> bool:
+        return now_ms < self._pause_until_ms and _is_held(self._suspects[-1], now_ms)
 
     def is_pressed(self, now_ms: int) -> bool:
         """Return whether the oldest started job has less than a quarter of its lease left, or was renewed for that.
@@ -169,17 +175,19 @@ class WorkerCore:
 
     def is_busy(self, now_ms: int) -> bool:
         """Return whether a suspect should wait, because it and the jobs here could cost each other a delivery."""
+        if not self.extends_leases:
+            return self._runs_suspect(now_ms)
         youngest = next(reversed(self._started.values()), None)
         return self.unstarted > 0 or (youngest is not None and now_ms < youngest.began_ms + PAUSE_MS)
 
-    def add_suspect(self, job: Job, size: int, now_ms: int, *, is_extended: bool = True) -> None:
+    def add_suspect(self, job: Job, size: int, now_ms: int) -> None:
         """Take a job that may kill its worker, and no others until it is settled or has run for a while.
 
         While the worker holds another suspect, a suspect in its last delivery goes back untouched. Both that and the
-        wait for its end are only for a job that `is_extended` in the background, because that has a time limit.
+        wait for its end are only for a worker that `extends_leases`, because that has a time limit.
         """
         self._suspects = [lease for lease in self._suspects if _is_held(lease, now_ms)]
-        is_last = job.lease.is_last and is_extended
+        is_last = job.lease.is_last and self.extends_leases
         if self._suspects and is_last:
             self.settle(job.lease, UNTOUCHED, now_ms, ALONE_MS // 2)
             self.send_ms = 0

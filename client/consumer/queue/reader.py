@@ -108,6 +108,7 @@ class QueueReader:
     ) -> None:
         self.config = config
         self.core = WorkerCore(consumer.prefetch_bytes)
+        self.core.extends_leases = config.auto_extend_ms is not None
         self.now_ms = session.clock.monotonic_ms
         self.has_dead_letter_topic = False
         """Whether the queue has a dead-letter topic, according to the last Take."""
@@ -195,6 +196,7 @@ class QueueReader:
     def drive(self, handlers: JobHandlers | None, needs: QueueNeeds | None = None) -> None:
         """Take jobs for these handlers, if the queue has what they need. None removes the handlers."""
         self._handlers, self._error, self._lost = handlers, None, None
+        self.core.extends_leases = handlers is not None or self.config.auto_extend_ms is not None
         self._needs = needs or self.config.needs
         if self._needs != self._fitted:  # no handler gets a job of a queue that is not checked
             self.core.return_unstarted(self.now_ms())
@@ -512,8 +514,7 @@ class QueueReader:
             jobs, now_ms = jobs_of(response, sent_ms, owner), self.now_ms()
             self.core.has_waiting_suspect = response.suspect and not jobs
             if response.suspect and jobs and self._isolates(now_ms):
-                is_extended = self._handlers is not None or config.auto_extend_ms is not None
-                self.core.add_suspect(jobs[0], response.ByteSize(), now_ms, is_extended=is_extended)
+                self.core.add_suspect(jobs[0], response.ByteSize(), now_ms)
             else:
                 self.core.add(jobs, response.ByteSize(), now_ms)
             self._queue_id = self._queue_id or response.queue_id

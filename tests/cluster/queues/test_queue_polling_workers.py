@@ -37,7 +37,8 @@ async def test_a_job_that_kills_a_worker_takes_no_prefetched_ones_along(calm_clu
 
 async def test_a_suspect_is_not_polled_while_another_job_is_held(calm_cluster, monkeypatch):
     monkeypatch.setattr("penstock.client.consumer.queue.core.PAUSE_MS", LONG_LEASE_MS)
-    async with raw_queue(calm_cluster, max_deliveries=2) as queue, worker(queue, lease_ms=LONG_LEASE_MS) as consumer:
+    settings = {"lease_ms": LONG_LEASE_MS, "auto_extend_ms": 600_000}
+    async with raw_queue(calm_cluster, max_deliveries=2) as queue, worker(queue, **settings) as consumer:
         await queue.send(b"suspect", b"good")
         async with worker(queue) as killed:
             await poll_exactly(killed, 1)
@@ -45,6 +46,14 @@ async def test_a_suspect_is_not_polled_while_another_job_is_held(calm_cluster, m
         assert [await consumer.poll(6, 0) for _ in range(3)] == [[]] * 3
         consumer.done(good)
         assert [job.value for job in await poll_exactly(consumer, 1)] == [b"suspect"]
+
+
+async def test_a_suspect_that_is_left_unsettled_holds_no_new_jobs_back(calm_cluster):
+    async with raw_queue(calm_cluster, max_deliveries=2) as queue, worker(queue, lease_ms=LONG_LEASE_MS) as consumer:
+        await suspects(queue, 1)
+        await poll_exactly(consumer, 1)
+        await queue.send(b"good")
+        assert [job.value for job in await consumer.poll(1, PATIENCE_S // 2)] == [b"good"]
 
 
 async def test_a_worker_that_collects_a_batch_gets_it_before_its_leases_end(calm_cluster):
@@ -60,6 +69,7 @@ async def test_the_wait_for_a_suspect_takes_no_time_from_the_work_on_a_batch(cal
     async with raw_queue(calm_cluster, max_deliveries=2) as queue, worker(queue, lease_ms=LONG_LEASE_MS) as consumer:
         await suspects(queue, 3)
         batch = await poll_exactly(consumer, 1)
+        assert await consumer.poll(1, 0) == []
         lease = batch[0].lease
         until_ms, lease.until_ms = lease.until_ms, lease.until_ms - LONG_LEASE_MS * 3 // 4
         batch += await poll_exactly(consumer, 1)
