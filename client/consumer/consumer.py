@@ -420,7 +420,7 @@ class Consumer(ConsumerBase[V, K]):
         and then starts another: that one works.
 
         If a handler calls it, the records before those that were begun are processed too, for up to half of
-        `rebalance_timeout_ms`. Any other stop gives them 2 s.
+        `rebalance_timeout_ms`. Any other stop gives them 2 s in a group, and 30 s without one.
         """
         self.processor.stop()
 

@@ -193,8 +193,9 @@ class ConsumerFetcher:
 
     async def close(self) -> None:
         """End all tasks and all waits, and drop what was fetched."""
+        if not self.is_closed:  # two closes may be under way
+            self._session.metadata.listeners.remove(self._metadata_changed)
         self.is_closed = True
-        self._session.metadata.listeners.remove(self._metadata_changed)
         returning = [] if self._return_task is None else [self._return_task]
         await end_tasks([*self._mending.values(), *self._ending, *self._tasks, *returning])
         for cursor in self.cursors.values():

@@ -375,7 +375,7 @@ class ConsumerGroupReader:
             partition, point = TopicPartition(*given), commit_point(offset)
             refusal = self.rebalances.why_not(partition)
             if refusal is None:
-                points[partition] = point
+                points[partition] = self.positions.with_note(partition, point)
             else:
                 errors[partition] = commit_failed(refusal, f"{partition.topic}-{partition.partition}")
         return points, errors

@@ -71,6 +71,8 @@ class CommitPositionTracker:
         self._works: deque[InFlightRecord] = deque()
         self._point: CommitPoint | None = None
         self._committed: CommitPoint | None = None
+        self._stopped_at: dict[Hashable, int] = {}
+        """For each lane, the first offset whose handler has stopped the run."""
 
     @property
     def window(self) -> int:
@@ -96,8 +98,16 @@ class CommitPositionTracker:
 
     @property
     def finished(self) -> Finished:
-        """The records after `position` that are done."""
-        return ranges_of((work.record, work.done) for work in self._works)
+        """The records after `position` that are done, and need not come again."""
+        stopped_at = self._stopped_at
+        return ranges_of(
+            (work.record, work.done and (work.lane not in stopped_at or work.record.offset < stopped_at[work.lane]))
+            for work in self._works
+        )
+
+    def note_stop(self, work: InFlightRecord) -> None:
+        """Note that this record's handler stops the run. If earlier ones stay undone, it must end the next run too."""
+        self._stopped_at.setdefault(work.lane, work.record.offset)
 
     def take(self, record: Record, lane: Hashable, now_ms: int) -> InFlightRecord:
         """Add the next record. Its offset must be higher than that of the last one (see `is_next`)."""

@@ -181,16 +181,14 @@ class HandlerRun(ABC, Generic[A]):
 
     # -- what the RecordProcessor calls
 
-    def stop(self, *, by_handler: bool = False) -> None:  # noqa: ARG002 - a group's run uses it
+    def stop(self) -> None:
         """Request a graceful end. This changes nothing else, because a signal handler may call it at any point."""
         if self._phase is Phase.RUNNING:
             self._phase = Phase.ASKED_TO_STOP
             self._stopped.set()
 
     def is_within(self) -> bool:
-        """Return whether the caller, in any thread, is a handler of this run or a coroutine that one waits for."""
-        if asyncio._get_running_loop() is not self._loop:  # noqa: SLF001 - asyncio exports it; None is no error here
-            return self._calls.are_waiting()
+        """Return whether the caller is a handler of this run, or a coroutine that such a handler waits for."""
         task = asyncio.current_task()
         return any(attempt.task is task for attempt in self._attempts) or self._calls.are_waiting()
 

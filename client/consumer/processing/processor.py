@@ -17,13 +17,13 @@ from penstock.client.consumer.finished import Finished, above
 from penstock.client.consumer.group.options import GroupConfig
 from penstock.client.consumer.listener import RevocationDrainer
 from penstock.client.consumer.processing.calls import HandlerInvoker, TracingHandlerInvoker
-from penstock.client.consumer.processing.core import ProcessingCounters, ProcessingStatistics
+from penstock.client.consumer.processing.core import InFlightRecord, ProcessingCounters, ProcessingStatistics
 from penstock.client.consumer.processing.failures import DeadLetterWriter, FailurePolicyExecutor, producer_beside
 from penstock.client.consumer.processing.options import STOP, Handler, ProcessConfig
 from penstock.client.consumer.processing.policies import DeadLetter, Policy, end_of, unintended_span_ms
 from penstock.client.consumer.processing.queue_run import Decode, JobProcessingLoop
-from penstock.client.consumer.processing.run import FinishedRecords, ProcessingLoop, RecordSource
-from penstock.client.consumer.processing.stops import StopsBetweenRuns, is_in_signal_handler
+from penstock.client.consumer.processing.run import FinishedRecords, ProcessingLoop, RecordSource, work_of_caller
+from penstock.client.consumer.processing.stops import StopsBetweenRuns
 from penstock.client.consumer.queue.reader import QueueReader
 from penstock.client.consumer.runtime import ConsumerRuntime
 from penstock.client.errors import UnknownTopicError
@@ -148,16 +148,18 @@ class RecordProcessor:
         """See Consumer.stop."""
         if (between := self._between) is None or not between.take() or between is not self._between:
             self.must_stop = True
-        if (run := self._run) is not None and self._loop is not None:
-            call_on(self._loop, partial(self._stop, by_handler=run.is_within() and not is_in_signal_handler()))
+        if self._run is not None and self._loop is not None:
+            call_on(self._loop, partial(self._stop, work_of_caller()))
 
     def forget_stop(self) -> None:
         """Let no earlier `stop` count for the next run."""
         self.must_stop, self._between = False, None
 
-    def _stop(self, *, by_handler: bool = False) -> None:
-        if self._run is not None and self.must_stop:
-            self._run.stop(by_handler=by_handler)
+    def _stop(self, work: InFlightRecord | None = None) -> None:
+        if isinstance(self._run, ProcessingLoop) and self.must_stop:
+            self._run.stop(work)
+        elif self._run is not None and self.must_stop:
+            self._run.stop()
 
     def check_ending(self) -> None:
         """Refuse to wait for the end of the run in one of its handlers, or in a listener that it calls."""

@@ -11,8 +11,9 @@ more records `max_in_flight` allows. To *cut* a partition is to call no more han
 
 import asyncio
 import logging
-from collections.abc import Mapping, Sequence
-from typing import Protocol
+from collections.abc import Coroutine, Mapping, Sequence
+from contextvars import ContextVar
+from typing import Any, Protocol
 
 from penstock.client.clock import Clock
 from penstock.client.consumer.finished import Finished
@@ -30,6 +31,7 @@ from penstock.client.consumer.processing.failures import FailurePolicyExecutor
 from penstock.client.consumer.processing.handler_run import Attempt, Cause, HandlerRun, Phase
 from penstock.client.consumer.processing.options import ProcessConfig
 from penstock.client.consumer.processing.policies import RetryDecision
+from penstock.client.consumer.processing.stops import is_in_signal_handler
 from penstock.client.errors import CommitFailedError
 from penstock.client.records import CommitPoint, Record, TopicPartition
 from penstock.protocol.errors import PenstockError
@@ -43,9 +45,12 @@ GAPS_MS = 2_000
 """For so long after a stop or a revocation, records are begun that lie before one that was begun. Then the offset alone
 says what is done, also to readers that know no notes. A handler's own stop has half of the rebalance timeout: programs
 stop at their last record, and expect the earlier ones to be done."""
+UNNOTED_GAPS_MS = 30_000
+"""The same without a group. A program that keeps the positions itself has nowhere to keep a note."""
 POLICY_MS = 4_000
 """How long a stop or a revocation waits for a dead letter that is being written."""
 _POLICY_APPLIES = (Exception, SystemExit, KeyboardInterrupt, asyncio.CancelledError)
+_work_of_handler: ContextVar[InFlightRecord | None] = ContextVar("work_of_handler", default=None)
 _LOG = logging.getLogger("penstock.client")
 
 
@@ -137,9 +142,13 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
         """See HandlerRun."""
         return self.counters.snapshot(len(self._attempts), self._core.in_flight)
 
-    def stop(self, *, by_handler: bool = False) -> None:
-        """See HandlerRun."""
-        self._gaps_end_ms = min(self._gaps_end_ms, self._gaps_until_ms(NEVER_MS if by_handler else GAPS_MS))
+    def stop(self, work: InFlightRecord | None = None) -> None:
+        """See HandlerRun. `work` is the record whose handler calls this."""
+        wanted_ms = GAPS_MS if self._source.group else UNNOTED_GAPS_MS
+        if work is not None and work in self._core.running:
+            work.progress.note_stop(work)
+            wanted_ms = NEVER_MS
+        self._gaps_end_ms = min(self._gaps_end_ms, self._gaps_until_ms(wanted_ms))
         super().stop()
         self._loop.call_soon_threadsafe(self._notify)
 
@@ -209,6 +218,10 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
         attempt = _RecordAttempt(work.record, task)
         attempt.work = work
         return attempt
+
+    def _call(self, attempt: _RecordAttempt) -> Coroutine[Any, Any, None]:
+        _work_of_handler.set(attempt.work)
+        return super()._call(attempt)
 
     def _on_idle(self) -> float | None:
         due_ms = self._core.next_due_ms
@@ -347,7 +360,7 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
 
     async def _await_handlers(self) -> None:
         def ms_to_spare() -> int:
-            """A handler's own stop has some, until another stop comes."""
+            """Only the longer limits leave some, until another stop comes."""
             return self._gaps_end_ms - GAPS_MS - self._now_ms()
 
         core = self._core
@@ -380,6 +393,12 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
             except PenstockError as error:
                 _LOG.warning("%s-%d cannot be read again from offset %d: %s", *partition, offset, error)
         self._core.lose(self._core.partitions)
+
+
+def work_of_caller() -> InFlightRecord | None:
+    """Return the record whose handler calls this, also through a task or a thread that it has started."""
+    work = _work_of_handler.get()
+    return None if work is None or is_in_signal_handler() else work
 
 
 def _not_lost(ending: Sequence[CommitPositionTracker]) -> list[TopicPartition]:

@@ -69,6 +69,14 @@ async def test_after_a_stop_the_next_member_does_only_the_rest(backlog):
         assert (await backlog.committed(second)).metadata == ""
 
 
+async def test_a_commit_of_the_same_offset_keeps_the_finished_records(backlog):
+    async with backlog.member() as first:
+        await backlog.stop_midway(first)
+        await first.commit({backlog.partition: first.position(backlog.partition)})
+    async with backlog.member() as second:
+        assert await backlog.rest(second) == list(range(2, RECORDS, 2))
+
+
 async def test_a_member_passes_on_the_finished_records_that_it_has_not_reached(backlog):
     async with backlog.member() as first:
         await backlog.stop_midway(first)

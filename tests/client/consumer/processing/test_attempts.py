@@ -3,7 +3,7 @@
 import asyncio
 import functools
 import signal
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 
 import pytest
 
@@ -32,10 +32,11 @@ CONNECTION = ContextVar("connection", default=None)
 def no_time_for_gaps(monkeypatch):
     """With 0, the millisecond of the stop would count."""
     monkeypatch.setattr("penstock.client.consumer.processing.run.GAPS_MS", -1)
+    monkeypatch.setattr("penstock.client.consumer.processing.run.UNNOTED_GAPS_MS", -1)
 
 
-async def stop_from_outside(consumer):
-    await asyncio.to_thread(consumer.stop)
+def stop_from_outside(consumer):
+    Context().run(consumer.stop)
 
 
 # ---- stopping
@@ -107,7 +108,7 @@ async def test_the_next_run_leaves_finished_records_out_unless_a_seek_asks_for_t
         if record.offset == 0:
             await until(lambda: done)
         if record.offset in {0, 3}:
-            await stop_from_outside(consumer)
+            stop_from_outside(consumer)
         done.append(record.offset)
 
     await consumer.process(handle)
@@ -119,8 +120,8 @@ async def test_the_next_run_leaves_finished_records_out_unless_a_seek_asks_for_t
 
 
 @pytest.mark.usefixtures("no_time_for_gaps")
-@pytest.mark.parametrize("is_plain", [False, True])
-async def test_a_handler_that_stops_at_the_last_record_has_the_earlier_ones_done(cluster, consumer, is_plain):
+@pytest.mark.parametrize("kind", ["plain", "coroutine", "task"])
+async def test_a_handler_that_stops_at_the_last_record_has_the_earlier_ones_done(cluster, consumer, kind):
     fill(cluster, [b"a", b"a", b"a", b"last"])
     done = []
 
@@ -137,8 +138,46 @@ async def test_a_handler_that_stops_at_the_last_record_has_the_earlier_ones_done
         await until(lambda: done or record.key == b"last")
         finish(record)
 
-    await consumer.process(plain if is_plain else handle)
+    async def in_task(record):
+        await asyncio.gather(handle(record))
+
+    await consumer.process({"plain": plain, "coroutine": handle, "task": in_task}[kind])
     assert (done, consumer.position(P0)) == ([3, 0, 1, 2], 4)
+
+
+async def test_a_last_record_stops_the_next_run_too_if_earlier_ones_were_left(cluster, consumer):
+    fill(cluster, [b"a", b"b", b"last"])
+    done, failures = [], [ConnectionError()]
+
+    async def handle(record):
+        if record.key == b"a" and failures:
+            await until(lambda: len(done) == 2)
+            raise failures.pop()
+        if record.key == b"last":
+            consumer.stop()
+        done.append(record.offset)
+
+    with pytest.raises(HandlerError):
+        await consumer.process(handle)
+    consumer.processor.forget_stop()  # as in a new process
+    await asyncio.wait_for(consumer.process(handle), 60)
+    assert (sorted(done[2:]), consumer.position(P0)) == ([0, 2], 3)
+
+
+async def test_a_stop_without_a_group_finishes_the_earlier_records(cluster, consumer, monkeypatch):
+    """Its program may keep the position, and nothing else."""
+    monkeypatch.setattr("penstock.client.consumer.processing.run.GAPS_MS", -1)
+    fill(cluster, [b"a", b"a", b"b"])
+    done = []
+
+    async def handle(record):
+        if record.offset == 0:
+            await until(lambda: done)
+            stop_from_outside(consumer)
+        done.append(record.offset)
+
+    await consumer.process(handle)
+    assert (done, consumer.position(P0)) == ([2, 0, 1], 3)
 
 
 @pytest.mark.usefixtures("no_time_for_gaps")
@@ -164,7 +203,6 @@ async def test_a_signal_that_interrupts_a_handler_leaves_the_backlog_alone(clust
 
 
 async def test_a_stop_does_not_wait_for_a_late_retry(cluster, consumer, monkeypatch):
-    monkeypatch.setattr("penstock.client.consumer.processing.run.GAPS_MS", 600_000)
     fill(cluster, [b"a"])
 
     async def handle(record):
@@ -182,7 +220,7 @@ async def test_a_stop_does_not_wait_for_a_dead_letter_that_cannot_be_written(clu
     fill(cluster, [b"a"])
 
     async def handle(record):
-        await stop_from_outside(consumer)
+        stop_from_outside(consumer)
         raise ConnectionError
 
     statistics = await asyncio.wait_for(consumer.process(handle, on_failure=DeadLetter("dead")), 20)
