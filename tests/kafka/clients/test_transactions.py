@@ -19,7 +19,7 @@ TIMEOUT_S = 60.0
 @pytest.fixture(scope="module")
 def boot(kafka: DevCluster) -> str:
     with blocking.Admin(kafka.bootstrap) as admin:
-        for topic in ("orders", "totals"):
+        for topic in ("orders", "kept", "totals"):
             admin.create_topic(topic, 2)
     return kafka.bootstrap
 
@@ -48,16 +48,16 @@ async def test_a_producer_that_keeps_its_epoch_commits_and_aborts(boot: str) -> 
         made.begin_transaction()
         for partition in (0, 1):
             for part in ("a", "b"):
-                made.produce("orders", f"{number}{part}{partition}", partition=partition)
+                made.produce("kept", f"{number}{part}{partition}", partition=partition)
                 made.poll(0)
         if number % 3 == 2:
             made.abort_transaction(TIMEOUT_S)
         else:
             made.commit_transaction(TIMEOUT_S)
     made.begin_transaction()
-    made.produce("orders", "end", partition=0)
+    made.produce("kept", "end", partition=0)
     made.commit_transaction(TIMEOUT_S)
-    values = await committed(boot, "orders", b"end")
+    values = await committed(boot, "kept", b"end")
     in_first = [value for value in values if value is not None and value.endswith(b"0")]
     assert in_first == [f"{number}{part}0".encode() for number in (0, 1, 3, 4) for part in ("a", "b")]
 
