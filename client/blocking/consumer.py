@@ -143,7 +143,7 @@ class BlockingGroupPoller:
 
     def tell_closing(self) -> None:
         """Tell the listener that all partitions are revoked."""
-        change = self._run(soon(self._group.rebalances.announced))
+        change = self._run(self._group.rebalances.final_revocation())
         if change is not None:
             waited = call_listener(self._group.rebalances.listener, change)
             if waited is not None:

@@ -139,9 +139,9 @@ class ConsumerGroupReader:
                 await self._finish(told=told)
 
     async def _finish(self, *, told: bool) -> None:
-        final_revocation = self.rebalances.announced()
+        final_revocation = None if told else await self.rebalances.final_revocation()
         try:
-            if final_revocation is not None and not told:
+            if final_revocation is not None:
                 await self.rebalances.tell(final_revocation)
         finally:
             positions = self.positions

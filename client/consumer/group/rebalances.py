@@ -479,6 +479,12 @@ class RebalanceHandler:
         if change.kind == "revoked":
             await asyncio.wait([self._run(self._settle(change.holds, self.auto_commit), change.holds)])
 
+    async def final_revocation(self) -> AssignmentChange | None:
+        """Return `announced` after the commit of a drain has ended, since the listener may commit what it reads."""
+        if any(hold.state is PartitionOwnershipState.SETTLING for hold in self._announced):
+            await self._dependencies.commits.commit({})  # earlier commits are settled before this one
+        return self.announced()
+
     def announced(self) -> AssignmentChange | None:
         """Return a revocation of all partitions that the application has, for closing."""
         holds = tuple(hold for hold in self._dependencies.core.holds if hold in self._announced)

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from penstock.client import Admin, CommitPoint, Consumer, HandlerError, Producer, TopicPartition
+from penstock.client import Admin, CommitPoint, Consumer, HandlerError, Producer, RebalanceListener, TopicPartition
 from penstock.client.cli import run
 from tests.names import new_name
 from tests.waiting import until
@@ -99,6 +99,37 @@ async def test_after_a_revocation_the_next_member_does_only_the_rest(backlog):
             assert await backlog.rest(second) == list(range(2, RECORDS, 2))
         first.stop()
         await running
+
+
+async def test_a_listener_that_a_close_calls_sees_the_commit_of_a_revocation(backlog, monkeypatch):
+    class Committing(RebalanceListener):
+        async def on_revoked(self, partitions):
+            await first.commit({partition: first.position(partition) for partition in partitions})
+
+    async with backlog.member(listener=Committing()) as first, Admin(backlog.boot) as admin:
+        running = asyncio.create_task(first.process(backlog.handle, commit_interval_ms=3_600_000))
+        await until(lambda: len(backlog.done) == RECORDS // 2)
+        commits = first._runtime.group._commits
+        send, may_send = commits._send, asyncio.Event()
+
+        async def send_when_closing(batch):
+            await may_send.wait()
+            await send(batch)
+
+        monkeypatch.setattr(commits, "_send", send_when_closing)
+        await admin.create_topic(other := new_name("other"), partitions=1)
+        await first.subscribe(other)
+        await until(lambda: first.processor._run._core._progress[backlog.partition].is_cut)
+        backlog.go_on.set()
+        await until(lambda: commits.waiting)
+        first.stop()
+        await running
+        closing = asyncio.create_task(first.close())
+        await until(lambda: commits.waiting > 1)
+        may_send.set()
+        await closing
+    async with backlog.member() as second:
+        assert await backlog.rest(second) == list(range(2, RECORDS, 2))
 
 
 @pytest.mark.parametrize("how", ["seek", "reset", "command", "copy"])
