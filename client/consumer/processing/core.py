@@ -71,8 +71,8 @@ class CommitPositionTracker:
         self._works: deque[InFlightRecord] = deque()
         self._point: CommitPoint | None = None
         self._committed: CommitPoint | None = None
-        self._stopped_at: dict[Hashable, int] = {}
-        """For each lane, the first offset whose handler has stopped the run."""
+        self.stopper: InFlightRecord | None = None
+        """The record whose handler has stopped the run."""
 
     @property
     def window(self) -> int:
@@ -98,16 +98,14 @@ class CommitPositionTracker:
 
     @property
     def finished(self) -> Finished:
-        """The records after `position` that are done, and need not come again."""
-        stopped_at = self._stopped_at
-        return ranges_of(
-            (work.record, work.done and (work.lane not in stopped_at or work.record.offset < stopped_at[work.lane]))
-            for work in self._works
-        )
+        """The records after `position` that are done, and need not come again.
 
-    def note_stop(self, work: InFlightRecord) -> None:
-        """Note that this record's handler stops the run. If earlier ones stay undone, it must end the next run too."""
-        self._stopped_at.setdefault(work.lane, work.record.offset)
+        The stopper must end the next run too, unless its key has gone on: then it would come out of order.
+        """
+        done = (work for work in reversed(self._works) if work.done)
+        last_of_lane = self.stopper and next((work for work in done if work.lane == self.stopper.lane), None)
+        again = self.stopper if last_of_lane is self.stopper else None
+        return ranges_of((work.record, work.done and work is not again) for work in self._works)
 
     def take(self, record: Record, lane: Hashable, now_ms: int) -> InFlightRecord:
         """Add the next record. Its offset must be higher than that of the last one (see `is_next`)."""
@@ -392,6 +390,11 @@ class RecordScheduler:
         return max(1, self._limits.max_in_flight // max(1, assigned))
 
     # -- giving partitions up
+
+    def note_stop(self, work: InFlightRecord) -> None:
+        """Note that this record's handler stops the run, unless another one has."""
+        if all(progress.stopper is None for progress in self._progress.values()):
+            work.progress.stopper = work
 
     def drain(self, partitions: Iterable[TopicPartition], until_ms: int = NEVER_MS) -> list[CommitPositionTracker]:
         """Handle only the records of these partitions that lie before one whose handler was called. Drop the others.

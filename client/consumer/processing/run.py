@@ -146,7 +146,7 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
         """See HandlerRun. `work` is the record whose handler calls this."""
         wanted_ms = GAPS_MS if self._source.group else UNNOTED_GAPS_MS
         if work is not None and work in self._core.running:
-            work.progress.note_stop(work)
+            self._core.note_stop(work)
             wanted_ms = NEVER_MS
         self._gaps_end_ms = min(self._gaps_end_ms, self._gaps_until_ms(wanted_ms))
         super().stop()
@@ -396,7 +396,7 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
 
 
 def work_of_caller() -> InFlightRecord | None:
-    """Return the record whose handler calls this, also through a task or a thread that it has started."""
+    """Return the record whose handler calls this, itself or through something that has inherited its context."""
     work = _work_of_handler.get()
     return None if work is None or is_in_signal_handler() else work
 

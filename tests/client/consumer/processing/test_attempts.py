@@ -164,6 +164,30 @@ async def test_a_last_record_stops_the_next_run_too_if_earlier_ones_were_left(cl
     assert (sorted(done[2:]), consumer.position(P0)) == ([0, 2], 3)
 
 
+async def test_a_record_that_has_stopped_a_run_never_comes_again_after_a_later_one_of_its_key(cluster, consumer):
+    fill(cluster, [b"a", b"b", b"b", b"c"])
+    done, failures = [], [ConnectionError()]
+
+    async def handle(record):
+        if record.key == b"a" and failures:
+            await until(lambda: len(done) == 3)
+            raise failures.pop()
+        if record.offset == 1:
+            await until(lambda: done)
+        if record.key == b"b" and failures:
+            consumer.stop()
+        done.append(record.offset)
+
+    with pytest.raises(HandlerError):
+        await consumer.process(handle)
+    consumer.processor.forget_stop()
+    running = asyncio.create_task(consumer.process(handle))
+    await until(lambda: 0 in done and not consumer.statistics().in_flight)
+    consumer.stop()
+    await running
+    assert done == [3, 1, 2, 0]
+
+
 async def test_a_stop_without_a_group_finishes_the_earlier_records(cluster, consumer, monkeypatch):
     """Its program may keep the position, and nothing else."""
     monkeypatch.setattr("penstock.client.consumer.processing.run.GAPS_MS", -1)
