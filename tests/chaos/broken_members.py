@@ -9,6 +9,7 @@ from pathlib import Path
 from penstock.chaos.member import nursery
 from penstock.client.consumer.group.member import GroupMemberCore
 from penstock.client.consumer.group.positions import ConsumerPositions
+from penstock.client.consumer.processing.core import CommitPositionTracker
 from penstock.client.consumer.processing.run import ProcessingLoop
 from penstock.client.records import CommitPoint, TopicPartition
 from tests.chaos.broken_dropping import Bug, put
@@ -33,8 +34,8 @@ def _all_that_was_handed_out(
     return self.handed_out(partitions)
 
 
-async def _waits_for_nobody(self: ProcessingLoop, partitions: Sequence[TopicPartition]) -> None:
-    self._core.cut(partitions)
+async def _waits_for_nobody(self: ProcessingLoop, ending: Sequence[CommitPositionTracker], _: int) -> None:
+    self._core.cut([progress.partition for progress in ending])
 
 
 BUGS: Mapping[str, Bug] = {
