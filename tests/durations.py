@@ -13,7 +13,7 @@ import pytest
 RECORD = Path(__file__).with_name("durations.json")
 USUAL_S = 5.0
 """What a file is expected to take that has no record yet."""
-BUDGETS_S = {"first": 650, "long": 6_500}
+BUDGETS_S = {"first": 550, "long": 5_500}
 """The most that the durations of a tier may add up to. Three and four processes share them, on two slow cores."""
 
 

@@ -243,6 +243,7 @@ NIGHTLY = (
     "cluster/backups/test_tiered_topics.py::test_a_restore_goes_on_with_its_own_backup_while_the_service_prunes",
     "cluster/backups/test_tiered_topics.py::test_health_tells_what_only_a_backup_can_find",
     "simulation/test_regressions.py::test_what_failed_once_fails_no_more[two-needed-nodes-flap]",
+    "cluster/mirrors/test_tiered_copies.py::test_a_small_second_site_follows_a_larger_topic_and_has_every_record_after_its_promotion",
     "cluster/mirrors/test_tiered_copies.py::test_a_topic_that_is_larger_than_the_store_is_restored_from_a_second_location",
     "cluster/mirrors/test_tiered_copies.py::test_each_size_of_a_topic_counts_a_record_once_wherever_it_is",
     "cluster/queues/test_queue_monitoring.py::test_a_queue_that_cannot_write_its_state_is_a_problem",
@@ -270,6 +271,7 @@ NIGHTLY = (
     "storage/test_copying.py::test_kill_9_at_any_step_leaves_the_store_or_its_copy",
     "systems/test_nodes.py",
     # The larger or further cases of tests whose other cases stay.
+    "cluster/backups/test_kept_backups.py::test_a_location_with_little_change_stays_below_three_times_its_data[tiered]",
     "cluster/storage/test_full_disks.py::test_all_disks_full_refuse_writes_and_serve_reads[tmpfs]",
     "cluster/storage/test_full_disks.py::test_one_full_disk_costs_a_replica_and_nothing_else[tmpfs]",
     "cluster/storage/test_full_disks.py::test_retention_alone_brings_writing_back[tmpfs]",
@@ -295,6 +297,7 @@ NIGHTLY = (
     "released/test_upgrade.py::test_no_application_notices_an_upgrade_and_every_record_stays_in_its_place[3dee5da]",
     "released/test_upgrade.py::test_no_application_notices_an_upgrade_and_every_record_stays_in_its_place[ab8de40]",
     "released/test_upgrade.py::test_no_application_notices_an_upgrade_and_every_record_stays_in_its_place[ae17428]",
+    "simulation/test_lasting.py::test_the_faults_that_show_a_deliberate_bug_are_healed_without_it[72 no trial]",
     "storage/test_copying.py::test_a_damaged_store_is_never_copied_into_other_data[misplaced]",
     "storage/test_copying.py::test_a_damaged_store_is_never_copied_into_other_data[zeros]",
     "storage/test_damage.py::test_a_damaged_file_never_gives_other_data[astray]",
@@ -306,6 +309,8 @@ NIGHTLY = (
     "chaos/test_mutants.py",
     "node/partitions/repair/test_copier.py::test_a_mutant_of_rule_74_brings_a_deleted_key_back",
     "node/partitions/replication/test_world.py::test_a_rule_taken_away_is_missed",
+    "node/partitions/replication/test_world.py::test_either_of_two_guards_is_enough",
+    "simulation/test_tolerances.py::test_an_overstepped_tolerance_is_noticed_by_its_oracle",
 )
 """Left to `make test-nightly`, although not marked."""
 
@@ -334,6 +339,7 @@ QUICK = (
 """`make test-quick`: the core of each layer, and real nodes that are killed."""
 
 COMPUTING = (
+    "client/tables/test_cells.py",
     "fuzz/",
     "node/coordinators/",
     "node/listeners/kafka/groups/",
@@ -342,6 +348,7 @@ COMPUTING = (
     "protocol/test_headers.py",
     "protocol/test_messages.py",
     "raft/metadata/",
+    "raft/test_journal_damage.py",
     "raft/test_machine_mutants.py",
     "simulation/cluster/",
     "simulation/store/",
@@ -362,12 +369,17 @@ COMPUTING = (
     "simulation/test_mirror.py",
     "simulation/test_queues.py",
     "simulation/test_regressions.py",
+    "simulation/test_silence.py",
+    "simulation/test_store.py",
     "simulation/test_tiering.py",
     "simulation/test_tolerances.py",
     "simulation/test_transactions.py",
     "simulation/test_two_of_five.py",
     "simulation/test_voters.py",
     "simulation/test_wrong_clocks.py",
+    "storage/test_copying.py",
+    "storage/test_garbage.py",
+    "storage/test_migration_model.py",
     "storage/test_model.py",
 )
 """Long tests that only compute, and share no expensive fixture: they get the time that the others leave."""
