@@ -162,7 +162,8 @@ def _uuid(cell: str) -> str:
 def _base64(cell: str) -> str:
     if not _BASE64.fullmatch(cell.strip()):
         raise ValueError("is no base64")
-    return f'"{cell.strip()}"'
+    # Protobuf decodes it as URL-safe, and Python 3.15 warns of the other alphabet there.
+    return encode_basestring(cell.strip().replace("+", "-").replace("/", "_"))
 
 
 def _date(cell: str) -> str:
