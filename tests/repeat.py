@@ -30,7 +30,8 @@ TEARDOWN_S = 30
 """How long an interrupted pytest may take to end what it has started."""
 AS_CHILD = "import sys; from penstock._system import end_with_parent; end_with_parent(int(sys.argv.pop(1)))\n"
 BUSY = AS_CHILD + "while True: pass"
-PYTEST = AS_CHILD + "import pytest; sys.exit(pytest.console_main())"
+PYTEST = AS_CHILD + "import os; os.execv(sys.executable, [sys.executable, '-m', 'pytest', *sys.argv[1:]])"
+"""pytest refuses to start in a process that has imported one of its plugins."""
 ENDING_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 INTERRUPTED = 130
 
