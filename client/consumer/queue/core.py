@@ -9,7 +9,8 @@ Invariants:
   docs/replication-rules.md).
 - A job that is not started soon goes back untouched. So this delivery does not count against its limit, and other
   workers can have it.
-- A suspect, a job that may crash its workers, does not run together with jobs started recently or taken later.
+- A suspect, a job that may crash its workers, does not run together with jobs started recently or taken later. If the
+  worker does not extend its leases, that holds only for other suspects.
 - The first settlement of a job counts. It is sent until it is answered.
 """
 
