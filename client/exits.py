@@ -30,7 +30,8 @@ from functools import partial
 from types import FrameType
 from typing import Any
 
-from penstock.client import log_relay
+from penstock import _system
+from penstock.client import green, log_relay
 from penstock.client.clock import real_monotonic_s
 from penstock.client.network import forks
 from penstock.client.tasks import LoopShutdownTask
@@ -298,12 +299,17 @@ def _close_after_threads() -> None:
 
 
 def _watch_termination() -> None:
-    """Have SIGTERM close the producers, unless the program has a handler."""
+    """Have SIGTERM close the producers, unless the program has a handler.
+
+    A handler in Python is not enough. If the signal comes just before the main thread waits for a lock, or comes to
+    another thread, it does not run until that wait ends, and a Pool's worker waits for ever. It serves greenlets, whose
+    hub wakes up at a signal, and programs that set a handler of their own and then call or restore the former one.
+    """
     if signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL or "termination" in _watched:
         return
-    try:
+    with suppress(ValueError):  # only the main thread may set a handler, but `hold_back` works in any thread
         signal.signal(signal.SIGTERM, _terminated)
-    except ValueError:  # only the main thread may set a handler, but `hold_back` works in any thread
+    if green.library() is None:
         _watched.add("termination")
         with suppress(RuntimeError):  # the interpreter exits, so `_AtExitHandler` closes them
             hold_back(signal.SIGTERM, _close_and_die)
@@ -361,6 +367,7 @@ def _terminated(*_: object) -> None:
 def _close_and_die(number: int = signal.SIGTERM, timeout_s: float = 0, only: Sequence[ProducerExitHooks] = ()) -> None:
     if "termination" in _watched:
         faulthandler.unregister(signal.SIGTERM)
+        _system.restore_default_action(signal.SIGTERM)
     try:
         _close(only or _running(), timeout_s or TERMINATED_S, EXITING)
     finally:
@@ -388,7 +395,7 @@ def _after_fork_in_child() -> None:
     for one in _open:
         one.disown()
     _open.clear()
-    if _watched & {"termination", "uvicorn"} and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+    if _watched & {"termination", "uvicorn"} and signal.getsignal(signal.SIGTERM) in (signal.SIG_DFL, _terminated):
         faulthandler.unregister(signal.SIGTERM)  # else a signal for this process would end its parent
     _watched.clear()
     if signal.getsignal(signal.SIGTERM) is _terminated:

@@ -336,6 +336,12 @@ def signal_handler_address(number: int) -> int | None:
     return address
 
 
+def restore_default_action(number: int) -> None:
+    """Let a signal have its default effect from now on. Unlike `signal.signal`, this works in any thread."""
+    set_handler = ctypes.PYFUNCTYPE(ctypes.c_void_p, ctypes.c_int, ctypes.c_void_p)(("PyOS_setsig", ctypes.pythonapi))
+    set_handler(number, signal.SIG_DFL)
+
+
 def thread_names() -> Iterator[str]:
     """Yield the names of this process's threads, also of those that Python does not know. Only on Linux."""
     for thread in OWN_THREADS.glob("*/comm"):

@@ -240,6 +240,28 @@ def pool_with_thread() -> None:
         workers.apply(linger_in_worker, (send_in_thread,))
 
 
+def terminated_in_a_wait() -> None:
+    child("fork", signalled_beside_a_wait, daemon=True, exits_alike=False)
+
+
+def signalled_beside_a_wait() -> None:
+    """The signal does not interrupt the main thread's wait, as when it comes just before that begins."""
+    never_closed()
+    main = threading.get_ident()
+
+    def signal_this_thread() -> None:
+        while sys._current_frames()[main].f_code.co_name != "wait_for_ever":
+            os.sched_yield()
+        signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
+
+    def wait_for_ever() -> None:
+        lock.acquire()
+
+    (lock := threading.Lock()).acquire()
+    threading.Thread(target=signal_this_thread, daemon=True).start()
+    wait_for_ever()
+
+
 def pool_with_handler() -> None:
     """The worker inherits the handler. The signal comes when its function has returned, as it does in a Pool."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))

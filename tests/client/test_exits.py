@@ -47,6 +47,7 @@ def warnings_of(done: subprocess.CompletedProcess[str]) -> list[str]:
                 "child_forkserver": 0,
                 "pool": 0,
                 "pool_with_thread": 0,
+                "terminated_in_a_wait": 0,
                 "pool_with_handler": 0,
                 "ctrl_c_at_the_end_of_a_child": 0,
                 "ctrl_c_while_a_child_waits_for_its_queue": 0,
