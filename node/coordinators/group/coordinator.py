@@ -187,6 +187,7 @@ class GroupCoordinator(BaseCoordinator):
         client_id: str,
         *,
         beside_members: bool = False,
+        beside_owner: bool = False,
         may_be_beyond_end: bool = False,
         may_delete: bool = False,
     ) -> "asyncio.Future[list[pb.OffsetCommitResult]]":
@@ -205,6 +206,7 @@ class GroupCoordinator(BaseCoordinator):
             request,
             client_id,
             beside_members=beside_members,
+            beside_owner=beside_owner,
             may_be_beyond_end=may_be_beyond_end,
             may_delete=may_delete,
         )
@@ -328,6 +330,10 @@ class GroupCoordinator(BaseCoordinator):
         commits = self._housekeeping.of_group(group_id)
         partitions = commits.keys() if asked is None else commits.keys() & asked
         return {partition: committed_message(commits[partition]) for partition in sorted(partitions)}
+
+    def stored_commit(self, group_id: str, partition: GroupPartition) -> OffsetCommitValue | None:
+        """Return a durable committed offset as the log has it, or None."""
+        return self._housekeeping.committed(group_id, partition)
 
     def transactional_offsets(self) -> dict[str, Mapping[GroupPartition, OffsetCommitValue]]:
         """Return the committed offsets of each group in which a transaction is open, or has left its fence."""

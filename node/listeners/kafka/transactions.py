@@ -29,6 +29,7 @@ from penstock.node.listeners.kafka.groups.members import (
     generation_at,
     members_at,
 )
+from penstock.node.listeners.kafka.groups.unowned_offsets import errors_of, without_repeats
 from penstock.node.listeners.kafka.late_requests import CoordinatorCall, call_at, late_request_fence
 from penstock.node.listeners.kafka.messages.add_offsets_to_txn import (
     ADD_OFFSETS_TO_TXN_REQUEST,
@@ -66,7 +67,7 @@ from penstock.node.listeners.kafka.messages.txn_offset_commit import (
 )
 from penstock.node.partitions.transaction_ports import CurrentTransaction, TransactionGroupParticipant, TransactionKey
 from penstock.node.process.log_output import RateLimitedLogger
-from penstock.protocol.errors import PenstockError, from_status
+from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import GroupPartition, MetadataImage
 from penstock.v1 import group_service_pb2 as pb
@@ -318,14 +319,10 @@ async def txn_offset_commit(request: TxnOffsetCommitRequest, context: RequestCon
         staging = await _staging(request, existing, context)
         coordinator = coordinator_at(context, request.group_id)
         results = (await coordinator.stage(staging, beside_members=True)).results if existing else ()
+        errors = without_repeats(staging, errors_of(results), context)
     except PenstockError as error:
         return _offsets_response(request, denied | dict.fromkeys(keys, _offsets_code(error, context)))
-    codes = iter(
-        [
-            _offsets_code(from_status(result.error), context) if result.HasField("error") else ErrorCode.NONE
-            for result in results
-        ]
-    )
+    codes = iter([ErrorCode.NONE if error is None else _offsets_code(error, context) for error in errors])
     staged_codes = {}
     for topic in request.topics:  # in the order of the staging
         for one in topic.partitions:

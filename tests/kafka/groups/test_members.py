@@ -10,7 +10,16 @@ from penstock.client import Admin, TopicPartition
 from penstock.client.local.cluster import DevCluster
 from tests.cluster.reading import create_topic
 from tests.garbage import LEAVES_SOCKETS_OPEN
-from tests.kafka.groups.members import KINDS, KafkaPython, Librdkafka, Member, SelfAssigning, Share, confluent_kafka
+from tests.kafka.groups.members import (
+    KINDS,
+    KafkaPython,
+    Librdkafka,
+    Member,
+    RangePartitionAssignor,
+    SelfAssigning,
+    Share,
+    confluent_kafka,
+)
 from tests.kafka.groups.members import kafka as kafka_python
 from tests.waiting import poll_until, wait_until
 
@@ -249,6 +258,23 @@ async def test_members_that_assign_by_themselves_agree_without_the_server(kafka:
         assert len(share.changes) == changes  # the next coordinator goes on with the stored generation
         kafka.start([coordinator])
         kafka.wait_serving([coordinator])
+
+
+async def test_rule_21_a_group_changes_to_its_own_assignor_one_process_at_a_time(kafka: DevCluster) -> None:
+    share = await shared(kafka, "rolling")
+    produce(kafka, "rolling", range(80))
+
+    def member(name: str, *assignors: type) -> Member:
+        return KafkaPython(name, "g-rolling", share, kafka.bootstrap, partition_assignment_strategy=assignors)
+
+    with ExitStack() as running:
+        old = running.enter_context(member("old", RangePartitionAssignor))
+        both = running.enter_context(member("both", SelfAssigning, RangePartitionAssignor))
+        share.settles(old, both)
+        old.__exit__()
+        new = running.enter_context(member("new", SelfAssigning))
+        share.settles(both, new)
+        await reads([old, both, new], 80)
 
 
 async def test_a_group_is_listed_with_the_type_that_kafka_gives_it(kafka: DevCluster) -> None:

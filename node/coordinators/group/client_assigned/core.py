@@ -256,7 +256,7 @@ class ClientAssignedGroupCore:
             return ClassicMemberStatus.IN_USE
         if any(other.protocol_type != request.protocol_type for other in other_requests):
             return ClassicMemberStatus.INCONSISTENT
-        if not _shared([*other_requests, request]):
+        if _chosen([*other_requests, request]) is None:
             return ClassicMemberStatus.INCONSISTENT
         if len(other_requests) >= self._max_members or sum(map(_size, [*other_requests, request])) > MAX_BYTES:
             return ClassicMemberStatus.FULL
@@ -425,7 +425,7 @@ class ClientAssignedGroupCore:
             return []
         requests = [member.request for member in members]
         self.phase, self.generation = ClassicGroupPhase.SYNCING, self.generation + 1
-        self.protocol_type, self.protocol = requests[0].protocol_type, _chosen(requests)
+        self.protocol_type, self.protocol = requests[0].protocol_type, _chosen(requests) or ""
         self.leader = self.leader if self.leader in self._members else requests[0].member_id
         self._deadline_ms = now_ms + max(request.rebalance_timeout_ms for request in requests)
         for member in members:
@@ -447,16 +447,17 @@ class ClientAssignedGroupCore:
         return SaveGroupAction(group)
 
 
-def _shared(requests: Sequence[ClassicJoinRequest]) -> set[str]:
-    """Return the names of the protocols that all these members support."""
-    return set.intersection(*({protocol.name for protocol in request.protocols} for request in requests))
-
-
-def _chosen(requests: Sequence[ClassicJoinRequest]) -> str:
-    """Return the shared protocol that most members prefer. A tie goes to the first member's choice."""
-    shared = _shared(requests)
-    votes = Counter(next(name for name, _ in request.protocols if name in shared) for request in requests)
+def preferred_protocol(protocols_of_members: Sequence[Sequence[str]]) -> str | None:
+    """Return the protocol that most members prefer among those that all name. A tie goes to the first member."""
+    shared = set.intersection(*map(set, protocols_of_members))
+    if not shared:
+        return None
+    votes = Counter(next(name for name in names if name in shared) for names in protocols_of_members)
     return votes.most_common(1)[0][0]
+
+
+def _chosen(requests: Sequence[ClassicJoinRequest]) -> str | None:
+    return preferred_protocol([[protocol.name for protocol in request.protocols] for request in requests])
 
 
 def _size(request: ClassicJoinRequest) -> int:

@@ -218,6 +218,7 @@ class ConsumerGroupCore:
         self._left_early: dict[str, str] = {}
         """Members that left while the change with which they join was in flight, and the cause."""
         self._updates: dict[str, MembershipRequest] = {}  # by member: its latest subscription and settings
+        self._owners: dict[GroupPartition, tuple[str, int]] | None = None  # an index of `group`, made on demand
         self._removed = MemberRemovalHistory()
         self._committing = InFlightOffsetCommits()
         self._change = InFlightGroupChange()
@@ -283,6 +284,13 @@ class ConsumerGroupCore:
         """Return the stream of a process that the group does not show yet, or NO_STREAM."""
         join = self._joins.get(member_id)
         return NO_STREAM if join is None else join.stream
+
+    def owner_of(self, partition: GroupPartition) -> tuple[str, int]:
+        """Return the member that owns a partition, and the generation of the grant. ("", 0) if there is none."""
+        if self._owners is None:
+            members = self.group.members.values()
+            self._owners = {one: (m.member_id, granted) for m in members for one, granted in m.owned.items()}
+        return self._owners.get(partition, ("", 0))
 
     def assignment(self, member_id: str, now_ms: int) -> MemberAssignment | None:
         """Return what a member owns now, or None if it is not a member or is being removed."""
@@ -512,6 +520,7 @@ class ConsumerGroupCore:
     def on_group(self, group: ConsumerGroupMetadata | None, now_ms: int) -> Outputs:
         """The group's metadata changed. `group` is None if it was deleted."""
         old_group, self.group = self.group, group or ConsumerGroupMetadata(self.group_id, group_epoch=0)
+        self._owners = None
         self._change.on_group()
         self.is_dirty = True
         if self.exists:
@@ -679,7 +688,9 @@ class ConsumerGroupCore:
         return [EndMemberStream(session.stream, None if left else self._not_a_member(member.member_id))]
 
     def _on_changed(self, member: GroupMemberInfo, now_ms: int) -> Outputs:
-        session = self.sessions.get(member.member_id) or MemberSession(now_ms, now_ms)
+        session = self.sessions.get(member.member_id)
+        if session is None:
+            session = MemberSession(now_ms, now_ms, joined_epoch=self.group.group_epoch)
         self._update_session(member, session, now_ms)
         outputs: Outputs = []
         join = self._joins.pop(member.member_id, None)
@@ -699,7 +710,8 @@ class ConsumerGroupCore:
 
     def _check_topics(self, request: MembershipRequest, present: GroupMemberInfo | None) -> None:
         subscription = request.subscription
-        error = missing_topic(subscription, () if present is None else present.topics, self._catalog)
+        known = () if present is None else present.topics
+        error = None if request.awaits_topics else missing_topic(subscription, known, self._catalog)
         if error is None and (present is None or subscription_of(present) != subscription):
             members = [*self.group.members.values(), *(join.request.member for join in self._joins.values())]
             other_subscriptions = {subscription_of(one) for one in members if one.member_id != request.member.member_id}

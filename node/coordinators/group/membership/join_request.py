@@ -41,6 +41,8 @@ class MembershipRequest:
     member: GroupMemberInfo
     generation: int
     """The last generation that the member knows, or 0 if it joins for the first time."""
+    awaits_topics: bool = False
+    """Whether it may name topics that do not exist yet, as Kafka's consumers may."""
 
     @property
     def subscription(self) -> MemberSubscription:

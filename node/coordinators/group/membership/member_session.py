@@ -49,6 +49,8 @@ class MemberSession:
     """Whether the member joined at a former coordinator and has not reached this one yet. It may be alive."""
     returning: bool = False
     """The member has announced a restart, and reads nothing now."""
+    joined_epoch: int = 0
+    """The Raft index of the change that added the member, or a later one. 0 if it joined at a former coordinator."""
     removal: PendingMemberRemoval | None = None
     revoked: dict[GroupPartition, int] = field(default_factory=dict)
     """The partitions that the member must release, and since when."""

@@ -10,16 +10,19 @@ Rule numbers refer to docs/replication-rules.md.
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Container, Coroutine, Iterator, Sequence
 from typing import Any, Protocol
 
 from penstock.internal.v1.offsets_pb2 import COMMIT_ORIGIN_COPIED, COMMIT_ORIGIN_FINAL
 from penstock.node.coordinators.group.offsets.commit_validation import (
+    NOT_OWNED,
     OffsetsRequest,
     check_request,
+    member_ids,
     offset_errors,
     unknown_topic,
 )
+from penstock.node.coordinators.group.offsets.former_owners import with_former_commits
 from penstock.node.coordinators.group.offsets.offsets_log import OffsetsLogWriter
 from penstock.node.coordinators.group.offsets.records import OffsetCommitRecord, OffsetCommitValue, OffsetsRecord
 from penstock.node.coordinators.group.offsets.staging_rules import GroupOffsetsView
@@ -83,6 +86,10 @@ class PendingOffsetCommit:
         """Whether offsets above the high watermark are accepted."""
         self.may_delete = False
         """Whether negative offsets are accepted. They delete the committed ones."""
+        self.beside_owner = False
+        """Whether the member may commit for partitions that it does not own."""
+        self.members: Container[str] = ()
+        """The ids of the group's members when the request came."""
         self.answer: asyncio.Future[list[pb.OffsetCommitResult]] = asyncio.get_running_loop().create_future()
         self._on_settled = on_settled
         self._errors: list[PenstockError | None] = [None] * len(self.commits)
@@ -168,11 +175,13 @@ class OffsetCommitWrite:
         call, records = self._call, []
         for index in self._indexes:
             partition, commit = call.partitions[index], call.commits[index]
-            if is_stale(offsets.committed(call.group_id, partition), commit):
+            replaced = offsets.committed(call.group_id, partition)
+            if is_stale(replaced, commit):
                 text = f"a commit with a higher sequence than {commit.sequence} has already been accepted"
                 self._stale[index] = PenstockError(Reason.STALE_COMMIT, text)
             else:
-                records.append(OffsetCommitRecord(call.group_id, partition, commit if commit.offset >= 0 else None))
+                value = with_former_commits(commit, replaced, call.members) if commit.offset >= 0 else None
+                records.append(OffsetCommitRecord(call.group_id, partition, value))
         return records
 
     def on_result(self, error: PenstockError | None) -> bool:
@@ -251,19 +260,22 @@ class OffsetCommitHandler:
         client_id: str,
         *,
         beside_members: bool = False,
+        beside_owner: bool = False,
         may_be_beyond_end: bool = False,
         may_delete: bool = False,
     ) -> "asyncio.Future[list[pb.OffsetCommitResult]]":
         """Begin a commit and return a future with one result for each offset, in order.
 
         With `may_be_beyond_end`, offsets above the high watermark are accepted, as Kafka does. With `may_delete`, a
-        negative offset deletes the committed one, because it means "no offset" to Kafka's clients. The checks run now,
-        not when the future is awaited. Raises INVALID_ARGUMENT, OVERLOADED.
+        negative offset deletes the committed one, because it means "no offset" to Kafka's clients. With `beside_owner`,
+        the member need not own the partitions: the caller has decided that by `former_owners`. The checks run now, not
+        when the future is awaited. Raises INVALID_ARGUMENT, OVERLOADED.
         """
 
         def new_call() -> PendingOffsetCommit:
             call = PendingOffsetCommit(request, client_id, wall_ms(), self.membership.commit_ended)
-            call.may_be_beyond_end, call.may_delete = may_be_beyond_end, may_delete
+            call.may_be_beyond_end, call.may_delete, call.beside_owner = may_be_beyond_end, may_delete, beside_owner
+            call.members = member_ids(self._image(), request.group_id)
             return call
 
         return self.begin(request, new_call, beside_members=beside_members)
@@ -306,6 +318,8 @@ class OffsetCommitHandler:
         refused = {index: error for index, error in zip(indexes, errors, strict=True) if error is not None}
         if beside_members:
             refused = {index: error for index, error in refused.items() if error.reason is not Reason.GROUP_NOT_EMPTY}
+        if call.beside_owner:
+            refused = {index: error for index, error in refused.items() if error.reason not in NOT_OWNED}
         accepted = [call.partitions[index] for index in indexes if index not in refused]
         if accepted:
             self.membership.commit_began(call.group_id, accepted)

@@ -74,6 +74,13 @@ class InvalidOffsetsRecordError(ValueError):
     """The bytes are not a record of __offsets."""
 
 
+class FormerCommit(NamedTuple):
+    """The last offset that a member has committed for a partition, before another one did."""
+
+    member_id: str
+    offset: int
+
+
 class OffsetCommitValue(NamedTuple):
     """A committed offset. `offset` is the offset of the next record to read."""
 
@@ -88,6 +95,8 @@ class OffsetCommitValue(NamedTuple):
     """The member's sequence number of the commit, or 0 if it is not checked."""
     origin: "pb.CommitOrigin.ValueType" = pb.COMMIT_ORIGIN_UNSPECIFIED
     """Whether a mirror has copied the offset."""
+    former: tuple[FormerCommit, ...] = ()
+    """The last commits of other members, the latest first (see former_owners.py)."""
 
 
 class MemberPartitionCount(NamedTuple):
@@ -201,7 +210,7 @@ def _commit_value(commit: OffsetCommitValue | None) -> bytes | None:
 
 
 def _commit_message(commit: OffsetCommitValue) -> pb.CommitValue:
-    offset, leader_epoch, metadata, time_ms, member_id, client_id, generation, sequence, origin = commit
+    offset, leader_epoch, metadata, time_ms, member_id, client_id, generation, sequence, origin, former = commit
     return pb.CommitValue(
         offset=offset,
         leader_epoch=leader_epoch,
@@ -212,6 +221,7 @@ def _commit_message(commit: OffsetCommitValue) -> pb.CommitValue:
         generation=generation,
         sequence=sequence,
         origin=origin,
+        former=[pb.FormerCommit(member_id=one.member_id, offset=one.offset) for one in former] if former else None,
     )
 
 
@@ -311,6 +321,7 @@ def _commit_of(message: pb.CommitValue) -> OffsetCommitValue:
         message.generation,
         message.sequence,
         message.origin,
+        tuple(FormerCommit(one.member_id, one.offset) for one in message.former) if message.former else (),
     )
 
 

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from functools import partial
 from typing import Protocol
 
-from penstock.node.coordinators.group.offsets.commit_validation import OffsetsRequest
+from penstock.node.coordinators.group.offsets.commit_validation import OffsetsRequest, member_ids
 from penstock.node.coordinators.group.offsets.committer import (
     CommitMembershipChecks,
     OffsetCommitHandler,
@@ -374,7 +374,9 @@ class TransactionalOffsetManager:
         """Write the end. If that fails, the transaction's coordinator is asked again, and tells the decision again."""
 
         def next_part(view: GroupOffsetsView, settled: int) -> TransactionEndRecords:
-            return end(view, group_txn, self._image().topics, wall_ms(), committed=committed, settled=settled)
+            image = self._image()
+            members = member_ids(image, group_txn.group_id)
+            return end(view, group_txn, image.topics, wall_ms(), committed=committed, settled=settled, members=members)
 
         def written(freed: Sequence[GroupPartition], error: PenstockError | None) -> None:
             if error is None:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
+from penstock.node.coordinators.group.offsets.former_owners import with_former_commits
 from penstock.node.coordinators.group.offsets.records import (
     OffsetCommitRecord,
     OffsetCommitValue,
@@ -132,7 +133,7 @@ class TransactionEndRecords(NamedTuple):
     """How many of the staged offsets are settled now, if others are left for the next batch."""
 
 
-def end(
+def end(  # noqa: PLR0913 - it takes each fact that it decides on
     view: GroupOffsetsView,
     group_txn: OpenGroupTransaction,
     topics: Container[bytes],
@@ -140,8 +141,11 @@ def end(
     *,
     committed: bool,
     settled: int,
+    members: Container[str] = (),
 ) -> TransactionEndRecords:
     """Return the next records that settle what the transaction has staged. `settled`: how many were settled before.
+
+    `members` are the ids of the group's members.
 
     Offsets of deleted topics are left out. Raises TRANSACTION_ENDING if an earlier transaction of the producer is still
     open here: then that one must end first. Until the fence is in the log, the transaction is open here. So if a
@@ -163,8 +167,10 @@ def end(
         if len(records) == END_OFFSETS:
             return TransactionEndRecords(records, settled)
         settled += 1
-        if partition.topic_id in topics and not is_stale(view.committed(group_id, partition), commit):
-            records.append(OffsetCommitRecord(group_id, partition, commit._replace(commit_time_ms=now_ms)))
+        replaced = view.committed(group_id, partition)
+        if partition.topic_id in topics and not is_stale(replaced, commit):
+            value = with_former_commits(commit._replace(commit_time_ms=now_ms), replaced, members)
+            records.append(OffsetCommitRecord(group_id, partition, value))
     return TransactionEndRecords([*records, fence(group_txn, now_ms)])
 
 

@@ -1,9 +1,10 @@
 """The classic protocol of consumer groups: JoinGroup, SyncGroup, Heartbeat, LeaveGroup.
 
-For consumers with a known assignor, the server assigns the partitions: no member is the group leader, and none waits
-for the others (see reconciliation.py). Other groups assign by themselves (see client_assigned.py). A client "claims"
-the partitions that its JoinGroup lists as owned. A request is "late" if it was delayed on a connection that the client
-has given up, and so arrives after newer ones. `members.heard` counts a request as a heartbeat.
+If the server has the assignor that a group of consumers prefers (see assignor_choice.py), it assigns the partitions: no
+member is the group leader, and none waits for the others (see reconciliation.py). Other groups assign by themselves
+(see client_assigned.py). A client "claims" the partitions that its JoinGroup lists as owned. A request is "late" if it
+was delayed on a connection that the client has given up, and so arrives after newer ones. `members.heard` counts a
+request as a heartbeat.
 
 Rule numbers refer to docs/replication-rules.md.
 """
@@ -11,16 +12,17 @@ Rule numbers refer to docs/replication-rules.md.
 import uuid
 from dataclasses import replace
 
-from penstock.node.coordinators.group.membership.join_request import subscription_of
 from penstock.node.guard.access.call_rules import GROUP
 from penstock.node.listeners.kafka.api import KafkaApi, RequestContext, StateKey
 from penstock.node.listeners.kafka.errors import ErrorCode, expected, join_code, member_code
 from penstock.node.listeners.kafka.groups import client_assigned
+from penstock.node.listeners.kafka.groups.assignor_choice import Assigner
 from penstock.node.listeners.kafka.groups.client_assigned import is_client_assigned
 from penstock.node.listeners.kafka.groups.consumer_protocol import (
     ASSIGNORS,
     CONSUMER,
     MAX_METADATA_BYTES,
+    MAX_PROTOCOLS,
     MemberClientInfo,
     Partitions,
     check_texts,
@@ -35,12 +37,14 @@ from penstock.node.listeners.kafka.groups.consumer_protocol import (
 )
 from penstock.node.listeners.kafka.groups.members import (
     FIND_TIMEOUT_S,
+    RETRY_S,
+    KafkaGroupMember,
     KafkaGroupMembers,
     check_instance,
     coordinator_at,
     members_at,
 )
-from penstock.node.listeners.kafka.groups.reconciliation import MemberJoinRequest
+from penstock.node.listeners.kafka.groups.reconciliation import MemberJoinRequest, released_by_join
 from penstock.node.listeners.kafka.late_requests import call_at, late_request_fence
 from penstock.node.listeners.kafka.messages.heartbeat import (
     HEARTBEAT_REQUEST,
@@ -71,7 +75,8 @@ from penstock.node.listeners.kafka.messages.sync_group import (
 )
 from penstock.node.listeners.kafka.wire import KafkaDecodeError
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.limits import MAX_GROUP_MEMBERS
+from penstock.protocol.limits import MAX_GROUP_MEMBERS, MAX_MEMBER_ID
+from penstock.protocol.reasons import Reason
 
 MEMBER_ID_REQUIRED_SINCE = 4
 NO_GENERATION = 0
@@ -82,6 +87,8 @@ so that it joins again. See also `_before_admission`."""
 _GIVEN, _UNASSIGNED = StateKey[str](), StateKey[str]()
 """Keys in a connection's state, for a client that is not a member but still claims partitions. `_GIVEN` holds the
 member id that it was just told. `_UNASSIGNED` holds that id while its next SyncGroup must get an empty assignment."""
+CHOICE_MS = 5_000
+"""How often a member that waits in `_vacate` looks whether the server is to assign after all."""
 MEMBERS_SINCE = 3
 """From this version on, LeaveGroup names several members."""
 
@@ -133,7 +140,11 @@ def _refusal(request: JoinGroupRequest, context: RequestContext) -> ErrorCode:
         return ErrorCode.INVALID_SESSION_TIMEOUT
     if not request.protocol_type or not request.protocols:
         return ErrorCode.INCONSISTENT_GROUP_PROTOCOL
-    if sum(len(protocol.metadata) for protocol in request.protocols) > MAX_METADATA_BYTES:
+    if (
+        len(request.protocols) > MAX_PROTOCOLS
+        or any(len(protocol.name) > MAX_MEMBER_ID for protocol in request.protocols)
+        or sum(len(protocol.metadata) for protocol in request.protocols) > MAX_METADATA_BYTES
+    ):
         return ErrorCode.INVALID_REQUEST
     return ErrorCode.NONE
 
@@ -166,7 +177,7 @@ def _before_admission(
 
 
 def _consumer_protocol(request: JoinGroupRequest) -> JoinGroupRequestProtocol | None:
-    """Return the protocol for server-side assignment, or None if the members assign."""
+    """Return the first protocol whose assignor the server has, or None."""
     return known_protocol(request.protocols) if request.protocol_type == CONSUMER else None
 
 
@@ -179,14 +190,19 @@ def _names_partitions(protocol: JoinGroupRequestProtocol) -> bool:
 
 
 async def _dispatch(request: JoinGroupRequest, context: RequestContext, *, is_member: bool) -> JoinGroupResponse:
-    """Let the server assign, unless the member's protocols are not known. `is_member`: it has joined before."""
+    """Let a member join in the way in which its group assigns. `is_member`: it has joined before."""
     check_texts(request.member_id, request.group_instance_id)
     await context.services.groups.coordinators.ensure_topic(request.group_id, FIND_TIMEOUT_S)
     _check_in_turn(request, context)
-    protocol = _consumer_protocol(request)
-    if protocol is None:
+    if request.protocol_type != CONSUMER:
         return await client_assigned.join(request, context, is_member=is_member)
-    return await _join(request, protocol, context)
+    try:
+        answer = None if is_client_assigned(request.group_id, context) else await _join(request, context)
+        return answer or await client_assigned.join(request, context, is_member=is_member)
+    except PenstockError as error:
+        if error.reason is Reason.GROUP_NOT_EMPTY:  # a member of the other kind has come first; the retry sees it
+            raise PenstockError(Reason.COORDINATOR_LOADING, error.message) from error
+        raise
 
 
 def _check_in_turn(request: JoinGroupRequest, context: RequestContext) -> None:
@@ -208,18 +224,76 @@ def _check_in_turn(request: JoinGroupRequest, context: RequestContext) -> None:
     fence.check(call, may_begin=member_id not in instance_ids_by_member)
 
 
-async def _join(
-    request: JoinGroupRequest, protocol: JoinGroupRequestProtocol, context: RequestContext
-) -> JoinGroupResponse:
-    members = members_at(context, request.group_id)
-    joining = _joining(request, protocol, context, members)
+async def _join(request: JoinGroupRequest, context: RequestContext) -> JoinGroupResponse | None:
+    """Let a consumer join a group in which the server assigns. Return None once the members are to assign."""
+    members, protocol = members_at(context, request.group_id), _consumer_protocol(request)
     try:
-        generation = await _generation(members, joining, context)
+        if not _server_assigns(request, members):
+            if not members.core.group.members:
+                return None
+            if generation := await _vacate(request, members, context):
+                return _joined(request, protocol or request.protocols[0], generation)
+            if not members.core.group.members or is_client_assigned(request.group_id, context):
+                return None
+        if protocol is None:
+            return _without_shared_assignor(request, members)
+        generation = await _generation(request, protocol, members, context)
     except PenstockError as error:
-        if _join_code(error) != ErrorCode.NOT_COORDINATOR:
+        if protocol is None or _join_code(error) != ErrorCode.NOT_COORDINATOR:
             raise
         generation = NO_GENERATION
     return _joined(request, protocol, generation)
+
+
+def _assignors(request: JoinGroupRequest) -> list[str]:
+    return [protocol.name for protocol in request.protocols]
+
+
+def _server_assigns(request: JoinGroupRequest, members: KafkaGroupMembers) -> bool:
+    """Return whether the server assigns. While that is undecided, it does for the members that name its assignors."""
+    assigner = members.assigner(request.member_id, _assignors(request))
+    return assigner is Assigner.SERVER or (assigner is Assigner.UNDECIDED and _consumer_protocol(request) is not None)
+
+
+def _without_shared_assignor(request: JoinGroupRequest, members: KafkaGroupMembers) -> JoinGroupResponse:
+    if request.member_id in members.core.group.members:
+        members.leave(request.member_id, "it shares no assignor with the others")
+    return client_assigned.refused(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, request)
+
+
+async def _vacate(request: JoinGroupRequest, members: KafkaGroupMembers, context: RequestContext) -> int:
+    """Keep a member in the group without a subscription, until all others have given up their partitions too.
+
+    So no partition has two owners when the members begin to assign (rule 21). Returns 0 when the group is dissolved, or
+    when the server is to assign after all. A cooperative member must first be told to give up its partitions: then the
+    result is its generation. Raises COORDINATOR_LOADING when the client would not wait any longer.
+    """
+    joining = _joining(request, request.protocols[0], context)
+    reads = joining.reads if request.member_id in members.core.group.members else ()
+    joining = joining._replace(member=replace(joining.member, topics=()), reads=reads)
+    member = await _admit(request, joining, members, context)
+    deadline_ms, choice_ms = members.now_ms() + joining.member.rebalance_timeout_ms, members.now_ms() + CHOICE_MS
+    while not is_client_assigned(request.group_id, context) and members.is_present(member.member_id):
+        members.check_present(member.member_id, context.connection)
+        members.heard(member.member_id, context.connection)  # the member cannot heartbeat while it waits
+        view = members.view(member)
+        members.release(member, released_by_join(view, reads))
+        if not view.revoked.isdisjoint(reads):
+            return member.classic.on_joined(view, reads, joining.number)
+        if members.is_vacated or members.now_ms() >= choice_ms:
+            choice_ms = members.now_ms() + CHOICE_MS
+            if _server_assigns(request, members):
+                return 0
+            if members.is_vacated and members.assigner(member.member_id, _assignors(request)) is Assigner.MEMBERS:
+                break
+        if members.now_ms() >= deadline_ms:
+            raise PenstockError(Reason.COORDINATOR_LOADING, "other members have yet to give up their partitions")
+        await members.changed(RETRY_S)
+    if members.is_vacated:
+        await members.dissolve()
+    if members.core.group.members:
+        raise PenstockError(Reason.COORDINATOR_LOADING, "the group has changed while the member waited")
+    return 0
 
 
 def _joined(request: JoinGroupRequest, protocol: JoinGroupRequestProtocol, generation: int) -> JoinGroupResponse:
@@ -228,9 +302,20 @@ def _joined(request: JoinGroupRequest, protocol: JoinGroupRequestProtocol, gener
     )
 
 
-async def _generation(members: KafkaGroupMembers, joining: MemberJoinRequest, context: RequestContext) -> int:
-    """Let a member join. Return the generation to tell it, once its partitions are known."""
+async def _admit(
+    request: JoinGroupRequest, joining: MemberJoinRequest, members: KafkaGroupMembers, context: RequestContext
+) -> KafkaGroupMember:
     member = await members.join(joining, context.connection)
+    member.classic.assignors, member.classic.must_join = _assignors(request), False
+    return member
+
+
+async def _generation(
+    request: JoinGroupRequest, protocol: JoinGroupRequestProtocol, members: KafkaGroupMembers, context: RequestContext
+) -> int:
+    """Let a member join. Return the generation to tell it, once its partitions are known."""
+    joining = _joining(request, protocol, context)
+    member = await _admit(request, joining, members, context)
     while hold_ms := member.classic.hold_ms(view := members.view(member), members.now_ms()):
         await member.changed(hold_ms / 1000)
     members.check_present(member.member_id, context.connection)
@@ -239,17 +324,13 @@ async def _generation(members: KafkaGroupMembers, joining: MemberJoinRequest, co
 
 
 def _joining(
-    request: JoinGroupRequest, protocol: JoinGroupRequestProtocol, context: RequestContext, members: KafkaGroupMembers
+    request: JoinGroupRequest, protocol: JoinGroupRequestProtocol, context: RequestContext
 ) -> MemberJoinRequest:
     sent_subscription = read_subscription(protocol.metadata)
-    stored_member = members.core.group.members.get(request.member_id)
-    old_subscription = None if stored_member is None else subscription_of(stored_member)
-    subscription = kafka_subscription(sent_subscription.topics, "", members.catalog, old_subscription)
-    member = classic_member(
-        request, ASSIGNORS[protocol.name], MemberClientInfo(context.client_id, context.connection.host)
-    )
+    who = MemberClientInfo(context.client_id, context.connection.host)
+    member = classic_member(request, ASSIGNORS.get(protocol.name, 0), who)
+    member = replace(member, topics=kafka_subscription(sent_subscription.topics, "").topics)
     owned = partitions_of(dict(sent_subscription.owned_partitions), context.services.image)
-    member = replace(member, topics=subscription.topics, pattern=subscription.pattern)
     return MemberJoinRequest(member, owned, sent_subscription.generation_id)
 
 
@@ -305,6 +386,8 @@ def _heartbeat_code(request: HeartbeatRequest, context: RequestContext) -> Error
         members = members_at(context, request.group_id)
         member = members.heard(request.member_id, context.connection)
         may_go_on = member.classic.is_settled(request.generation_id, members.view(member))
+        if may_go_on and (assignors := member.classic.assignors) and assignors[0] not in ASSIGNORS:
+            may_go_on = members.assigner(member.member_id, assignors) is not Assigner.MEMBERS
     except PenstockError as error:
         return _code_in(request.generation_id, "Heartbeat", error)
     return ErrorCode.NONE if may_go_on else ErrorCode.REBALANCE_IN_PROGRESS

@@ -9,7 +9,7 @@ connection that the client has given up. A member epoch encodes the group's gene
 import uuid
 from dataclasses import replace
 
-from penstock.node.coordinators.group.membership.join_request import MAX_POLL_INTERVAL_MS, subscription_of
+from penstock.node.coordinators.group.membership.join_request import MAX_POLL_INTERVAL_MS
 from penstock.node.guard.access.call_rules import GROUP, TOPIC
 from penstock.node.listeners.kafka.api import KafkaApi, RequestContext
 from penstock.node.listeners.kafka.errors import ErrorCode, expected, join_code
@@ -192,12 +192,10 @@ def _subscribed(
     context: RequestContext,
 ) -> GroupMemberInfo:
     """Return the member with the subscription that it has named, without what its user may not read."""
-    stored_member = members.core.group.members.get(member.member_id)
-    old_subscription = None if stored_member is None else subscription_of(stored_member)
     names, regex = sent_subscription.readable.resolve(
         sent_subscription.names, sent_subscription.regex, context.permissions.caller, members.catalog
     )
-    subscription = kafka_subscription(names, regex, members.catalog, old_subscription)
+    subscription = kafka_subscription(names, regex)
     return replace(member, topics=subscription.topics, pattern=subscription.pattern)
 
 

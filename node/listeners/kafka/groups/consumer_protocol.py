@@ -9,7 +9,6 @@ from typing import NamedTuple
 from penstock.node.coordinators.group.membership.join_request import MAX_POLL_INTERVAL_MS, invalid
 from penstock.node.coordinators.group.membership.subscription import (
     MemberSubscription,
-    SubscribableTopics,
     check_subscription,
 )
 from penstock.node.listeners.kafka.messages.consumer_protocol_assignment import (
@@ -24,15 +23,11 @@ from penstock.node.listeners.kafka.messages.consumer_protocol_subscription impor
 from penstock.node.listeners.kafka.messages.consumer_protocol_subscription import TopicPartition as Owned
 from penstock.node.listeners.kafka.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
 from penstock.node.listeners.kafka.wire import KafkaDecodeError, WriteBuffer
-from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import (
     MAX_MEMBER_HOST,
     MAX_MEMBER_ID,
-    MAX_PATTERN,
-    MAX_SUBSCRIBED_TOPICS,
     topic_name_problem,
 )
-from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import GroupMemberInfo, GroupPartition, MetadataImage
 from penstock.v1 import group_service_pb2 as pb
 
@@ -84,6 +79,14 @@ def write_assignment(partitions: Partitions) -> bytes:
     return bytes(out)
 
 
+def assigned_partitions(data: bytes) -> frozenset[tuple[str, int]]:
+    """Return the topic names and partition indexes in what a leader has assigned. Raises KafkaDecodeError."""
+    if not data:
+        return frozenset()
+    message = CONSUMER_PROTOCOL_ASSIGNMENT.read_within(MAX_ITEMS, _version(data), memoryview(data), _VERSION.size)[0]
+    return frozenset((topic, index) for topic, indexes in message.assigned_partitions for index in indexes)
+
+
 def _version(data: bytes) -> int:
     if len(data) < _VERSION.size:
         raise KafkaDecodeError("a consumer's metadata has no version")
@@ -101,6 +104,8 @@ CONSUMER = "consumer"
 """The protocol type of consumers, whose partitions the server assigns."""
 MAX_METADATA_BYTES = 1 << 20
 """The maximum size of a member's metadata in JoinGroup, for all its protocols together."""
+MAX_PROTOCOLS = 100
+"""The maximum number of protocols in a JoinGroup. Their names are limited like member ids."""
 ASSIGNORS = {
     "range": pb.ASSIGNOR_RANGE,
     "roundrobin": pb.ASSIGNOR_ROUND_ROBIN,
@@ -157,45 +162,15 @@ def classic_member(request: JoinGroupRequest, assignor: int, who: MemberClientIn
 
 
 # ---- subscriptions
-#
-# Kafka's consumers may name topics that do not exist yet, and get their partitions once they are created. Penstock's
-# groups take such names only as a part of the pattern.
 
 
-def kafka_subscription(
-    names: Iterable[str], regex: str, catalog: SubscribableTopics, present: MemberSubscription | None
-) -> MemberSubscription:
+def kafka_subscription(names: Iterable[str], regex: str) -> MemberSubscription:
     """Return the subscription to these names and to what matches `regex`, an RE2 expression or "".
 
-    `present` is the member's current subscription. It is returned if it is equivalent, since a change would start a
-    rebalance. Names that no topic can have are left out. Raises INVALID_SUBSCRIPTION.
+    The topics need not exist yet. Names that no topic can have are left out. Raises INVALID_SUBSCRIPTION.
     """
-    wanted = {name for name in names if topic_name_problem(name) is None}
-    if len(wanted) > MAX_SUBSCRIBED_TOPICS:
-        text = f"the subscription names {len(wanted)} topics, the limit is {MAX_SUBSCRIBED_TOPICS}: use a pattern"
-        raise PenstockError(Reason.INVALID_SUBSCRIPTION, text)
-    if present is not None and _is_equivalent(present, wanted, regex):
-        return present
-    existing = {name for name in wanted if name in catalog.ids}
-    pattern = _pattern(regex, wanted - existing)
-    if len(pattern) > MAX_PATTERN:
-        text = f"the pattern and the names of {len(wanted - existing)} topics that do not exist have {len(pattern)}"
-        raise PenstockError(Reason.INVALID_SUBSCRIPTION, f"{text} characters, the limit is {MAX_PATTERN}")
-    if pattern:
-        check_subscription((), pattern)
-    return MemberSubscription(tuple(sorted(existing)), pattern)
-
-
-def _is_equivalent(present: MemberSubscription, wanted: set[str], regex: str) -> bool:
-    missing = wanted.difference(present.topics)
-    return wanted.issuperset(present.topics) and present.pattern == _pattern(regex, missing)
-
-
-def _pattern(regex: str, missing: Iterable[str]) -> str:
-    names = [name.replace(".", r"\.") for name in sorted(missing)]
-    if not names:
-        return regex
-    return "|".join([f"(?:{regex})", *names] if regex else names)
+    wanted = [name for name in names if topic_name_problem(name) is None]
+    return check_subscription(wanted, regex) if wanted or regex else MemberSubscription()
 
 
 # ---- partitions: older messages name the topic, while the coordinator uses its id

@@ -12,11 +12,12 @@ its session times out. Rule numbers refer to docs/replication-rules.md.
 import asyncio
 import contextlib
 from collections.abc import Callable, Collection, Sequence
+from itertools import chain
 
 from penstock.node.coordinators.group.coordinator import GroupCoordinator
 from penstock.node.coordinators.group.membership.core import ConsumerGroupCore
 from penstock.node.coordinators.group.membership.join_request import MembershipRequest
-from penstock.node.coordinators.group.membership.member_session import not_a_member
+from penstock.node.coordinators.group.membership.member_session import NO_STREAM, not_a_member
 from penstock.node.coordinators.group.membership.outputs import Outputs, SendJoinResponse
 from penstock.node.coordinators.group.membership.shell import GroupMembershipManager
 from penstock.node.coordinators.group.membership.subscription import SubscribableTopics
@@ -24,6 +25,8 @@ from penstock.node.coordinators.group.offsets.commit_validation import unknown_g
 from penstock.node.guard.access.call_rules import GROUP
 from penstock.node.listeners.kafka.api import ConnectionState, DisconnectError, RequestContext, StateKey
 from penstock.node.listeners.kafka.connection_order import StaleConnectionFence
+from penstock.node.listeners.kafka.groups.assignor_choice import SERVER_ONLY, Assigner, assigner_for, names_own_assignor
+from penstock.node.listeners.kafka.groups.consumer_protocol import is_given
 from penstock.node.listeners.kafka.groups.reconciliation import (
     ClassicMember,
     ConsumerMember,
@@ -198,7 +201,7 @@ class KafkaGroupMembers:
 
     async def subscribe(self, member: KafkaGroupMember, wanted: GroupMemberInfo) -> None:
         """Change a member's subscription. Returns once the group's metadata has it."""
-        request = MembershipRequest(wanted, generation=0)
+        request = MembershipRequest(wanted, 0, awaits_topics=True)
 
         def change(core: ConsumerGroupCore, now_ms: int) -> Outputs:
             del now_ms
@@ -326,10 +329,56 @@ class KafkaGroupMembers:
         if member_id not in self.core.group.members:
             raise not_a_member(self._group_id, member_id, None, returning=False)
 
+    def is_present(self, member_id: str) -> bool:
+        """Return whether the group has this member, and is not removing it."""
+        return member_id in self.core.group.members and not self._is_being_removed(member_id)
+
+    async def changed(self, timeout_s: float) -> None:
+        """Wait until some group changes, or until the timeout."""
+        await self._shell.wait_for_change(timeout_s)
+
     def is_classic(self, member_id: str) -> bool:
         """Return whether a member speaks the classic protocol, as far as this coordinator knows."""
         member = self._known(member_id)
         return member is None or member.speaks_classic
+
+    def is_settled(self, member_id: str, number: int) -> bool:
+        """Return whether a member is known to read exactly its partitions. `number`: its generation id or epoch."""
+        member, view = self._known(member_id), view_of(self.core, member_id, self._shell.now_ms())
+        if member is None or view is None:
+            return False
+        if member.consumer.may_read is not None:
+            return member.consumer.may_read == view.partitions.keys()
+        return member.classic.is_settled(number, view)
+
+    def assigner(self, member_id: str, assignors: Sequence[str]) -> Assigner:
+        """Return who should assign, if this member names these assignors. Asks the members to join whom that needs."""
+        others = [one for one in self.core.group.members if one != member_id] if names_own_assignor(assignors) else []
+        assigner = assigner_for(chain([assignors], map(self._assignors_of, others)))
+        for member in filter(None, map(self._known, others if assigner is not Assigner.SERVER else ())):
+            if assigner is Assigner.MEMBERS or member.classic.assignors is None:
+                member.classic.must_join = True
+        return assigner
+
+    def _assignors_of(self, member_id: str) -> Sequence[str] | None:
+        member = self._known(member_id)
+        if member is not None and member.classic.assignors is not None:
+            return member.classic.assignors
+        is_of_grpc = member is None and self.core.stream_of(member_id) != NO_STREAM
+        return SERVER_ONLY if is_of_grpc or not is_given(member_id) else None
+
+    @property
+    def is_vacated(self) -> bool:
+        """Whether no member subscribes to anything, or still owns a partition."""
+        return not any(one.topics or one.pattern or one.owned for one in self.core.group.members.values())
+
+    async def dissolve(self) -> None:
+        """Remove all members, so that they can assign by themselves. Only for a group that `is_vacated`."""
+        member_ids = set(self.core.group.members)
+        for member_id in sorted(member_ids):
+            if not self._is_being_removed(member_id):
+                self._leave(member_id, "the members assign by themselves", returning=False)
+        await self.until_gone(member_ids)
 
     def held_back(self, member_id: str) -> frozenset[GroupPartition]:
         """Return the partitions for which this member's commits would really refer to a deleted topic of that name.

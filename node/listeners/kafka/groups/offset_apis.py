@@ -25,6 +25,7 @@ from penstock.node.listeners.kafka.groups.members import (
     members_at,
 )
 from penstock.node.listeners.kafka.groups.reconciliation import generation_of
+from penstock.node.listeners.kafka.groups.unowned_offsets import Errors, errors_of, rewinds_of_others, settle_unowned
 from penstock.node.listeners.kafka.late_requests import call_at, late_request_fence, may_be_late
 from penstock.node.listeners.kafka.messages.offset_commit import (
     OFFSET_COMMIT_REQUEST,
@@ -57,7 +58,7 @@ from penstock.node.listeners.kafka.messages.offset_fetch import (
     OffsetFetchResponseTopic,
     OffsetFetchResponseTopics,
 )
-from penstock.protocol.errors import PenstockError, from_status
+from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_MEMBER_ID, MAX_OFFSET_METADATA
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, MetadataImage, TopicInfo
@@ -141,24 +142,31 @@ async def _commit(
         else:
             is_classic = _is_classic(request, context)
             check_instance(context, request.group_id, request.member_id, request.group_instance_id, generation)
-            _check_in_turn(request, commits, context)
         commit = pb.CommitOffsetsRequest(
             group_id=request.group_id,
             member_id=request.member_id,
             generation=generation_at(context, request.group_id, request.member_id, generation),
             offsets=commits,
         )
-        coordinator = coordinator_at(context, request.group_id)
-        # Without a member id, an administrator sets the offsets. They may be beyond the log end. If a member commits an
-        # offset beyond the end, it is for a deleted topic.
-        is_by_admin = not request.member_id
-        answer = await coordinator.commit_outside_stream(commit, may_be_beyond_end=is_by_admin, may_delete=True)
+        skipped = rewinds_of_others(commit, context)
+        for index in sorted(skipped, reverse=True):
+            del commit.offsets[index]
+        if request.member_id:
+            _check_in_turn(request, commit.offsets, context)
+        errors = iter(await _store(commit, generation, context) if commit.offsets else ())
     except PenstockError as error:
         return [_code(error, is_classic=is_classic)] * len(commits)
-    return [
-        _code(from_status(result.error), is_classic=is_classic) if result.HasField("error") else ErrorCode.NONE
-        for result in answer.results
-    ]
+    outcomes = (None if index in skipped else next(errors) for index in range(len(commits)))
+    return [ErrorCode.NONE if error is None else _code(error, is_classic=is_classic) for error in outcomes]
+
+
+async def _store(commit: pb.CommitOffsetsRequest, number: int, context: RequestContext) -> Errors:
+    # Without a member id, an administrator sets the offsets. They may be beyond the log end. If a member commits an
+    # offset beyond the end, it is for a deleted topic.
+    is_by_admin = not commit.member_id
+    coordinator = coordinator_at(context, commit.group_id)
+    answer = await coordinator.commit_outside_stream(commit, may_be_beyond_end=is_by_admin, may_delete=True)
+    return await settle_unowned(commit, errors_of(answer.results), number, context)
 
 
 def _check_in_turn(request: OffsetCommitRequest, commits: Sequence[pb.OffsetCommit], context: RequestContext) -> None:

@@ -133,6 +133,10 @@ class ClassicMember:
         """The member's partitions that it mistakes for those of a deleted topic, and all that were granted later."""
         self._held_generation = 0  # the generation in which JoinGroup waits (see HOLD_MS), and until when
         self._held_until_ms = 0
+        self.assignors: Sequence[str] | None = None
+        """The assignors that it has named in its latest JoinGroup, or None if that went to a former coordinator."""
+        self.must_join = False
+        """Whether it is asked to join again although its partitions stay, for the choice of the assignor."""
 
     def hold_ms(self, view: MemberAssignmentView, now_ms: int) -> int:
         """Return how long the answer to a JoinGroup should wait at most; 0: answer now."""
@@ -188,6 +192,8 @@ class ClassicMember:
     def is_settled(self, number: int, view: MemberAssignmentView) -> bool:
         """Return whether the member can go on. Otherwise it must join again."""
         self._note(number)
+        if self.must_join:
+            return False
         if number != self._number or self._promised is None:
             return self._promised is None and was_told(number, view)  # it has joined at a former coordinator
         return self._told is None or (self._told == view.partitions and not view.revoked)
@@ -396,14 +402,14 @@ def begin_join(core: ConsumerGroupCore, stream: int, joining: MemberJoinRequest,
     wanted = joining.member
     if wanted.member_id not in core.group.members:
         _check_not_removed(core, joining, now_ms)
-        return core.on_join(MembershipRequest(wanted, generation=0), stream, now_ms)
+        return core.on_join(MembershipRequest(wanted, 0, awaits_topics=True), stream, now_ms)
     if core.sessions[wanted.member_id].returning and not joining.reads:
-        outputs = core.on_join(MembershipRequest(wanted, core.group.generation), stream, now_ms)
+        outputs = core.on_join(MembershipRequest(wanted, core.group.generation, awaits_topics=True), stream, now_ms)
     else:
         outputs = attach(core, stream, wanted.member_id, now_ms)
     core.on_heartbeat(wanted.member_id, 0, now_ms)
     if not is_admitted(core, wanted):
-        core.on_subscribe(MembershipRequest(wanted, generation=0))
+        core.on_subscribe(MembershipRequest(wanted, 0, awaits_topics=True))
     view = view_of(core, wanted.member_id, now_ms)
     if view is not None:
         release(core, wanted.member_id, view, released_by_join(view, joining.reads))

@@ -131,6 +131,7 @@ class CommitValue(_message.Message):
     GENERATION_FIELD_NUMBER: _builtins.int
     SEQUENCE_FIELD_NUMBER: _builtins.int
     ORIGIN_FIELD_NUMBER: _builtins.int
+    FORMER_FIELD_NUMBER: _builtins.int
     offset: _builtins.int
     """of the next record to read"""
     leader_epoch: _builtins.int
@@ -142,6 +143,10 @@ class CommitValue(_message.Message):
     sequence: _builtins.int
     """of the member's commits"""
     origin: Global___CommitOrigin.ValueType
+    @_builtins.property
+    def former(self) -> _containers.RepeatedCompositeFieldContainer[Global___FormerCommit]:
+        """the latest first; versions before 0.20 ignore it"""
+
     def __init__(
         self,
         *,
@@ -154,16 +159,41 @@ class CommitValue(_message.Message):
         generation: _builtins.int = ...,
         sequence: _builtins.int = ...,
         origin: Global___CommitOrigin.ValueType = ...,
+        former: _abc.Iterable[Global___FormerCommit] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "leader_epoch", b"leader_epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "client_id", b"client_id", "commit_time_ms", b"commit_time_ms", "generation", b"generation", "leader_epoch", b"leader_epoch", "member_id", b"member_id", "metadata", b"metadata", "offset", b"offset", "origin", b"origin", "sequence", b"sequence"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "client_id", b"client_id", "commit_time_ms", b"commit_time_ms", "former", b"former", "generation", b"generation", "leader_epoch", b"leader_epoch", "member_id", b"member_id", "metadata", b"metadata", "offset", b"offset", "origin", b"origin", "sequence", b"sequence"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__leader_epoch: _TypeAlias = _typing.Literal["leader_epoch"]  # noqa: Y015
     _WhichOneofArgType__leader_epoch: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__leader_epoch) -> _WhichOneofReturnType__leader_epoch | None: ...
 
 Global___CommitValue: _TypeAlias = CommitValue  # noqa: Y015
+
+@_typing.final
+class FormerCommit(_message.Message):
+    """The last offset that another member of the group has committed for the partition (rule 20)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MEMBER_ID_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    member_id: _builtins.str
+    offset: _builtins.int
+    def __init__(
+        self,
+        *,
+        member_id: _builtins.str = ...,
+        offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["member_id", b"member_id", "offset", b"offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FormerCommit: _TypeAlias = FormerCommit  # noqa: Y015
 
 @_typing.final
 class RebalanceKey(_message.Message):

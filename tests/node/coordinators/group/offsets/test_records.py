@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 
 from penstock.internal.v1 import offsets_pb2 as pb
 from penstock.node.coordinators.group.offsets.records import (
+    FormerCommit,
     InvalidOffsetsRecordError,
     MemberPartitionCount,
     OffsetCommitRecord,
@@ -34,6 +35,7 @@ COMMITS = st.builds(
     UNSIGNED,
     UNSIGNED,
     st.sampled_from(pb.CommitOrigin.values()),
+    st.lists(st.builds(FormerCommit, TEXTS, UNSIGNED), max_size=2).map(tuple),
 )
 PARTITIONS = st.builds(GroupPartition, st.binary(min_size=16, max_size=16), st.integers(0, 2**32 - 1))
 REBALANCES = st.builds(

@@ -76,6 +76,7 @@ class Client:
             membership=stand.members, client_assigned=self.client_assigned, offsets=lambda *_: {}
         )
         coordinator.leader_epoch, coordinator.began_ms = leadership(stand.world)[1], 0
+        coordinator.stored_commit = lambda *_: None
         coordinator.check_unused = stand.members.check_unused
         coordinators = SimpleNamespace(find=lambda _: coordinator, ensure_topic=self._ensure_topic)
         groups, config = SimpleNamespace(coordinators=coordinators), SimpleNamespace(limits=NodeLimits())
@@ -135,6 +136,8 @@ async def test_a_member_joins_is_told_its_partitions_and_leaves(stand: Stand) ->
         ({"group_id": "", "session_timeout_ms": 1}, ErrorCode.INVALID_GROUP_ID),
         ({"session_timeout_ms": 1}, ErrorCode.INVALID_SESSION_TIMEOUT),
         ({"session_timeout_ms": 2**31 - 1}, ErrorCode.INVALID_SESSION_TIMEOUT),
+        ({"protocols": [RANGE] * 101}, ErrorCode.INVALID_REQUEST),
+        ({"protocols": [RANGE._replace(name="n" * 250)]}, ErrorCode.INVALID_REQUEST),
         ({"protocols": []}, ErrorCode.INCONSISTENT_GROUP_PROTOCOL),
         ({"protocol_type": ""}, ErrorCode.INCONSISTENT_GROUP_PROTOCOL),
         ({"protocols": [RANGE._replace(metadata=b"\0\0\x7f\xff\xff\xff")]}, ErrorCode.INCONSISTENT_GROUP_PROTOCOL),

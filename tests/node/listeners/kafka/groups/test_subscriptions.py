@@ -13,38 +13,24 @@ def catalog(*names: str) -> SubscribableTopics:
     return SubscribableTopics(ids, {topic_id: name for name, topic_id in ids.items()}, dict.fromkeys(ids.values(), 1))
 
 
-def test_a_topic_that_does_not_exist_yet_is_read_once_it_is_created() -> None:
-    wanted = kafka_subscription(["a", "later.on", "__consumer_offsets"], "", catalog("a"), None)
+def test_topics_that_do_not_exist_yet_are_read_once_they_are_created() -> None:
+    later = [f"company.department.events.kind{number}" for number in range(900)]
+    wanted = kafka_subscription(["a", *later, "__consumer_offsets", "no name"], "")
     assert wanted.selected(catalog("a")) == {b"a"}
-    assert wanted.selected(catalog("a", "later.on", "laterXon")) == {b"a", b"later.on"}
-
-
-def test_the_same_subscription_stays_the_same_after_its_topic_is_created() -> None:
-    wanted = kafka_subscription(["a", "b"], "", catalog("a"), None)
-    assert kafka_subscription(["a", "b"], "", catalog("a", "b"), wanted) is wanted
-    assert kafka_subscription(["b"], "", catalog("a", "b"), wanted) == MemberSubscription(("b",))
-    assert kafka_subscription(["a", "b"], "x", catalog("a", "b"), wanted) == MemberSubscription(("a", "b"), "x")
+    assert wanted.selected(catalog("a", later[7], "other")) == {b"a", later[7].encode()}
 
 
 def test_names_and_an_expression_select_together() -> None:
-    wanted = kafka_subscription(["a", "new"], "b|c", catalog("a", "b"), None)
+    wanted = kafka_subscription(["a", "new"], "b|c")
     assert wanted.selected(catalog("a", "b", "c", "new", "bc")) == {b"a", b"b", b"c", b"new"}
 
 
 def test_a_subscription_may_select_nothing() -> None:
-    assert kafka_subscription([], "", catalog("a"), None).selected(catalog("a")) == frozenset()
+    assert kafka_subscription([], "") == MemberSubscription()
 
 
-@pytest.mark.parametrize(
-    "names", [[f"missing-{index}" for index in range(200)], [f"t{index}" for index in range(1_001)]]
-)
-def test_more_names_than_a_group_keeps_are_refused(names: list[str]) -> None:
+@pytest.mark.parametrize(("names", "regex"), [([f"t{index}" for index in range(1_001)], ""), ([], "(?=a)")])
+def test_more_names_than_a_group_keeps_are_refused_and_so_is_what_is_not_re2(names: list[str], regex: str) -> None:
     with pytest.raises(PenstockError) as caught:
-        kafka_subscription(names, "", catalog(), None)
-    assert caught.value.reason is Reason.INVALID_SUBSCRIPTION
-
-
-def test_an_expression_that_is_not_re2_is_refused() -> None:
-    with pytest.raises(PenstockError) as caught:
-        kafka_subscription([], "(?=a)", catalog(), None)
+        kafka_subscription(names, regex)
     assert caught.value.reason is Reason.INVALID_SUBSCRIPTION

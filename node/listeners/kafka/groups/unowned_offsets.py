@@ -1,0 +1,174 @@
+"""Answers the offsets of a commit that are for partitions which the member does not own (rule 20).
+
+Kafka's codes for a refused commit are about the whole member: clients take them for a lost membership. So these offsets
+are skipped, stored or left to a retry, as `offsets/former_owners.py` decides. Loop thread only.
+Rule numbers refer to docs/replication-rules.md.
+"""
+
+from collections.abc import Sequence
+from weakref import WeakKeyDictionary
+
+from penstock.node.coordinators.group.client_assigned.core import ClientAssignedGroupCore
+from penstock.node.coordinators.group.coordinator import GroupCoordinator
+from penstock.node.coordinators.group.offsets.commit_validation import NOT_OWNED
+from penstock.node.coordinators.group.offsets.former_owners import (
+    UnownedCommit,
+    UnownedCommitAction,
+    action_for,
+    last_offset_of,
+)
+from penstock.node.listeners.kafka.api import RequestContext, StateKey
+from penstock.node.listeners.kafka.groups.consumer_protocol import CONSUMER, assigned_partitions
+from penstock.node.listeners.kafka.groups.members import coordinator_at, members_at
+from penstock.node.listeners.kafka.wire import KafkaDecodeError
+from penstock.node.process.clock import loop_s
+from penstock.protocol.errors import PenstockError, from_status
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import GroupPartition
+from penstock.v1 import group_service_pb2 as pb
+
+OWNER_WAIT_S = 1.0
+"""How long an offset that is ahead of the owner's waits for the owner, before the client has to send it again."""
+
+Errors = list[PenstockError | None]
+
+
+def errors_of(results: Sequence[pb.OffsetCommitResult]) -> Errors:
+    """Return the error of each offset, or None."""
+    return [from_status(result.error) if result.HasField("error") else None for result in results]
+
+
+def _unowned(
+    request: pb.CommitOffsetsRequest | pb.StageOffsetsRequest, errors: Errors, context: RequestContext
+) -> dict[int, GroupPartition]:
+    """Return the partitions, by index, that were refused only because the member does not own them."""
+    refused = {
+        index: GroupPartition(one.topic_id, one.partition)
+        for index, (one, error) in enumerate(zip(request.offsets, errors, strict=True))
+        if error is not None and error.reason in NOT_OWNED
+    }
+    group = context.services.image.groups.get(request.group_id) if refused else None
+    return refused if group is not None and request.generation <= group.generation else {}
+
+
+# ---- groups with server-side assignment
+
+
+async def settle_unowned(
+    request: pb.CommitOffsetsRequest, errors: Errors, number: int, context: RequestContext
+) -> Errors:
+    """Return the final errors of a plain commit. `errors` are the coordinator's, `number` the member's generation id.
+
+    Raises the errors of `coordinator_at`, and UNKNOWN_MEMBER.
+    """
+    unowned = _unowned(request, errors, context)
+    if not unowned:
+        return errors
+    deadline = loop_s() + OWNER_WAIT_S
+    while True:
+        coordinator = coordinator_at(context, request.group_id)
+        actions = _actions(request, unowned, coordinator, context)
+        if UnownedCommitAction.WAIT not in actions.values() or loop_s() >= deadline:
+            break
+        await coordinator.membership.wait_for_change(deadline - loop_s())
+    final = list(errors)
+    # A member that has yet to give up a deleted topic must be told to join again. It would not while it retries.
+    may_retry = members_at(context, request.group_id).is_settled(request.member_id, number)
+    for index, action in actions.items():
+        if action is UnownedCommitAction.SKIP:
+            final[index] = None
+        elif action is UnownedCommitAction.WAIT or may_retry:
+            final[index] = PenstockError(Reason.COORDINATOR_LOADING, "the partition's owner has not come this far yet")
+    if stored := [index for index, action in actions.items() if action is UnownedCommitAction.STORE]:
+        commit = pb.CommitOffsetsRequest(
+            group_id=request.group_id,
+            member_id=request.member_id,
+            generation=request.generation,
+            offsets=[request.offsets[index] for index in stored],
+        )
+        results = await coordinator.commit(commit, context.client_id, beside_owner=True, may_delete=True)
+        for index, error in zip(stored, errors_of(results), strict=True):
+            final[index] = error
+    return final
+
+
+def _actions(
+    request: pb.CommitOffsetsRequest,
+    unowned: dict[int, GroupPartition],
+    coordinator: GroupCoordinator,
+    context: RequestContext,
+) -> dict[int, UnownedCommitAction]:
+    members = members_at(context, request.group_id)
+    members.check(request.member_id)
+    core, topics = members.core, context.services.image.topics
+    joined_epoch = core.sessions[request.member_id].joined_epoch
+    actions = {}
+    for index, partition in unowned.items():
+        topic = topics.get(partition.topic_id)
+        commit = UnownedCommit(
+            request.member_id,
+            request.generation,
+            request.offsets[index].offset,
+            coordinator.stored_commit(request.group_id, partition),
+            *core.owner_of(partition),
+            is_in_flight=core.is_in_flight((partition,)),
+            is_topic_older=topic is not None and topic.config_epoch < joined_epoch,
+        )
+        actions[index] = action_for(commit)
+    return actions
+
+
+def without_repeats(request: pb.StageOffsetsRequest, errors: Errors, context: RequestContext) -> Errors:
+    """Return the errors of a transaction's offsets, except where the member repeats its last offset of a partition.
+
+    Any other offset of a partition that it does not own stands for work that the owner does too, and stays refused.
+    Raises the errors of `coordinator_at`.
+    """
+    final = list(errors)
+    for index, partition in _unowned(request, errors, context).items():
+        stored = coordinator_at(context, request.group_id).stored_commit(request.group_id, partition)
+        if request.offsets[index].offset == last_offset_of(request.member_id, stored):
+            final[index] = None
+    return final
+
+
+# ---- groups with client-side assignment
+
+
+def rewinds_of_others(request: pb.CommitOffsetsRequest, context: RequestContext) -> set[int]:
+    """Return the indexes of the offsets that would take back a partition which the leader has given to another member.
+
+    Raises the errors of `coordinator_at`, and those of a member that may not commit.
+    """
+    coordinator, group_id = coordinator_at(context, request.group_id), request.group_id
+    core = coordinator.client_assigned.find(group_id)
+    if core is None or core.protocol_type != CONSUMER or not core.member_count or not request.member_id:
+        return set()
+    coordinator.client_assigned.check_commit(group_id, request.member_id, request.generation)
+    rewinds = {}
+    for index, one in enumerate(request.offsets):
+        stored = coordinator.stored_commit(group_id, GroupPartition(one.topic_id, one.partition))
+        topic = context.services.image.topics.get(one.topic_id)
+        if stored is not None and topic is not None and one.offset < stored.offset:
+            rewinds[topic.name, one.partition] = index
+    readers = _readers(core, context) if rewinds else {}
+    return {index for one, index in rewinds.items() if one in readers and request.member_id not in readers[one]}
+
+
+_Readers = dict[tuple[str, int], set[str]]
+_READERS = StateKey[WeakKeyDictionary[ClientAssignedGroupCore, tuple[int, _Readers]]]()
+
+
+def _readers(core: ClientAssignedGroupCore, context: RequestContext) -> _Readers:
+    """Return the members to which each partition is assigned. The assignments are read once in a generation."""
+    cache = context.services.state.get_or_create(_READERS, WeakKeyDictionary)
+    if core not in cache or cache[core][0] != core.generation:
+        readers: _Readers = {}
+        try:
+            for member in core.members:
+                for partition in assigned_partitions(member.assignment):
+                    readers.setdefault(partition, set()).add(member.member_id)
+        except KafkaDecodeError:  # nothing obliges a leader to write the usual format
+            readers = {}
+        cache[core] = core.generation, readers
+    return cache[core][1]
