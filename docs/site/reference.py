@@ -1,4 +1,4 @@
-"""Writes the references of the commands and the settings from the code: `make reference`.
+"""Writes the references of the commands, the settings and the differences from Kafka from the code: `make reference`.
 
 Each is a part of a Markdown page, between `<!-- NAME: … -->` and `<!-- end of NAME -->`. The parts are committed, so
 that they can be read without the site. A test compares them with the code.
@@ -21,6 +21,7 @@ from docs.site import ROOT
 from penstock.client import cli
 from penstock.client.admin.topic_config import config_message, config_of
 from penstock.node import main as server
+from penstock.node.listeners.kafka.differences import AREAS, Difference
 from penstock.node.settings.config import NodeLimits
 from penstock.node.settings.keys import KEYS
 from penstock.protocol.topic_settings import FIRST_NODE_COUNT_FOR_TWO, TOPIC_SETTINGS
@@ -148,12 +149,33 @@ def _escaped(text: str) -> str:
     return re.sub(r"(`[^`]*`)|[\\*<$]", lambda found: found[1] or f"\\{found[0]}", " ".join(text.split()))
 
 
+# ---- differences from Kafka
+
+
+def kafka_differences() -> str:
+    """Return a section for each area, with a list for each difference."""
+    return "".join(f"\n## {area}\n" + "".join(map(_difference, rows)) for area, rows in AREAS.items()) + "\n"
+
+
+def _difference(row: Difference) -> str:
+    facts = {
+        "Kafka": row.kafka,
+        "Why": row.reason,
+        "What to do": row.remedy,
+        "Errors": ", ".join(f"`{code.name}`" for code in row.errors),
+        "Clients": row.clients,
+    }
+    items = "".join(f"- **{label}:** {text}\n" for label, text in facts.items() if text)
+    return f"\n### `{row.name}`\n\n*{row.kind.value.capitalize()}.* {row.here}\n\n{items}"
+
+
 # ---- pages
 
 PARTS: dict[str, dict[str, Callable[[], str]]] = {
     "docs/operations/configuration.md": {"keys": node_keys, "limits": node_limits},
     "docs/reference/topic-settings.md": {"settings": topic_settings},
     "docs/reference/commands.md": {"commands": commands},
+    "docs/reference/kafka-differences.md": {"differences": kafka_differences},
 }
 
 

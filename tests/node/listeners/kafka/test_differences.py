@@ -1,0 +1,25 @@
+"""The table of differences from Kafka points to code that exists, and misses none of the known means."""
+
+import re
+from pathlib import Path
+
+from penstock.node.listeners.kafka.differences import DIFFERENCES, Kind
+
+NODE = Path(__file__).parents[4] / "node"
+REFUSES_AS_LATE = re.compile(r"may_be_late\(|fence\.check\(|\)\.check\(call|order\.admits\(|\.is_late\(")
+
+
+def test_each_row_has_a_name_of_its_own_and_files_that_exist() -> None:
+    assert len({row.name for row in DIFFERENCES}) == len(DIFFERENCES)
+    assert [file for row in DIFFERENCES for file in row.files if not (NODE / file).is_file()] == []
+
+
+def test_a_refusal_that_counts_on_a_retry_names_its_code_and_says_what_the_clients_do() -> None:
+    assert [row.name for row in DIFFERENCES if row.kind is Kind.RETRY and not (row.errors and row.clients)] == []
+
+
+def test_each_file_that_refuses_late_requests_is_in_the_table() -> None:
+    sources = (NODE / "listeners" / "kafka").rglob("*.py")
+    refusing = {str(file.relative_to(NODE)) for file in sources if REFUSES_AS_LATE.search(file.read_text())}
+    assert refusing
+    assert refusing <= {file for row in DIFFERENCES for file in row.files}
