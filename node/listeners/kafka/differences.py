@@ -105,6 +105,7 @@ OF_GROUPS = (
         files=(
             "listeners/kafka/connection_order.py",
             "listeners/kafka/groups/members.py",
+            "listeners/kafka/groups/consumer_apis.py",
             "listeners/kafka/groups/client_assigned.py",
         ),
         here="A connection is closed if a member joins, syncs or reports its partitions on it after it has done so on "
@@ -118,7 +119,7 @@ OF_GROUPS = (
         kind=Kind.RETRY,
         files=("listeners/kafka/late_requests.py", "listeners/kafka/groups/offset_apis.py"),
         here="A commit that takes the member's own offset back is refused on a connection that the member has "
-        "replaced, and once on a connection that is older than the coordinator. A commit that goes forward is accepted.",
+        "replaced, and once on a connection that is older than the coordinator. One that goes forward is accepted.",
         kafka="It stores the commit.",
         reason="A commit that was stuck in a connection would make the group read records again (rule 46).",
         remedy="Repeat a commit that rewinds, if it fails.",
@@ -212,11 +213,9 @@ OF_GROUPS = (
         name="patterns-are-re2",
         kind=Kind.REFUSAL,
         files=("coordinators/group/membership/subscription.py",),
-        here="With KIP-848, a pattern has at most 1,000 characters, and needs `DESCRIBE` on all topics that it can "
-        "match.",
-        kafka="It also uses RE2, without these conditions.",
-        reason="The pattern is stored in the cluster's metadata, which does not know the member's user.",
-        remedy="Grant `DESCRIBE` on the pattern's prefix.",
+        here="With KIP-848, a pattern has at most 1,000 characters, and selects only topics that the user may read.",
+        kafka="It also uses RE2, and selects the topics that the user may describe.",
+        reason="The pattern is stored in the cluster's metadata. A partition that its owner cannot read would stall.",
         errors=(_C.INVALID_REGULAR_EXPRESSION,),
     ),
     Difference(
@@ -286,10 +285,10 @@ OF_SHARE_GROUPS = (
     Difference(
         name="share-quota",
         kind=Kind.BEHAVIOR,
-        files=("listeners/kafka/shares/fetch_apis.py",),
+        files=("listeners/kafka/shares/exchange.py",),
         here="Above a [quota](docs/security.md#quotas), a member gets no records for a while.",
         kafka="It sends `throttle_time_ms`.",
-        reason="A throttled client would not acknowledge either, and its leases would run out.",
+        reason="A pause of the whole connection would hold up its acknowledgements.",
     ),
 )
 

@@ -196,7 +196,9 @@ class ClassicMember:
             return False
         if number != self._number or self._promised is None:
             return self._promised is None and was_told(number, view)  # it has joined at a former coordinator
-        return self._told is None or (self._told == view.partitions and not view.revoked)
+        # Without a SyncGroup here, that is on its way, or a former coordinator has answered it.
+        told = self._promised.partitions if self._told is None else self._told
+        return told == view.partitions and not view.revoked and not self.held_back
 
 
 # ---- the consumer protocol (KIP-848): ConsumerGroupHeartbeat

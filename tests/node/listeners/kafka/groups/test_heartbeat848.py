@@ -342,7 +342,8 @@ async def test_none_joins_while_the_change_that_adds_a_consumer_is_under_way_alt
     consumer.cancel()
     await turns()
     refused = await asyncio.wait_for(client.ask(join_group, STREAMS), 60)
-    assert refused.error_code == ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+    assert refused.error_code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    assert not client.client_assigned.has_members(GROUP)
 
 
 async def test_a_consumer_that_a_late_change_has_added_beside_them_gets_nothing_and_does_not_shut_them_out(group):

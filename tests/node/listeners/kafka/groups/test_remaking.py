@@ -8,7 +8,7 @@ from penstock.node.listeners.kafka.groups.reconciliation import ClassicMember, M
 from tests.node.listeners.kafka.groups.remaking import RemakingWorld, run_remaking
 from tests.violation import Violation
 
-FOUND_FAULTS = (77, 122, 124, 173, 181, 220, 482, 829)
+FOUND_FAULTS = (77, 122, 124, 173, 181, 205, 220, 482, 829)
 BUDGET = 200
 
 _untold = ClassicMember._untold
