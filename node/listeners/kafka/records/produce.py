@@ -305,8 +305,8 @@ class _DelayedProduce:
                 code = ErrorCode.NOT_ENOUGH_REPLICAS
         if error.reason is Reason.TRANSACTION_ABORTED:  # as Kafka; after UNKNOWN_PRODUCER_ID clients would resend
             code = ErrorCode.INVALID_TXN_STATE
-        if error.reason is Reason.UNKNOWN_PRODUCER:  # accepted on its retry: see sequences.py
-            code = ErrorCode.NOT_ENOUGH_REPLICAS
+        if error.reason is Reason.UNKNOWN_PRODUCER:  # accepted on its retry (sequences.py); the replicas are well
+            code = ErrorCode.REQUEST_TIMED_OUT
         if error.reason.outcome is Outcome.UNKNOWN:  # the batch may be in the log: the client sends the same one again
             code = ErrorCode.REQUEST_TIMED_OUT
         code = expected("Produce", error, code)

@@ -286,7 +286,7 @@ def test_the_table_has_all_that_producers_and_consumers_send() -> None:
         ("TxnOffsetCommit", Reason.STALE_GENERATION, ErrorCode.ILLEGAL_GENERATION),
         ("TxnOffsetCommit", Reason.PARTITION_NOT_OWNED, ErrorCode.ILLEGAL_GENERATION),
         ("Produce", Reason.COORDINATOR_LOADING, ErrorCode.NOT_ENOUGH_REPLICAS),
-        ("Produce", Reason.UNKNOWN_PRODUCER, ErrorCode.NOT_ENOUGH_REPLICAS),
+        ("Produce", Reason.UNKNOWN_PRODUCER, ErrorCode.REQUEST_TIMED_OUT),
         ("Produce", Reason.INTERNAL, ErrorCode.REQUEST_TIMED_OUT),
         ("OffsetFetch", Reason.NOT_ENOUGH_REPLICAS, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS),
         ("InitProducerId", Reason.NO_CONTROLLER, ErrorCode.COORDINATOR_NOT_AVAILABLE),
