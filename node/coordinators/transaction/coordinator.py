@@ -253,6 +253,11 @@ class TransactionCoordinator(BaseCoordinator):
         transaction = await self._surely(transactional_id, partial(self.present, transactional_id, kept))
         return CurrentTransaction(transaction, self._table.committed_since(transactional_id))
 
+    def transaction_of(self, transactional_id: str, kept: TransactionKey) -> TransactionKey | None:
+        """Return the present transaction if `kept` is in use, else None. Also None while this does not serve."""
+        state = self._table.get(transactional_id) if self.state is CoordinatorState.ACTIVE else None
+        return state.transaction if state is not None and state.kept == kept else None
+
     def has_participant(self, transactional_id: str, participant: Participant) -> bool:
         """Return whether a participant is in the id's current transaction. False while this does not serve."""
         state = self._table.get(transactional_id) if self.state is CoordinatorState.ACTIVE else None

@@ -60,6 +60,10 @@ class LateRequestFence:
         """Return whether the caller has used a newer connection in this term."""
         return self.knows(call) and call.connection < self._heard[call.caller].connection
 
+    def was_ever_overtaken(self, call: CoordinatorCall) -> bool:
+        """Return whether the caller was last heard on a newer connection, in whatever term."""
+        return call.connection < self._heard.get(call.caller, call).connection
+
     def hear(self, call: CoordinatorCall) -> None:
         """Accept a request without a check. From now on the caller is known in this term."""
         if not self.is_overtaken(call):

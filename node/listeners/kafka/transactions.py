@@ -5,10 +5,12 @@ epoch, and add partitions and groups to the transaction before they write to the
 those themselves, so AddPartitionsToTxn and AddOffsetsToTxn only check that the transaction may go on.
 
 A request is *late* if it was stuck in a connection that its client has given up. The *fence* of late_requests.py
-remembers each caller's newest connection (`hear`), and refuses once a request that may be late (`check`).
+remembers each caller's newest connection (`hear`), and refuses once a request that may be late (`check`). Most
+requests need no such check, because their connection shows that they are not late (producer_progress.py).
 Rule numbers refer to docs/replication-rules.md.
 """
 
+import asyncio
 import logging
 import secrets
 from collections.abc import Callable, Mapping, Set
@@ -16,6 +18,7 @@ from functools import partial
 from typing import NamedTuple
 
 from penstock.node.coordinators.group.membership.core import ConsumerGroupCore
+from penstock.node.coordinators.transaction.coordinator import TransactionCoordinator
 from penstock.node.coordinators.transaction.messages import timeout_problem
 from penstock.node.coordinators.transaction.states import InitProducerEvent
 from penstock.node.coordinators.transaction.transitions import fenced
@@ -64,6 +67,7 @@ from penstock.node.listeners.kafka.messages.txn_offset_commit import (
     TxnOffsetCommitResponsePartition,
     TxnOffsetCommitResponseTopic,
 )
+from penstock.node.listeners.kafka.producer_progress import note_addition, note_end, progress_on
 from penstock.node.partitions.transaction_ports import CurrentTransaction, TransactionGroupParticipant, TransactionKey
 from penstock.node.process.log_output import RateLimitedLogger
 from penstock.protocol.errors import PenstockError, from_status
@@ -73,8 +77,11 @@ from penstock.v1 import group_service_pb2 as pb
 
 _log = logging.getLogger("penstock.node.listeners.kafka.transactional")
 REPEATS_SINCE = 2
-"""A transaction request below this version may be from KafkaJS, which never retries EndTxn, and retries TxnOffsetCommit
-only after UNKNOWN_TOPIC_OR_PARTITION."""
+"""A TxnOffsetCommit below this version may be from KafkaJS, which retries it only after UNKNOWN_TOPIC_OR_PARTITION."""
+KAFKAJS_END_VERSION = 1
+"""The version of EndTxn that KafkaJS sends. It never retries that request, and does not name itself in ApiVersions."""
+CLOSE_ARRIVES_S = 1.0
+"""How long after a late request the end of its connection is expected, which its client has sent right behind it."""
 END_EPOCHS_RISE_SINCE = 5
 """From this version of EndTxn on, a producer has a new epoch for each transaction (KIP-890)."""
 LAST_ADDING = 3
@@ -226,22 +233,23 @@ async def _check(api: str, transactional_id: str, producer: TransactionKey, cont
     try:
         context.permissions.check(TRANSACTIONAL_ID, transactional_id)
         coordinator = context.services.transactions.coordinators.find(transactional_id)
-        await coordinator.find_present(transactional_id, producer)
+        present = await coordinator.find_present(transactional_id, producer)
     except PenstockError as error:
         return transaction_code(api, error, epochs_rise=False)
-    _note_add_request(call_at(coordinator, producer, context.connection), context)
+    note_addition(context.connection, producer, present.transaction)
+    _note_connection(call_at(coordinator, producer, context.connection), context)
     context.connection.transactional_id = transactional_id
     return ErrorCode.NONE
 
 
-def _note_add_request(call: CoordinatorCall, context: RequestContext) -> None:
-    """Record the connection of an AddPartitionsToTxn or AddOffsetsToTxn, for the detection of late requests.
+def _note_connection(call: CoordinatorCall, context: RequestContext) -> None:
+    """Record the connection of a request that does no harm, for the detection of late requests.
 
     A request on a connection that is older than the coordinator's leadership may itself be late. So it does not make an
-    unknown producer known, unless the client may be one that does not retry.
+    unknown producer known.
     """
     fence = late_request_fence(context.services)
-    if call.is_new or fence.knows(call) or context.version < REPEATS_SINCE:
+    if call.is_new or fence.knows(call):
         fence.hear(call)
 
 
@@ -254,16 +262,39 @@ async def end(request: EndTxnRequest, context: RequestContext) -> EndTxnResponse
         context.permissions.check(TRANSACTIONAL_ID, request.transactional_id)
         coordinator = context.services.transactions.coordinators.find(request.transactional_id)
         if not epochs_rise:
-            late_request_fence(context.services).check(
-                call_at(coordinator, producer, context.connection), request.committed
-            )
+            await _check_end(request, producer, coordinator, context)
         ended = await coordinator.finish(
             request.transactional_id, producer, committed=request.committed, is_kept=not epochs_rise
         )
     except PenstockError as error:
         return EndTxnResponse(0, _end_code(request, error, context))
     context.connection.transactional_id = request.transactional_id
-    return EndTxnResponse(0, ErrorCode.NONE, *ended.following) if epochs_rise else EndTxnResponse()
+    if epochs_rise:
+        return EndTxnResponse(0, ErrorCode.NONE, *ended.following)
+    note_end(context.connection, producer, ended.following)
+    return EndTxnResponse()
+
+
+async def _check_end(
+    request: EndTxnRequest, producer: TransactionKey, coordinator: TransactionCoordinator, context: RequestContext
+) -> None:
+    """Raise COORDINATOR_LOADING if the request may be the late end of an earlier transaction (rule 45).
+
+    Only a client that retries EndTxn can leave a late one behind. KafkaJS does not, and a refusal would end it. Its
+    requests look like those of some old clients that do. So such a request is held instead of refused: if it is late,
+    its connection ends meanwhile, which cancels it.
+    """
+    connection, fence = context.connection, late_request_fence(context.services)
+    call = call_at(coordinator, producer, connection)
+    present = coordinator.transaction_of(request.transactional_id, producer)
+    if present is not None and progress_on(connection, producer).may_end(present, committed=request.committed):
+        _note_connection(call, context)
+        return
+    may_be_kafkajs = context.version == KAFKAJS_END_VERSION and not connection.software
+    is_held = may_be_kafkajs and not (call.is_new or fence.knows(call) or fence.was_ever_overtaken(call))
+    if is_held:
+        await asyncio.sleep(CLOSE_ARRIVES_S)
+    fence.check(call, request.committed, may_begin=is_held)
 
 
 def _end_code(request: EndTxnRequest, error: PenstockError, context: RequestContext) -> ErrorCode:
@@ -389,7 +420,7 @@ def _check_in_turn(
 
     A producer commits only after its TxnOffsetCommit is answered. So if an earlier request is stuck in a connection,
     this node has already seen the producer on a newer one. That does not hold after an abort, or if another node has
-    coordinated the group meanwhile.
+    coordinated the group meanwhile. Then only the connection can show that the offsets are of the present transaction.
     """
     client_key, coordinator = (
         TransactionKey(request.producer_id, request.producer_epoch),
@@ -402,7 +433,7 @@ def _check_in_turn(
         (topic.name, one.partition_index, one.committed_offset) for topic in request.topics for one in topic.partitions
     )
     has_staged = coordinator.membership.serving_core(request.group_id).is_in_flight(partitions)
-    is_first = present.transaction == client_key and not has_staged
+    is_first = present.transaction == progress_on(context.connection, client_key).begun and not has_staged
     late_request_fence(context.services).check(call, (present.transaction, hash(offsets)), may_begin=is_first)
 
 

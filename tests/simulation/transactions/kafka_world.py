@@ -46,7 +46,7 @@ class Route(NamedTuple):
     process: int
     node: int
     purpose: int
-    """One of the coordinators, or 0 for batches."""
+    """One of the coordinators, or 0 for batches or for all requests."""
 
 
 class KafkaWorld(World):
@@ -63,6 +63,8 @@ class KafkaWorld(World):
         self._open: dict[Route, Connection] = {}
         self._is_brisk = seed // 4 % 2 == 1
         """More happens between two faults, so what is late arrives several transactions later."""
+        self._shares_connections = seed // 8 % 2 == 1
+        """A process has one connection to a node for all its requests, as Java's client has."""
         self._processes = 0
         self._replaced: KafkaProducer | None = None
         """A former process that goes on."""
@@ -102,7 +104,8 @@ class KafkaWorld(World):
         log = {COORDINATOR: self.transactions, GROUP_COORDINATOR: self.offsets, **dict(enumerate(self.outputs))}[
             partition
         ]
-        place = Route(process, log.leader.partition.leader_epoch % NODES, min(partition, 0))
+        purpose = 0 if self._shares_connections else min(partition, 0)
+        place = Route(process, log.leader.partition.leader_epoch % NODES, purpose)
         connection = self._open.get(place)
         if connection is None:
             connection = self._open[place] = self.nodes[place.node].connect()
@@ -197,6 +200,7 @@ class KafkaWorld(World):
     def _settle(self) -> None:
         """See World."""
         self.copies, self._stuck = [], []
+        self._shares_connections = False  # a connection delivers one batch in a round, and rounds are seconds apart
         for node in self.nodes:
             node.calm()
         for log in self.logs:

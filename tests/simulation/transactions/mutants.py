@@ -42,6 +42,7 @@ from penstock.node.coordinators.transaction.transitions import (
 )
 from penstock.node.listeners.kafka import transactions
 from penstock.node.listeners.kafka.late_requests import LateRequestFence
+from penstock.node.listeners.kafka.producer_progress import ProducerProgress
 from penstock.node.listeners.kafka.records.sequences import BatchArrival, RefusedBatchTracker, TransactionEpochStamper
 from penstock.node.partitions import producer_state
 from penstock.node.partitions.participant import PartitionTransactionManager
@@ -208,6 +209,10 @@ def _came_before(self: RefusedBatchTracker, arrival: BatchArrival) -> bool:
 
 def _hears_all(self: LateRequestFence, *arguments: Any, **options: Any) -> None:
     """Nothing is late."""
+
+
+def _vouches_for_ever(self: ProducerProgress, present: TransactionKey, *, committed: bool) -> bool:
+    return present >= self.begun
 
 
 def _is_another(
@@ -466,6 +471,12 @@ MUTANTS = [
         "45",
         "a late request ends the next transaction, or takes over from its successor",
         ((LateRequestFence, "check", _hears_all),),
+    ),
+    _mutant(
+        "45 a connection vouches for ever",
+        "45",
+        "a late request ends a later transaction than the one that its connection has reached",
+        ((ProducerProgress, "may_end", _vouches_for_ever),),
     ),
     _mutant(
         "41 waits for deleted topics",

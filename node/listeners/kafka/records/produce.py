@@ -27,6 +27,7 @@ from penstock.node.listeners.kafka.messages.produce import (
     ProduceResponse,
     TopicProduceResponse,
 )
+from penstock.node.listeners.kafka.producer_progress import progress_on
 from penstock.node.listeners.kafka.records.sequences import (
     BatchArrival,
     DuplicateBatchError,
@@ -38,6 +39,7 @@ from penstock.node.listeners.kafka.topic_lookup import LeaderHint, code_for, end
 from penstock.node.network.heavy_work import LONG_US
 from penstock.node.partitions import AppendRequest, AppendResult, Partition
 from penstock.node.partitions.batch_formats import takes_kafka_batches
+from penstock.node.partitions.transaction_ports import TransactionKey
 from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.node.process.threads import Work, in_thread
 from penstock.node.requests.validation import (
@@ -230,9 +232,10 @@ class _DelayedProduce:
         if batch.arrival is None or not (self._keeps_epoch and header.transactional):
             self._append(batch, leading, header, payload)
             return
+        begun = progress_on(self._context.connection, TransactionKey(header.producer_id, header.producer_epoch)).begun
         try:
             stamped = await epoch_stamper(self._services).stamp(
-                self._request.transactional_id or "", leading, header, payload, batch.arrival
+                self._request.transactional_id or "", leading, header, payload, batch.arrival, begun
             )
         except DuplicateBatchError:
             duplicate = PartitionProduceResponse(batch.slot.partition, ErrorCode.DUPLICATE_SEQUENCE_NUMBER, -1)

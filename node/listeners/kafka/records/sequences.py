@@ -9,10 +9,11 @@ Rule numbers refer to docs/replication-rules.md.
 import struct
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import NamedTuple, TypeVar
 
 from penstock.node.listeners.kafka.api import HandlerDependencies, StateKey
-from penstock.node.partitions import AppendRequest, Done, Partition
+from penstock.node.partitions import AppendRequest, AppendResult, Done, Partition
 from penstock.node.partitions.transaction_ports import CurrentTransaction, TransactionKey
 from penstock.protocol.batch import MAX_SEQUENCE, NO_PRODUCER, BatchHeader, advance_sequence
 from penstock.protocol.errors import PenstockError
@@ -82,6 +83,12 @@ class RefusedBatchTracker:
     def __init__(self) -> None:
         self._refused: dict[ProducerPartition, dict[int, int]] = {}
         """For each producer: the sequence number and connection of its refused batches. Most recently refused last."""
+        self._expected: OrderedDict[ProducerPartition, BatchArrival] = OrderedDict()
+        """For each producer without KIP-890: the batch after its last acknowledged one, on that one's connection."""
+
+    def follows_acknowledged(self, arrival: BatchArrival) -> bool:
+        """Whether the batch before this one was the last to be acknowledged, and on this connection."""
+        return self._expected.get(arrival.producer) == arrival
 
     def is_next(self, arrival: BatchArrival) -> bool:
         """Whether the batch was refused on this connection, and none before it has come since then."""
@@ -108,6 +115,9 @@ class RefusedBatchTracker:
 
         A batch that comes too early is refused with UNKNOWN_PRODUCER the first time.
         """
+        if request.continues_sequence:
+            following = arrival._replace(base_sequence=advance_sequence(request.header.last_sequence, 1))
+            done = partial(self._answer, following, done)
         try:
             partition.append_batch(request, done)
         except PenstockError as error:
@@ -119,6 +129,11 @@ class RefusedBatchTracker:
             else:
                 raise
         self._refused.pop(arrival.producer, None)
+
+    def _answer(self, following: BatchArrival, done: Done, outcome: AppendResult | PenstockError) -> None:
+        if not isinstance(outcome, PenstockError):
+            _note(self._expected, following.producer, following)
+        done(outcome)
 
 
 _REFUSED = StateKey[RefusedBatchTracker]()
@@ -137,7 +152,8 @@ def refused_batches(services: HandlerDependencies) -> RefusedBatchTracker:
 # coordinator for the producer's present transaction before it appends the first batch of one, and stamps the batch with
 # that. The log says whether this batch is really the next one, and not a late one of a former transaction: it knows how
 # the last transaction has ended, and with which sequence. The log may not know all batches of an aborted transaction,
-# so a batch that may be a late one of those is accepted only when it is retried (rule 45).
+# so a batch that may be a late one of those is accepted only when it is retried (rule 45). It need not be retried if
+# its connection has carried the abort: see producer_progress.py.
 
 REMEMBERED_PRODUCERS = 100_000
 """How many of the most recently used producers are remembered."""
@@ -183,9 +199,15 @@ class TransactionEpochStamper:
         """For each producer and connection, the refused batch that must be retried, with its transaction."""
 
     async def stamp(
-        self, transactional_id: str, partition: Partition, header: BatchHeader, payload: bytes, arrival: BatchArrival
+        self,
+        transactional_id: str,
+        partition: Partition,
+        header: BatchHeader,
+        payload: bytes,
+        arrival: BatchArrival,
+        begun: TransactionKey,
     ) -> EpochStampedBatch:
-        """Make the batch a part of the producer's present transaction.
+        """Make the batch a part of the producer's present transaction. `begun`: see `ProducerProgress.begun`.
 
         Raises the coordinator's errors, UNKNOWN_PRODUCER if the batch must come again, and DuplicateBatchError.
         """
@@ -198,9 +220,12 @@ class TransactionEpochStamper:
         if partition.open_transaction(present.producer_id) is None:
             for producer_id in (client_key.producer_id, present.producer_id):
                 await partition.recall_producer(producer_id, with_end=True)
-        self._check_connection(_ProducerConnection(client_key, arrival.connection), current, arrival)
+        sender = _ProducerConnection(client_key, arrival.connection)
+        if begun != present:
+            self._check_connection(sender, current, arrival)
+        _note(self._taken, sender, present)
         if partition.open_transaction(present.producer_id) is None:
-            self._check_first(partition, header, present, arrival)
+            self._check_first(partition, header, present, arrival, begun)
         stamped = header._replace(producer_id=present.producer_id, producer_epoch=present.producer_epoch)
         return EpochStampedBatch(stamped, with_stamp(payload, *present))
 
@@ -224,10 +249,14 @@ class TransactionEpochStamper:
             if arrival not in refused:
                 _note(self._refused, sender, (present, refused | {arrival}))
                 raise come_again("the batch may be part of an aborted transaction")
-        _note(self._taken, sender, present)
 
     def _check_first(
-        self, partition: Partition, header: BatchHeader, present: TransactionKey, arrival: BatchArrival
+        self,
+        partition: Partition,
+        header: BatchHeader,
+        present: TransactionKey,
+        arrival: BatchArrival,
+        begun: TransactionKey,
     ) -> None:
         """Check the first batch of a transaction. It goes on with the sequence of the former one."""
         if (partition.producer_epoch(present.producer_id) or 0) > present.producer_epoch:
@@ -242,6 +271,8 @@ class TransactionEpochStamper:
                 raise DuplicateBatchError
             text = f"the batch has the sequences {sequence} to {header.last_sequence}, but {expected} follows"
             raise PenstockError(Reason.OUT_OF_ORDER_SEQUENCE, text)
+        if expected is None and begun == present and self._refused_batches.follows_acknowledged(arrival):
+            return  # the client has read that acknowledgement before the answer to its EndTxn
         if not self._refused_batches.is_next(arrival):
             follows = "what follows is not known" if expected is None else f"{expected} follows"
             raise come_again(f"the batch begins with sequence {sequence}, but {follows}")

@@ -40,6 +40,7 @@ class Program:
 
     def __init__(self, world: Any) -> None:
         self.world = world
+        self.connections: dict[int, ConnectionState] = {}
         for node in world.nodes:
             node.calm()
         self.services = world.nodes[world.offsets.leader.partition.leader_epoch % 2].services
@@ -52,9 +53,8 @@ class Program:
 
     def send(self, api: str, version: int, request: object, connection: int) -> list:
         """Return the list that will have the answer."""
-        context = RequestContext(
-            version, "app", ConnectionState(connection, "127.0.0.1", opened_ms=0), self.services, open_permissions(api)
-        )
+        known = self.connections.setdefault(connection, ConnectionState(connection, "127.0.0.1", opened_ms=0))
+        context = RequestContext(version, "app", known, self.services, open_permissions(api))
         answers: list = []
         self.world.loop.run(self.world.run, HANDLERS[api](request, context), answers.append)
         return answers
@@ -122,6 +122,13 @@ def test_rule_45_offsets_come_again_once_after_an_abort_and_never_after_a_commit
         assert program.stage(offset, 2) == ErrorCode.NONE
         program.end(committed=True)
         assert program.committed == offset
+
+
+def test_rule_45_offsets_are_taken_at_once_by_the_connection_that_has_carried_the_abort(program: Program) -> None:
+    program.end(committed=False)
+    assert program.stage(10, 1) == ErrorCode.NONE
+    program.end(committed=True)
+    assert program.committed == 10
 
 
 def test_kafkajs_is_told_to_send_offsets_again_by_the_only_code_after_which_it_does(program: Program) -> None:

@@ -86,6 +86,29 @@ class Clients:
         request = EndTxnRequest(ID, *kept, committed)
         return (await transactions.end(request, self._context("EndTxn", version, connection))).error_code
 
+    async def move(self) -> None:
+        """The coordinator has been on another node, and is back."""
+        self.node.partition.leader_epoch += 2
+        self.node.lead()
+        await self.node.active()
+        await spin_until(lambda: not any(one.is_decided for one in self.node.coordinator.unfinished().values()))
+        self.node.told.clear()
+
+    @property
+    def ends(self) -> list[tuple[Any, bool]]:
+        """The participants that were told of an end, and whether it was a commit."""
+        return [(participant, committed) for _, participant, committed in self.node.told]
+
+
+async def _in_second_transaction(connection: int) -> tuple[Clients, TransactionKey]:
+    """A producer has committed once and written again, and then its coordinator has moved."""
+    clients = Clients(await Node().active())
+    _, kept = await clients.init(connection)
+    assert await clients.end(kept, connection, committed=True) == ErrorCode.NONE
+    await clients.write(kept, connection, P0)
+    await clients.move()
+    return clients, kept
+
 
 async def test_rule_45_a_late_end_does_not_end_the_next_transaction_halfway() -> None:
     clients = Clients(await Node().active())
@@ -118,20 +141,90 @@ async def test_rule_45_a_late_start_takes_over_from_nobody_after_the_coordinator
     await clients.node.active()
     assert (await clients.init(1))[0] == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
     await clients.write(kept, 2, P0)
-    assert [await clients.end(kept, 2, committed=True) for _ in range(2)] == [AGAIN, ErrorCode.NONE]
+    assert await clients.end(kept, 2, committed=True) == ErrorCode.NONE
     assert (await clients.init(1))[0] == ErrorCode.NONE, "who repeats it is another program"
 
 
-async def test_rule_45_a_late_addition_does_not_vouch_for_a_late_end() -> None:
-    clients = Clients(await Node().active())
-    _, kept = await clients.init(3)
-    await clients.write(kept, 3, P0)
-    clients.node.partition.leader_epoch += 2
-    clients.node.lead()
-    await clients.node.active()
-    assert await clients.add(kept, 1) == ErrorCode.NONE
+@pytest.mark.parametrize("version", [0, 3])
+async def test_rule_45_a_late_addition_does_not_vouch_for_a_late_end(version: int) -> None:
+    clients, kept = await _in_second_transaction(3)
+    assert await clients.add(kept, 1, version) == ErrorCode.NONE
     assert await clients.end(kept, 2, committed=True) == AGAIN
-    assert clients.node.told == []
+    assert await clients.end(kept, 1, committed=False) == AGAIN, "an abort need not wait for the addition's answer"
+    assert clients.ends == []
+
+
+@pytest.mark.parametrize("committed", [False, True])
+async def test_rule_45_the_first_transaction_of_an_epoch_ends_at_once_after_a_move(committed: bool) -> None:
+    clients = Clients(await Node().active())
+    _, kept = await clients.init(1)
+    await clients.write(kept, 1, P0)
+    await clients.move()
+    assert await clients.end(kept, 2, committed=committed) == ErrorCode.NONE
+    assert clients.ends == [(P0, committed)]
+
+
+@pytest.mark.parametrize("committed", [False, True])
+async def test_rule_45_the_connection_that_has_ended_a_transaction_ends_the_next_one_at_once(committed: bool) -> None:
+    clients, kept = await _in_second_transaction(1)
+    assert await clients.end(kept, 1, committed=committed) == ErrorCode.NONE
+    assert clients.ends == [(P0, committed)]
+
+
+async def test_rule_45_a_commit_is_taken_at_once_by_the_connection_that_has_added_to_its_transaction() -> None:
+    clients, kept = await _in_second_transaction(1)
+    assert await clients.add(kept, 2) == ErrorCode.NONE
+    assert await clients.end(kept, 2, committed=True) == ErrorCode.NONE
+
+
+async def test_rule_45_what_a_connection_has_carried_vouches_for_one_transaction_only() -> None:
+    clients, kept = await _in_second_transaction(1)
+    assert await clients.add(kept, 2) == ErrorCode.NONE
+    assert await clients.end(kept, 2, committed=True) == ErrorCode.NONE, "on connection 1, the request was stuck"
+    await clients.write(kept, 2, P0)
+    await clients.move()
+    assert await clients.end(kept, 1, committed=True) == AGAIN
+    assert clients.ends == []
+
+
+@pytest.mark.parametrize("committed", [False, True])
+async def test_an_end_of_kafkajs_is_not_refused_after_a_move(committed: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(transactions, "CLOSE_ARRIVES_S", 0)
+    clients, kept = await _in_second_transaction(1)
+    assert await clients.end(kept, 2, committed=committed, version=1) == ErrorCode.NONE
+    assert clients.ends == [(P0, committed)]
+
+
+async def test_rule_45_an_end_that_is_held_has_no_effect_if_its_connection_closes() -> None:
+    clients, kept = await _in_second_transaction(1)
+    ending = asyncio.create_task(clients.end(kept, 2, committed=True, version=1))
+    for _ in range(50):
+        await asyncio.sleep(0)
+    assert ending.cancel(), "a connection that ends cancels its requests"
+    assert await clients.end(kept, 1, committed=False) == ErrorCode.NONE
+    assert clients.ends == [(P0, False)]
+
+
+async def test_rule_45_an_end_that_is_held_is_refused_if_its_producer_goes_on_by_a_newer_connection(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(transactions, "CLOSE_ARRIVES_S", 0)
+    clients, kept = await _in_second_transaction(1)
+    codes = await asyncio.gather(clients.end(kept, 2, committed=True, version=1), clients.add(kept, NEW))
+    assert (codes, clients.ends) == ([AGAIN, ErrorCode.NONE], [])
+
+
+@pytest.mark.parametrize(
+    ("software", "version", "connection"), [("librdkafka", 1, 3), ("", 0, 3), ("", 2, 3), ("", 1, 1)]
+)
+async def test_rule_45_an_end_is_refused_and_not_held_if_it_cannot_be_from_kafkajs(
+    software: str, version: int, connection: int
+) -> None:
+    clients, kept = await _in_second_transaction(2)
+    if software:
+        await clients.introduce(connection, software)
+    codes = [await clients.end(kept, connection, committed=True, version=version) for _ in range(2)]
+    assert codes == [AGAIN, ErrorCode.NONE]
 
 
 async def _moved() -> tuple[Clients, TransactionKey]:
@@ -150,13 +243,9 @@ async def test_rule_45_a_producer_starts_at_once_by_a_connection_that_was_opened
     assert (await clients.init(NEW))[0] == AGAIN
 
 
-@pytest.mark.parametrize(("connection", "version"), [(NEW, 3), (2, 1)])
-async def test_an_end_is_taken_at_once_after_an_addition_of_this_term_or_of_kafkajs(
-    connection: int, version: int
-) -> None:
-    clients, kept = await _moved()
-    assert await clients.add(kept, connection, version) == ErrorCode.NONE
-    assert await clients.end(kept, connection, committed=True) == ErrorCode.NONE
+async def test_an_end_is_taken_at_once_by_a_connection_that_was_opened_in_this_term() -> None:
+    clients, kept = await _in_second_transaction(1)
+    assert await clients.end(kept, NEW, committed=False) == ErrorCode.NONE
 
 
 @pytest.mark.parametrize("committed_before", [0, 1])

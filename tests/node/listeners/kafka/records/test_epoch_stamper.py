@@ -1,5 +1,6 @@
 """Producers that keep their epoch: their batches join the present transaction, once and in order."""
 
+from types import SimpleNamespace
 from typing import Any, NoReturn
 
 import pytest
@@ -32,6 +33,8 @@ class Stand:
         self.replica = Replica()
         self.present = TransactionKey(7, 3)
         self.committed_since = 3
+        self.begun = KEPT
+        """The transaction that has followed the last EndTxn of the batches' connection."""
         self.asked = 0
         self.is_registered = True
         self.arrivals = RefusedBatchTracker()
@@ -56,7 +59,7 @@ class Stand:
         plain.transactional = True
         header = header_of(plain)
         payload = to_kafka(plain.SerializeToString(), count - 1).run()
-        header, payload = await self.epochs.stamp("id", self.replica.partition, header, payload, arrival)
+        header, payload = await self.epochs.stamp("id", self.replica.partition, header, payload, arrival, self.begun)
         assert check_kafka(payload) == header._replace(records_size=0)
         if refused:
             raise REFUSED
@@ -187,6 +190,46 @@ async def test_rule_45_a_late_batch_of_an_aborted_transaction_does_not_get_into_
     stand.end()
     assert await stand.tried(2, connection=2) is None, "it is known that the client uses this connection"
     assert stand.values() == [0, 1, 2]
+
+
+async def test_rule_45_a_batch_is_taken_at_once_by_the_connection_that_has_carried_the_abort() -> None:
+    stand = Stand()
+    for sequence in range(3):
+        await stand.sent(sequence)
+        stand.end(committed=False)
+        stand.begun = stand.present
+    assert stand.values() == [0, 1, 2]
+
+
+async def test_rule_45_a_connection_that_has_carried_one_abort_may_be_stuck_at_the_next() -> None:
+    stand = Stand()
+    await stand.sent(0)
+    stand.end(committed=False)
+    stand.begun = stand.present
+    await stand.sent(1)
+    stand.end(committed=False)
+    assert await stand.tried(2) is Reason.UNKNOWN_PRODUCER
+
+
+async def test_rule_45_after_an_abort_only_an_acknowledged_batch_shows_which_one_is_next() -> None:
+    """The client has not heard that batch 1 was written. Another batch with that number is still under way."""
+    stand = Stand()
+    await stand.sent(0)
+    assert await stand.tried(1, connection=0) is None
+    stand.end(committed=False)
+    stand.begun = stand.present
+    assert await stand.tried(2) is Reason.UNKNOWN_PRODUCER
+
+
+@pytest.mark.parametrize("is_acknowledged", [False, True])
+def test_a_batch_that_was_appended_shows_the_next_one_only_if_it_is_acknowledged(is_acknowledged: bool) -> None:
+    tracker, arrival = RefusedBatchTracker(), BatchArrival(ProducerPartition("t", 0, *KEPT), 4, 1)
+    header = header_of(build([NewRecord(None, b"v", 0)] * 2, stamp=ProducerStamp(*KEPT, 4)))
+    outcome = object() if is_acknowledged else PenstockError(Reason.OUTCOME_UNKNOWN, "no answer in time")
+    partition: Any = SimpleNamespace(append_batch=lambda _, done: done(outcome))
+    request = AppendRequest(header, b"", common_pb2.ACKS_ALL, 0, TIMEOUT_MS, continues_sequence=True)
+    tracker.append(arrival, partition, request, lambda _: None)
+    assert tracker.follows_acknowledged(arrival._replace(base_sequence=6)) is is_acknowledged
 
 
 async def test_the_sequence_goes_on_under_the_next_producer_id() -> None:
