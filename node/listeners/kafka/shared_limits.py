@@ -8,6 +8,10 @@ from collections.abc import Callable
 
 from penstock.node.network.heavy_work import HeavyWork
 
+IDLE_S = 600.0
+"""A connection is closed after this time, as by Kafka, if nothing arrives and nothing is unanswered, or if the client
+does not take its responses."""
+
 # ---- work
 
 ITEM_US = 20
@@ -17,6 +21,10 @@ LIGHT_ITEMS = 100
 
 # ---- memory
 
+MAX_FRAME_BYTES = 64 << 20
+"""The largest request. A larger one is refused before anything is allocated."""
+MAX_RESPONSE_BYTES = 8 << 20
+"""The cap on a Fetch response, since it may wait for a client that does not read. A single batch may be larger."""
 SMALL_RESPONSE_BYTES = 64 << 10
 """A response may always have this many bytes of records."""
 SHORT_RESPONSE_BYTES = 64 << 20
@@ -60,4 +68,4 @@ class SharedLimits:
         self.sessions = Holdings()
         """Partitions of fetch sessions, by the id of their connection."""
         self.unpacking = asyncio.Lock()
-        """Held while a thread reads the records of a batch, which may take 100 MiB."""
+        """Held while a thread reads the records of a batch, which may take 256 MiB."""
