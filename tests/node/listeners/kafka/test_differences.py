@@ -5,13 +5,13 @@ from pathlib import Path
 
 from penstock.node.listeners.kafka.differences import DIFFERENCES, Kind
 
-NODE = Path(__file__).parents[4] / "node"
+ROOT = Path(__file__).parents[4]
 REFUSES_AS_LATE = re.compile(r"may_be_late\(|fence\.check\(|\)\.check\(call|order\.admits\(|\.is_late\(")
 
 
 def test_each_row_has_a_name_of_its_own_and_files_that_exist() -> None:
     assert len({row.name for row in DIFFERENCES}) == len(DIFFERENCES)
-    assert [file for row in DIFFERENCES for file in row.files if not (NODE / file).is_file()] == []
+    assert [file for row in DIFFERENCES for file in row.files if not (ROOT / file).is_file()] == []
 
 
 def test_a_refusal_that_counts_on_a_retry_names_its_code_and_says_what_the_clients_do() -> None:
@@ -19,7 +19,7 @@ def test_a_refusal_that_counts_on_a_retry_names_its_code_and_says_what_the_clien
 
 
 def test_each_file_that_refuses_late_requests_is_in_the_table() -> None:
-    sources = (NODE / "listeners" / "kafka").rglob("*.py")
-    refusing = {str(file.relative_to(NODE)) for file in sources if REFUSES_AS_LATE.search(file.read_text())}
+    sources = (ROOT / "node" / "listeners" / "kafka").rglob("*.py")
+    refusing = {str(file.relative_to(ROOT)) for file in sources if REFUSES_AS_LATE.search(file.read_text())}
     assert refusing
     assert refusing <= {file for row in DIFFERENCES for file in row.files}
