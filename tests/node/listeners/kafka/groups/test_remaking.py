@@ -8,7 +8,7 @@ from penstock.node.listeners.kafka.groups.reconciliation import ClassicMember, M
 from tests.node.listeners.kafka.groups.remaking import RemakingWorld, run_remaking
 from tests.violation import Violation
 
-FOUND_FAULTS = (77, 122, 124, 173, 181, 205, 220, 482, 829)
+FOUND_FAULTS = (77, 122, 124, 173, 181, 205, 220, 482, 829, 909)
 BUDGET = 200
 
 _untold = ClassicMember._untold
@@ -24,7 +24,7 @@ MUTANTS = {
         ClassicMember,
         "_untold",
         lambda member, view: _untold(member, view._replace(revoked_grants={})),
-        181,
+        909,
     ),
 }
 """What to replace, and the seed at which the search begins."""
