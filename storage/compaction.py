@@ -12,6 +12,8 @@ reach, and the next compaction continues there. A few batches are in memory as w
 A tombstone that is the latest record of its key is removed when a compaction first saw it as the latest at least
 `delete_retention_ms` ago, and every replica has passed it (rule 19). A replica may have been filled from elsewhere
 meanwhile and not have passed it. `CompactionStep.tombstones_below` handles that case; see docs/adr/0015.
+Programs for Kafka read until they get the log's last offset. So a marker there stays until more is appended, and so
+does a tombstone that a Kafka client wrote (docs/adr/0099).
 
 Transactions: only what lies below the last stable offset is read, so each of them has ended. Records of aborted ones
 count for no key and are removed at once. Committed batches are rewritten once and are not transactional afterwards, so
@@ -38,6 +40,7 @@ from typing import NamedTuple, Protocol
 import google_crc32c
 
 from penstock.protocol.batch import NOT_STAMPED
+from penstock.protocol.kafka_batch import is_kafka
 from penstock.storage import layout
 from penstock.storage.batch_records import BatchRecords, KafkaRecordContent, RetainedRecord, contents_of, sealed
 from penstock.storage.errors import StaleCompactionError
@@ -152,6 +155,8 @@ class CompactionPolicy:
     """Every replica has the records below this offset."""
     retention_ms: int = 0
     """The retention time, or 0 if no record is deleted because of its age."""
+    last_offset: int = -1
+    """The last offset that readers can reach. A marker there stays, and so does a tombstone in a Kafka batch."""
 
 
 class StoredBatchRow(NamedTuple):
@@ -301,7 +306,7 @@ class BatchRewriter:
         """
         producer_id, end = row.batch.header.producer_id, row.batch.last_offset + 1
         has_unchanged_batch = self._transactional.get(producer_id)
-        if has_unchanged_batch is None and self._is_aged(row) and end <= self._policy.passed_offset:
+        if has_unchanged_batch is None and self._is_aged(row) and self._may_go(row, end - 1):
             yield from self._join(row._replace(tombstones_since_ms=NO_TIME), [], end)
             return
         yield from self.finish()
@@ -318,6 +323,11 @@ class BatchRewriter:
         due_ms = since + self._policy.delete_retention_ms
         self.due_ms = due_ms if self.due_ms is None else min(self.due_ms, due_ms)
         return since
+
+    def _may_go(self, row: StoredBatchRow, offset: int) -> bool:
+        """Return whether no replica needs the tombstone or marker at this offset, and no reader looks for it."""
+        is_spared = offset == self._policy.last_offset and (row.batch.header.control or is_kafka(row.batch.payload))
+        return offset < self._policy.passed_offset and not is_spared
 
     def _is_aged(self, row: StoredBatchRow) -> bool:
         policy, since = self._policy, row.tombstones_since_ms
@@ -361,7 +371,7 @@ class BatchRewriter:
             if (record.key is not None and next(latest) > offset) or offset < self._log_start:
                 continue
             if record.is_tombstone:
-                if aged and offset < self._policy.passed_offset:
+                if aged and self._may_go(row, offset):
                     dropped_below = max(dropped_below, offset + 1)
                     continue
                 tombstones += 1
@@ -540,7 +550,7 @@ class CompactionParameters(NamedTuple):
     retention_ms: int = 0
     """See CompactionPolicy."""
     end_offset: int | None = None
-    """No record at or after this offset makes the compaction remove another one (rule 110)."""
+    """No record at or after this offset makes the compaction remove another one (rule 110). Readers end here too."""
 
 
 class CompactionSummary(NamedTuple):
@@ -575,7 +585,10 @@ class CompactionRun:
         dirty_offsets = max(0, self._committed - max(state.cleaned_offset, state.first_offset))
         key_map = OffsetMapBuilder(task.max_key_bytes, min(dirty_offsets, state.record_count), task.salt)
         end = self._fill_key_map(key_map)
-        policy = CompactionPolicy(task.now_ms, task.delete_retention_ms, task.passed_offset, task.retention_ms)
+        last_offset = -1 if task.end_offset is None else task.end_offset - 1
+        policy = CompactionPolicy(
+            task.now_ms, task.delete_retention_ms, task.passed_offset, task.retention_ms, last_offset
+        )
         rewriter = BatchRewriter(self.content[0], state.log_start_offset, key_map, policy)
         records = 0
         for row in self._rows(state.first_offset, end):

@@ -10,8 +10,8 @@ from typing import Protocol
 
 from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.batch import InvalidBatchError
-from penstock.protocol.kafka_batch import HIDDEN, is_kafka, kafka_prefix
-from penstock.protocol.payload import Conversion, kafka_records, to_kafka, to_record_batch
+from penstock.protocol.kafka_batch import is_kafka, kafka_prefix
+from penstock.protocol.payload import Conversion, to_kafka, to_record_batch
 from penstock.protocol.transcoding import PIECE_RECORDS
 from penstock.raft.metadata.command import KAFKA_LEVEL, check_level
 from penstock.raft.metadata.image import MetadataImage
@@ -74,24 +74,19 @@ class BatchConversionCache:
         self._large = asyncio.Lock()
         """Held while a large batch is converted."""
 
-    async def kafka_bytes(self, partition: PartitionKey, batches: Sequence[LogBatch], end: int) -> list[bytes]:
+    async def kafka_bytes(self, partition: PartitionKey, batches: Sequence[LogBatch]) -> list[bytes]:
         """Return these batches as the buffers of a Fetch response, in order: a 16-byte prefix and a payload for each.
 
-        Empty batches are left out. A control batch is added at the last offset if the last batch is empty, or if it has
-        lost its last record and nothing follows it before `end`. Otherwise some clients would never advance past that
-        offset. Markers must have been replaced by empty batches, as `Partition.read` does it.
+        Empty batches are left out. Markers must have been replaced by empty batches, as `Partition.read` does it.
         """
         buffers: list[bytes] = []
-        payload = b""
         for batch in batches:
-            payload = batch.payload if batch.header.record_count else b""
-            if not payload:
+            if not batch.header.record_count:
                 continue
+            payload = batch.payload
             if not is_kafka(payload):
                 payload = await self._converted(partition, batch, _into_kafka)
             buffers += (kafka_prefix(batch.base_offset, batch.leader_epoch, len(payload)), payload)
-        if batches and await _ends_without_record(batches[-1], payload, end):
-            buffers += (kafka_prefix(batches[-1].last_offset, batches[-1].leader_epoch, len(HIDDEN)), HIDDEN)
         return buffers
 
     async def record_batches(self, partition: PartitionKey, batches: list[LogBatch]) -> list[LogBatch]:
@@ -136,23 +131,6 @@ class BatchConversionCache:
         self._used += len(payload) + ENTRY_BYTES
         while self._used > self._limit and len(self._kept) > 1:
             self._used -= len(self._kept.popitem(last=False)[1]) + ENTRY_BYTES
-
-
-async def _ends_without_record(batch: LogBatch, payload: bytes, end: int) -> bool:
-    """Whether no record is at the batch's last offset. A non-empty batch is parsed only if it reaches `end`.
-
-    `payload`: the batch in Kafka's form, or nothing if it is empty.
-    """
-    if not payload:
-        return True
-    last_delta = batch.last_offset - batch.base_offset
-    if batch.last_offset + 1 < end or batch.header.record_count > last_delta:
-        return False
-    try:
-        records = await in_thread(Work.CONVERT, kafka_records, payload)
-    except InvalidBatchError:  # its readers will notice
-        return False
-    return records.offset_deltas[-1] < last_delta
 
 
 def _into_kafka(batch: LogBatch) -> Conversion:

@@ -255,6 +255,8 @@ REMEMBERED_ABORTS = 1_000
 """The number of aborts cached per partition. Batches of earlier transactions are looked up in the log."""
 
 _is_transactional = attrgetter("header.transactional")
+_HIDDEN_HEADER = EMPTY_HEADER._replace(control=True)
+"""The flag tells a hidden batch from one whose records are gone. It is not in the payload, so no client gets it."""
 
 
 class AbortedTransactionCache:
@@ -327,4 +329,4 @@ def visible(batches: Sequence[LogBatch], aborted: frozenset[int]) -> list[LogBat
 
 def _emptied(batch: LogBatch) -> LogBatch:
     created = common_pb2.TIMESTAMP_TYPE_CREATE
-    return batch._replace(header=EMPTY_HEADER, payload=EMPTY_PAYLOAD, timestamp_type=created)
+    return batch._replace(header=_HIDDEN_HEADER, payload=EMPTY_PAYLOAD, timestamp_type=created)

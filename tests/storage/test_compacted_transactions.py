@@ -24,7 +24,7 @@ from penstock.storage.compaction import CompactionParameters, CompactionRun, Com
 from penstock.storage.log import Log
 from penstock.v1 import record_pb2
 from tests.storage.integrity import check_integrity
-from tests.storage.support import append, batch, done, new_log, new_store
+from tests.storage.support import append, as_kafka, batch, done, new_log, new_store
 from tests.storage.test_transactions import ended, rows, written
 
 RETENTION_MS = 100
@@ -47,10 +47,10 @@ def filled(store: Store, *batches: LogBatch, committed: int | None = None) -> Lo
 
 
 def compact(
-    store: Store, log: Log, now_ms: int = 0, *, passed: int = EVERYTHING, min_lag_ms: int = 0, last_step: int = 99
+    store: Store, log: Log, now_ms: int = 0, *, passed: int = EVERYTHING, last_step: int = 99, **task: int
 ) -> int | None:
     """Compact the log, or only the first steps; say when the next tombstone or marker is due."""
-    run = CompactionRun(log, CompactionParameters(now_ms, RETENTION_MS, min_lag_ms, passed, 2**20))
+    run = CompactionRun(log, CompactionParameters(now_ms, RETENTION_MS, 0, passed, 2**20)._replace(**task))
     for number, step in enumerate(run.steps()):
         if number > last_step:
             return None
@@ -302,3 +302,21 @@ def test_the_process_that_compacts_knows_them_too(store: Store) -> None:
         done(store, Flush(log))
         reader.stdin.close()
         assert reader.stdout.read() == b"{0}\n"
+
+
+@pytest.mark.parametrize(
+    ("last", "stays"),
+    [(ended(1, 7, committed=True), True), (as_kafka(batch(1, value=None)), True), (batch(1, value=None), False)],
+    ids=["marker", "Kafka's tombstone", "own tombstone"],
+)
+def test_what_ends_a_log_stays_for_kafkas_readers_until_more_follows(store: Store, last: LogBatch, stays: bool) -> None:
+    """Programs for Kafka read until they get the last offset."""
+
+    log = filled(store, written(0, 7) if last.header.control else batch(0, keyless=True), last)
+    for now_ms in (50, 50 + RETENTION_MS):
+        compact(store, log, now_ms, end_offset=2)
+    assert (log.state.tombstones_below, log.state.record_count) == ((0, 2) if stays else (2, 1))
+    append(store, log, batch(2, keyless=True))
+    done(store, CheckpointHighWatermark(log, 3))
+    compact(store, log, 50 + RETENTION_MS, end_offset=3)
+    assert (log.state.tombstones_below, log.state.record_count) == (2, 2)

@@ -209,9 +209,6 @@ def control_batch(marker: BatchHeader) -> bytes:
 HIDDEN = control_batch(
     BatchHeader(pb.COMPRESSION_NONE, 1, 0, NO_TIMESTAMP, NO_TIMESTAMP, 0, 0, COMMIT, transactional=True, control=True)
 )
-"""A control batch that replaces a record which Kafka's clients must not get. They skip it, as they skip a commit
-marker.
-
-An empty batch would not do: clients on librdkafka do not skip it, so the position that they report and commit stays
-before it.
+"""A control batch for an offset at which Kafka's clients get no record. Most of them skip it as a commit marker, but
+some hand it to the program.
 """

@@ -8,7 +8,7 @@ from penstock.node.partitions import batch_formats
 from penstock.node.partitions.batch_formats import BatchConversionCache
 from penstock.node.partitions.transactions import visible
 from penstock.protocol.batch import NewRecord, build, header_of
-from penstock.protocol.kafka_batch import HIDDEN, is_kafka, parse_kafka
+from penstock.protocol.kafka_batch import is_kafka, parse_kafka
 from penstock.protocol.payload import Conversion, record_batch_of
 from penstock.protocol.transcoding import PIECE_RECORDS
 from penstock.storage import LogBatch, PartitionKey
@@ -16,8 +16,6 @@ from penstock.v1 import common_pb2, record_pb2
 from tests.storage.support import as_kafka, batch
 
 HERE = PartitionKey(b"t" * 16, 0)
-END = 1_000_000
-"""Of the log. It is behind all batches here."""
 PLAIN = [batch(0, [10, 11]), as_kafka(batch(2, [12])), batch(3, [13])]
 
 
@@ -48,7 +46,7 @@ def large(count: int, compression: int = record_pb2.COMPRESSION_NONE, size: int 
 async def test_kafkas_clients_get_kafkas_batches_in_order(steps: list[str]) -> None:
     converted = BatchConversionCache()
     for _ in range(2):
-        buffers = await converted.kafka_bytes(HERE, PLAIN, END)
+        buffers = await converted.kafka_bytes(HERE, PLAIN)
         assert buffers[3] is PLAIN[1].payload, "it is not touched"
         found = [parse_kafka(buffers[at] + buffers[at + 1]) for at in (0, 2, 4)]
         assert [header.record_count for header, _ in found] == [2, 1, 1]
@@ -67,43 +65,25 @@ async def test_released_clients_get_record_batches(steps: list[str]) -> None:
     assert steps == ["at once"]
 
 
-async def test_empty_batches_are_left_out_where_others_follow() -> None:
+async def test_empty_batches_are_left_out() -> None:
     batches = [batch(at, [at]) for at in range(4)]
     shown = visible(batches, frozenset({1, 3}))
-    buffers = await BatchConversionCache().kafka_bytes(HERE, shown, END)
-    assert [int.from_bytes(prefix[:8]) for prefix in buffers[::2]] == [0, 2, 3]
-
-
-async def test_an_empty_batch_at_the_end_becomes_a_control_record_at_its_last_offset() -> None:
-    """Clients on librdkafka report a position before an empty batch."""
-    shown = visible([batch(at, [at]) for at in range(4)], frozenset({2, 3}))
-    buffers = await BatchConversionCache().kafka_bytes(HERE, shown, END)
-    assert [int.from_bytes(prefix[:8]) for prefix in buffers[::2]] == [0, 1, 3]
-    assert buffers[-1] == HIDDEN
-
-
-@pytest.mark.parametrize("form", [lambda one: one, as_kafka])
-@pytest.mark.parametrize(("lost", "end", "told"), [(0, 7, False), (2, 9, True), (2, 10, False)])
-async def test_a_last_record_that_compaction_has_removed_is_passed_at_the_end(form, lost, end, told) -> None:
-    one = batch(5, [1, 2])
-    one = form(one._replace(last_offset=one.last_offset + lost))
-    buffers = await BatchConversionCache().kafka_bytes(HERE, [one], end)
-    assert [int.from_bytes(prefix[:8]) for prefix in buffers[::2]] == ([5, 8] if told else [5])
-    assert (buffers[-1] == HIDDEN) is told
+    buffers = await BatchConversionCache().kafka_bytes(HERE, shown)
+    assert [int.from_bytes(prefix[:8]) for prefix in buffers[::2]] == [0, 2]
 
 
 async def test_append_times_are_told() -> None:
     one = batch(0, [5], append_time_ms=77, timestamp_type=common_pb2.TIMESTAMP_TYPE_APPEND)
-    _, payload = await BatchConversionCache().kafka_bytes(HERE, [one], END)
+    _, payload = await BatchConversionCache().kafka_bytes(HERE, [one])
     assert payload == as_kafka(one).payload
 
 
 async def test_the_same_place_of_another_partition_or_another_batch_there_is_another_batch(steps: list[str]) -> None:
     converted = BatchConversionCache()
     one, other = batch(0, [1], value=b"one"), batch(0, [1], value=b"two")
-    made = [(await converted.kafka_bytes(HERE, [found], END))[1] for found in (one, other)]
+    made = [(await converted.kafka_bytes(HERE, [found]))[1] for found in (one, other)]
     assert made == [as_kafka(one).payload, as_kafka(other).payload]
-    await converted.kafka_bytes(HERE._replace(partition=1), [one], END)
+    await converted.kafka_bytes(HERE._replace(partition=1), [one])
     assert len(steps) == 3
 
 
@@ -111,7 +91,7 @@ async def test_no_more_is_kept_than_said(steps: list[str]) -> None:
     converted = BatchConversionCache(kept_bytes=3 * 1500)
     batches = [batch(at, [at], value=b"v" * 1000) for at in range(4)]
     for one in (*batches, batches[3], batches[0]):
-        await converted.kafka_bytes(HERE, [one], END)
+        await converted.kafka_bytes(HERE, [one])
     assert len(steps) == 5, "the first one was forgotten"
     assert converted._used == sum(len(kept) + batch_formats.ENTRY_BYTES for kept in converted._kept.values()) <= 4500
 
@@ -122,7 +102,7 @@ async def test_large_batches_leave_room_for_others(steps: list[str], codec: int)
     turns: list[int] = []
     others = asyncio.create_task(count(turns))
     many = large(3 * PIECE_RECORDS, codec)
-    payloads = await asyncio.gather(*(converted.kafka_bytes(HERE, [many], END) for _ in range(3)))
+    payloads = await asyncio.gather(*(converted.kafka_bytes(HERE, [many]) for _ in range(3)))
     others.cancel()
     assert len(turns) >= 3
     assert steps == ["in pieces"], "the others have waited for it"
@@ -139,7 +119,7 @@ async def test_many_small_batches_leave_room_for_others_too(steps: list[str]) ->
     ]
     turns: list[int] = []
     other = asyncio.create_task(count(turns))
-    await BatchConversionCache().kafka_bytes(HERE, batches, END)
+    await BatchConversionCache().kafka_bytes(HERE, batches)
     other.cancel()
     assert steps == ["at once"] * len(batches)
     assert len(turns) >= len(batches) // 2 - 1
@@ -162,6 +142,6 @@ async def test_what_is_not_readable_stays_so_for_its_readers_alone() -> None:
     message = record_pb2.RecordBatch.FromString(broken.payload)
     message.records = b"\x0b"
     buffers = await BatchConversionCache().kafka_bytes(
-        HERE, [broken._replace(payload=message.SerializeToString()), PLAIN[2]], END
+        HERE, [broken._replace(payload=message.SerializeToString()), PLAIN[2]]
     )
     assert len(buffers) == 4

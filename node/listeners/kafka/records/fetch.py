@@ -2,9 +2,10 @@
 
 A request waits until there is enough data, its wait time is over, or another request comes behind it on the connection.
 Batches that gRPC producers wrote are converted once (`batch_formats`). Batches of aborted transactions are filtered out
-here, so the response never lists any. A consumer that names its rack may be sent to a follower there, and back
-(`fetch_redirects`). All responses of the node share a memory budget, and get fewer records as it fills: see
-shared_limits.py for the `*_RESPONSE_BYTES` limits. Rule numbers refer to docs/replication-rules.md.
+here, so the response never lists any, and `gaps` takes the consumer past them. A consumer that names its rack may be
+sent to a follower there, and back (`fetch_redirects`). All responses of the node share a memory budget, and get fewer
+records as it fills: see shared_limits.py for the `*_RESPONSE_BYTES` limits. Rule numbers refer to
+docs/replication-rules.md.
 """
 
 import asyncio
@@ -38,6 +39,7 @@ from penstock.node.listeners.kafka.records.fetch_session import (
     asked,
     forgotten,
 )
+from penstock.node.listeners.kafka.records.gaps import past_gap
 from penstock.node.listeners.kafka.shared_limits import (
     FULL_RESPONSE_BYTES,
     ITEM_US,
@@ -64,6 +66,8 @@ MAX_RESPONSE_BYTES = 8 << 20
 """The cap on a response, since it may wait for a client that does not read. A single batch may be larger."""
 MAX_READ_BYTES = 1 << 20
 """How much is read from one partition at a time, as in a Consume stream."""
+MAX_EMPTY_READS = 64
+"""After so many reads without a record, the response takes the consumer that far, if `gaps` has a way."""
 MAX_WAIT_MS = 60_000
 LOOK_S = 1.0
 """How often a request that waits while it holds records checks whether others need that memory."""
@@ -250,7 +254,7 @@ class _DelayedFetch:
     async def _buffers(self, replica: Partition, request: PartitionReadRequest) -> tuple[list[bytes], int]:
         """Read up to the request's size, in pieces that do not keep others waiting. Return also how many records."""
         buffers: list[bytes] = []
-        size = records = 0
+        size = records = empty_reads = 0
         while size < request.max_bytes:
             held_bytes, read_bytes = self._bytes + size, min(MAX_READ_BYTES, request.max_bytes - size)
             if (
@@ -271,13 +275,15 @@ class _DelayedFetch:
                 if self._responses.used > FULL_RESPONSE_BYTES:
                     break
                 self._responses.hold(self, held_bytes + first_batch_bytes)
-            kafka_buffers = await self._services.converted.kafka_bytes(replica.key, batches, replica.last_stable_offset)
-            if not kafka_buffers:
-                break
+            kafka_buffers = await self._services.converted.kafka_bytes(replica.key, batches)
             buffers += kafka_buffers
             size += sum(map(len, kafka_buffers))
             records += sum(batch.header.record_count for batch in batches)
+            empty_reads += not kafka_buffers
             last = batches[-1]
+            may_end = empty_reads >= MAX_EMPTY_READS or last.last_offset + 1 >= _end_for(replica, request)
+            if may_end and (passing := await past_gap(last, buffers, self._context.version)):
+                return buffers + passing, records
             request = request._replace(offset=last.last_offset + 1, last_fetched_epoch=None)
         return buffers, records
 
@@ -306,6 +312,11 @@ class _DelayedFetch:
             return wanted.current_leader_epoch == leader.leader_epoch
         may_be_redirected = self._services.config.kafka_read_from_followers
         return may_be_redirected and not self._context.connection.state.get(_WAS_SENT_BACK)
+
+
+def _end_for(replica: Partition, request: PartitionReadRequest) -> int:
+    is_committed = request.isolation == common.ISOLATION_READ_COMMITTED
+    return replica.last_stable_offset if is_committed else replica.high_watermark
 
 
 def _first_size(batches: list[LogBatch]) -> int:
