@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import NamedTuple
 
-from penstock.protocol.batch import NO_TIMESTAMP, InvalidBatchError
+from penstock.protocol.batch import NO_TIMESTAMP, BatchHeader, InvalidBatchError
 from penstock.protocol.payload import check_payload, times_of
 from penstock.storage.blocks import BLOCK_BATCHES, LEGACY
 from penstock.storage.layout import BatchHead, damaged
@@ -44,7 +44,7 @@ class SearchStep(NamedTuple):
         for base, head in heads.items():
             if base < snapshot.state.log_start_offset:
                 times += (timestamp for _, timestamp in self._records(snapshot, {base: head}))
-            elif head.timestamp_type == APPEND_TIME or head.header.max_timestamp_ms != NO_TIMESTAMP:
+            elif head.timestamp_type == APPEND_TIME or _has_times(head.header):
                 times.append(head.max_time_ms)
         return max(times), reached
 
@@ -89,6 +89,11 @@ class SearchStep(NamedTuple):
             if count == STEP_BLOCKS:
                 return start, start
         return start, end
+
+
+def _has_times(header: BatchHeader) -> bool:
+    """Whether the records have timestamps. Earlier versions stored batches that state only the first one."""
+    return header.max_timestamp_ms != NO_TIMESTAMP or header.base_timestamp_ms != NO_TIMESTAMP
 
 
 def records_of(key: PartitionKey, batch: LogBatch) -> Iterator[tuple[int, int]]:

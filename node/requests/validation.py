@@ -21,11 +21,20 @@ from penstock.protocol.batch import (
     check_record_batch,
     read,
 )
+from penstock.protocol.compiled import decline_times, kafka_times
 from penstock.protocol.compression import decompress
 from penstock.protocol.copied_batch import with_request_stamp
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.kafka_batch import header_of_kafka, parse_kafka, with_append_time
+from penstock.protocol.kafka_batch import (
+    HEADER_BYTES,
+    PREFIX_BYTES,
+    header_of_kafka,
+    is_compressed,
+    parse_kafka,
+    with_append_time,
+)
 from penstock.protocol.kafka_records import decode_records, first_keyless
+from penstock.protocol.kafka_survey import renumbered, survey_records, with_largest_time
 from penstock.protocol.limits import MAX_BATCH_BYTES, MAX_BATCH_RECORDS, MAX_COMPACTED_RECORDS_SIZE, MAX_RECORDS_SIZE
 from penstock.protocol.payload import check_payload, kafka_data
 from penstock.protocol.reasons import Reason
@@ -71,15 +80,9 @@ def check_batch_schemas(
         _refuse_wrong(topic, keys, values, schemas)
 
 
-def check_kafka_batch_schemas(
-    topic: TopicInfo,
-    header: BatchHeader,
-    payload: bytes,
-    schemas: SchemaRegistryImage,
-    unpacked_bytes: int = MAX_COMPACTED_RECORDS_SIZE,
-) -> None:
-    """Refuse a Kafka batch as `check_batch_schemas` does."""
-    records = decode_records(kafka_data(payload, unpacked_bytes), header.record_count)
+def check_kafka_batch_schemas(topic: TopicInfo, header: BatchHeader, data: bytes, schemas: SchemaRegistryImage) -> None:
+    """Refuse the uncompressed records of a Kafka batch as `check_batch_schemas` does."""
+    records = decode_records(data, header.record_count)
     if _has_wrong(topic, records.keys, records.values, schemas):
         _refuse_wrong(topic, records.keys, records.values, schemas)
 
@@ -144,7 +147,7 @@ def _refuse_wrong(topic: TopicInfo, keys: Column, values: Column, schemas: Schem
 # ---- Checks of what producers send
 
 RECORDS_IN_LOOP_BYTES = 256 * 1024
-"""The size of a Kafka batch up to which `admit_kafka` is quick, even if it reads the records."""
+"""The size of a Kafka batch up to which `admit_kafka` is quick."""
 UNPACKED_IN_LOOP_BYTES = 4 * RECORDS_IN_LOOP_BYTES
 """The same limit for the size after decompression."""
 
@@ -167,7 +170,8 @@ def admit(payload: bytes, topic: TopicInfo, now_ms: int, schemas: Schemas = no_s
         header = check_record_batch(payload)
     except InvalidBatchError as error:
         raise _refused(error) from error
-    _check_header(topic, header, now_ms)
+    _check_header(header)
+    check_times(topic, header.base_timestamp_ms, header.max_timestamp_ms, now_ms)
     if topic.config.reads_records:
         _check_content(topic, header, record_pb2.RecordBatch.FromString(payload), schemas)
     return header
@@ -178,27 +182,82 @@ def admit_kafka(
     topic: TopicInfo,
     now_ms: int,
     schemas: Schemas = no_schemas,
-    unpacked_bytes: int = MAX_COMPACTED_RECORDS_SIZE,
+    unpacked_bytes: int = MAX_RECORDS_SIZE,
 ) -> tuple[BatchHeader, bytes]:
     """Check a whole Kafka batch of a client as `admit` does, and return its header and the payload to be stored.
 
-    The batch must be appended with this `now_ms`, because the payload states it if the topic has append times. If the
-    topic `reads_records`, this takes long for large batches: above RECORDS_IN_LOOP_BYTES call it in a thread.
-    If the records are read and exceed `unpacked_bytes` after decompression, it raises INVALID_BATCH.
+    It reads the records, and corrects their offsets and the largest timestamp. That takes long for large batches: above
+    RECORDS_IN_LOOP_BYTES call it in a thread. If the records exceed `unpacked_bytes` after decompression, or
+    MAX_COMPACTED_RECORDS_SIZE if the topic `reads_records`, it raises INVALID_BATCH. The batch must be appended with
+    this `now_ms`, because the payload states it if the topic has append times.
     """
+    header, payload = _parsed_kafka(batch, topic)
+    if topic.config.reads_records:
+        unpacked_bytes = min(unpacked_bytes, MAX_COMPACTED_RECORDS_SIZE)
+    with _named():
+        data = kafka_data(payload, unpacked_bytes)
+        survey = survey_records(header, data)
+        check_times(topic, survey.smallest_ms, survey.largest_ms, now_ms)
+        _check_kafka_content(topic, header, data, schemas)
+        if not survey.is_numbered:
+            payload = renumbered(header, data)
+            check_size(topic, PREFIX_BYTES + len(payload))
+    return _timed(topic, header, payload, survey.largest_ms, now_ms)
+
+
+def admit_usual_kafka(
+    batch: "bytes | bytearray | memoryview", topic: TopicInfo, now_ms: int
+) -> tuple[BatchHeader, bytes] | None:
+    """Do as `admit_kafka`, quickly at any size, for a topic that does not read records. None: call that instead.
+
+    If `is_costly_to_read`, the records are not read, and a header is believed unless it gives a reason for doubt.
+    """
+    header, payload = _parsed_kafka(batch, topic)
+    times: tuple[int, int] | None = header.base_timestamp_ms, header.max_timestamp_ms
+    if not is_costly_to_read(batch):
+        times = kafka_times(payload, HEADER_BYTES, header.record_count, header.base_timestamp_ms)
+    elif _has_doubtful_times(topic, header, now_ms):
+        return None
+    if times is None:
+        return None
+    smallest_ms, largest_ms = times
+    check_times(topic, smallest_ms, largest_ms, now_ms)
+    return _timed(topic, header, payload, largest_ms, now_ms)
+
+
+def is_costly_to_read(batch: "bytes | bytearray | memoryview") -> bool:
+    """Whether reading a whole Kafka batch's records takes much longer than storing them."""
+    return kafka_times is decline_times or is_compressed(batch)
+
+
+def _has_doubtful_times(topic: TopicInfo, header: BatchHeader, now_ms: int) -> bool:
+    """Whether only the records can tell their times. The header does not have the smallest one."""
+    config = topic.config
+    if config.timestamp_type == common.TIMESTAMP_TYPE_APPEND:
+        return False
+    is_possible = max(0, header.base_timestamp_ms) <= header.max_timestamp_ms <= now_ms + config.timestamp_after_max_ms
+    return not is_possible or config.timestamp_before_max_ms is not None
+
+
+def _parsed_kafka(batch: "bytes | bytearray | memoryview", topic: TopicInfo) -> tuple[BatchHeader, bytes]:
     refuse_producers(topic)
     check_size(topic, len(batch))
     try:
         header, payload = parse_kafka(batch)
     except InvalidBatchError as error:
         raise _refused(error) from error
-    _check_header(topic, header, now_ms)
-    if topic.config.reads_records:
-        _check_kafka_content(topic, header, payload, schemas, unpacked_bytes)
-    if topic.config.timestamp_type == common.TIMESTAMP_TYPE_APPEND:
-        payload = with_append_time(payload, now_ms)
-        header = header_of_kafka(payload)
+    _check_header(header)
     return header, payload
+
+
+def _timed(
+    topic: TopicInfo, header: BatchHeader, payload: bytes, largest_ms: int, now_ms: int
+) -> tuple[BatchHeader, bytes]:
+    """Return a Kafka batch with the largest timestamp that the topic's timestamp type gives it."""
+    if topic.config.timestamp_type != common.TIMESTAMP_TYPE_APPEND:
+        return with_largest_time(header, payload, largest_ms)
+    payload = with_append_time(payload, now_ms)
+    return header_of_kafka(payload), payload
 
 
 @contextmanager
@@ -215,8 +274,8 @@ def _refused(error: InvalidBatchError) -> PenstockError:
     return PenstockError(Reason.CORRUPT_BATCH if is_corrupt else Reason.INVALID_BATCH, str(error))
 
 
-def _check_header(topic: TopicInfo, header: BatchHeader, now_ms: int) -> None:
-    """Check limits, times, and what clients must not send."""
+def _check_header(header: BatchHeader) -> None:
+    """Check limits, and what clients must not send."""
     if header.producer_id < NO_PRODUCER:
         raise PenstockError(Reason.INVALID_BATCH, f"producer_id {header.producer_id} is negative")
     if header.control:
@@ -230,7 +289,6 @@ def _check_header(topic: TopicInfo, header: BatchHeader, now_ms: int) -> None:
             f"the limits are {MAX_BATCH_RECORDS} and {MAX_RECORDS_SIZE}"
         )
         raise PenstockError(Reason.RECORD_TOO_LARGE, text)
-    check_times(topic, header.base_timestamp_ms, header.max_timestamp_ms, now_ms)
 
 
 def check_transactions(image: MetadataImage) -> None:
@@ -341,14 +399,12 @@ def _check_content(topic: TopicInfo, header: BatchHeader, batch: record_pb2.Reco
             check_batch_schemas(topic, header, batch, schemas())
 
 
-def _check_kafka_content(
-    topic: TopicInfo, header: BatchHeader, payload: bytes, schemas: Schemas, max_unpacked_bytes: int
-) -> None:
-    if topic.config.compacts:
-        _check_kafka_keys(topic, header, payload, max_unpacked_bytes)
+def _check_kafka_content(topic: TopicInfo, header: BatchHeader, data: bytes, schemas: Schemas) -> None:
+    """Check keys and schemas of uncompressed records. Raises InvalidBatchError too."""
+    if topic.config.compacts and (keyless := first_keyless(data, header.record_count)) is not None:
+        raise _keyless(topic, keyless)
     if topic.config.key_schema_validation or topic.config.value_schema_validation:
-        with _named():
-            check_kafka_batch_schemas(topic, header, payload, schemas(), max_unpacked_bytes)
+        check_kafka_batch_schemas(topic, header, data, schemas())
 
 
 def _check_keys(topic: TopicInfo, header: BatchHeader, batch: record_pb2.RecordBatch) -> None:
@@ -366,14 +422,6 @@ def _check_keys(topic: TopicInfo, header: BatchHeader, batch: record_pb2.RecordB
         raise PenstockError(Reason.RECORD_TOO_LARGE, text)
     if not _are_all_keyed(header, batch):
         _check_each_record(topic, header, batch)
-
-
-def _check_kafka_keys(topic: TopicInfo, header: BatchHeader, payload: bytes, max_unpacked_bytes: int) -> None:
-    """Refuse a Kafka batch for a compacted topic if a record has no key, or if the records do not match the header."""
-    with _named():
-        keyless = first_keyless(kafka_data(payload, max_unpacked_bytes), header.record_count)
-    if keyless is not None:
-        raise _keyless(topic, keyless)
 
 
 def _are_all_keyed(header: BatchHeader, batch: record_pb2.RecordBatch) -> bool:

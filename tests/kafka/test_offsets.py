@@ -1,6 +1,8 @@
 """What ListOffsets finds for each of the places that it knows."""
 
+import time
 from collections.abc import Iterator
+from functools import partial
 from itertools import islice
 
 import confluent_kafka
@@ -10,6 +12,8 @@ from penstock.client import TopicPartition, blocking
 from penstock.client.local.cluster import DevCluster
 from tests.kafka.access.raw_client import RawClient
 from tests.kafka.clients.python_clients import Sent, confluent_writes, penstock_writes
+from tests.node.requests.test_admission_kafka import claiming
+from tests.waiting import wait_until
 
 LATEST, EARLIEST, LARGEST_TIME, EARLIEST_LOCAL, LAST_TIERED, EARLIEST_PENDING_UPLOAD = range(-1, -7, -1)
 UNSUPPORTED_VERSION = 35
@@ -28,9 +32,9 @@ def client(kafka: DevCluster) -> Iterator[RawClient]:
         yield connected
 
 
-def found(client: RawClient, timestamp: int) -> tuple[int, int, int]:
+def found(client: RawClient, timestamp: int, topic: str = "t") -> tuple[int, int, int]:
     """The error code, the offset and its time."""
-    topics = [("t", [(0, -1, timestamp)])]
+    topics = [(topic, [(0, -1, timestamp)])]
     ((_, (answer,)),) = client.call("ListOffsets", replica_id=-1, topics=topics).topics
     return answer.error_code, answer.offset, answer.timestamp
 
@@ -56,6 +60,25 @@ def test_find_coordinator_refuses_share_groups(client: RawClient) -> None:
 )
 def test_each_place_without_tiered_storage(client: RawClient, timestamp: int, expected: tuple[int, int, int]) -> None:
     assert found(client, timestamp) == expected
+
+
+@pytest.mark.parametrize("compression", ["none", "gzip"])
+def test_records_are_found_by_their_own_times_whatever_the_header_says(client: RawClient, compression: str) -> None:
+    """sarama 1.38 leaves the largest timestamp unset, and kafka-go's `Conn` writes that of the last record."""
+    ahead = int(time.time() * 1000) + 600_000
+    client.call("CreateTopics", topics=[(compression, -1, -1, [(0, [1])], [])], timeout_ms=30_000)
+    wait_until(lambda: found(client, LATEST, compression)[0] == 0)
+    for first, claimed in ((ahead, -1), (ahead + 10, ahead + 11)):
+        batch = claiming([first, first + 5, first + 1], compression, max_timestamp_ms=claimed)
+        topics = [(compression, bytes(16), [(0, [batch])])]
+        wait_until(partial(is_appended, client, topics))
+    assert found(client, ahead + 2, compression) == (0, 1, ahead + 5)
+    assert found(client, ahead + 12, compression) == found(client, LARGEST_TIME, compression) == (0, 4, ahead + 15)
+
+
+def is_appended(client: RawClient, topics: list[object]) -> bool:
+    answer = client.call("Produce", 12, acks=-1, topic_data=topics, timeout_ms=30_000)
+    return not answer.responses[0].partition_responses[0].error_code
 
 
 @pytest.mark.own_cluster

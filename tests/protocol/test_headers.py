@@ -8,10 +8,14 @@ from unittest import mock
 
 import google_crc32c
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
-from penstock.protocol import batch, compiled, kafka_batch
+from penstock.protocol import batch, compiled, kafka_batch, kafka_survey
 from penstock.protocol.batch import BatchHeader, InvalidBatchError, check_record_batch, parse, serialized_head
+from penstock.protocol.empty_batch import EMPTY_HEADER
 from penstock.protocol.kafka_batch import kafka_prefix, parse_kafka
+from penstock.protocol.kafka_records import KafkaRecords, encode_kafka_headers, encode_records
 from tests.protocol.changed import changed
 from tests.protocol.leaks import check_for_leaks
 
@@ -92,3 +96,29 @@ def test_nothing_is_kept(size: int) -> None:
     for check in (compiled.checked_header, compiled.checked_kafka_header):
         for payload in (native, native[:-1] + b"x", kafkas, kafkas + b"x"):
             check_for_leaks(partial(check, payload, BatchHeader, google_crc32c.extend), payload)
+
+
+_CONTENTS = st.none() | st.binary(max_size=3) | st.just(bytes(70))
+_TIMES = st.integers(-3, 70) | st.sampled_from([-(2**63), 2**63 - 1, 2**20])
+_HEADERS = st.lists(st.tuples(st.binary(max_size=2), _CONTENTS), max_size=2).map(encode_kafka_headers)
+
+
+@given(
+    st.lists(st.tuples(_TIMES, _CONTENTS, _CONTENTS, _HEADERS), min_size=1, max_size=4),
+    _TIMES,
+    st.lists(st.tuples(st.integers(0, 500), st.binary(max_size=2)), max_size=2),
+)
+def test_the_compiled_survey_of_kafkas_records_agrees_with_python(records, base_ms, edits) -> None:
+    deltas, keys, values, headers = zip(*records, strict=True)
+    data = encode_records(KafkaRecords(range(len(records)), deltas, keys, values, dict(enumerate(headers))))
+    for at, replacement in edits:
+        data = data[: at % len(data)] + replacement + data[at % len(data) + 1 :]
+    header = EMPTY_HEADER._replace(record_count=len(records), base_timestamp_ms=base_ms)
+    expected = None
+    with mock.patch.object(kafka_survey, "kafka_times", compiled.decline_times), contextlib.suppress(InvalidBatchError):
+        expected = kafka_survey.survey_records(header, data)
+    found = compiled.kafka_times(b"head" + data, 4, len(records), base_ms)
+    if found is not None:
+        assert expected == (*found, True)
+    elif not edits and compiled.kafka_times is not compiled.decline_times:
+        assert expected is None

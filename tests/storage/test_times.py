@@ -10,9 +10,10 @@ import pytest
 
 from penstock.protocol.batch import ProducerStamp, crc_of
 from penstock.protocol.batch import read as read_records
+from penstock.protocol.kafka_batch import seal_kafka
 from penstock.storage import Append, Log, LogBatch, MoveStart, Store, Truncate, search
 from penstock.v1 import record_pb2
-from tests.storage.support import append, batch, commit, done, new_log, new_store, settle, use_small_limits
+from tests.storage.support import append, as_kafka, batch, commit, done, new_log, new_store, settle, use_small_limits
 from tests.storage.test_transactions import ended
 
 ENDLESS = 2**40
@@ -195,3 +196,13 @@ def test_batches_without_readable_records_are_no_damage(tmp_path: Path, middle: 
         assert log.find_offset(4, 4) is None
         assert log.find_timestamp(50, 9) == ((3, 100) if middle is unreadable else (6, 200))
         assert log.find_timestamp(150, 9) == (6, 200)
+
+
+def test_a_stored_batch_without_its_largest_timestamp_has_its_append_time_as_a_bound(tmp_path: Path) -> None:
+    """Earlier versions stored the header that a Kafka client had sent."""
+    right = as_kafka(batch(0, [40, 70], append_time_ms=100))
+    header = right.header._replace(max_timestamp_ms=-1)
+    with contextlib.closing(new_store(tmp_path / "store")) as store:
+        log = new_log(store)
+        done(store, Append(log, 0, (right._replace(header=header, payload=seal_kafka(header, 1, right.payload[45:])),)))
+        assert (max(log.latest_time(2)), log.find_timestamp(41, 2)) == (100, (1, 70))

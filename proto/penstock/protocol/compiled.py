@@ -11,6 +11,7 @@ __all__ = [
     "count_fields",
     "decline",
     "decline_to_write",
+    "kafka_times",
     "read_records",
     "read_tuple",
     "write_records",
@@ -53,6 +54,15 @@ def decline_header(payload: bytes, kind: type[R], extend: Callable[[int, bytes],
     return None
 
 
+def decline_times(data: bytes, start: int, count: int, base_ms: int, /) -> tuple[int, int] | None:
+    """Return the two timestamps of `kafka_survey.RecordSurvey` for the records from `start` on.
+
+    The result is None unless they are `count` intact records with the offsets 0, 1, 2 and so on.
+    """
+    del data, start, count, base_ms
+    return None
+
+
 def decline_message(form: object, given: Any, /) -> Any:
     """Convert a serialized message to its tuple or back (see `messages`). Return None for an unusual message."""
     del form, given
@@ -66,9 +76,10 @@ def check_wanted() -> None:
 
 try:
     check_wanted()
-    from penstock.protocol.compiled_headers import checked_header, checked_kafka_header
+    from penstock.protocol.compiled_headers import checked_header, checked_kafka_header, kafka_times
 except ImportError:
     checked_header = checked_kafka_header = decline_header
+    kafka_times = decline_times
 
 try:
     check_wanted()

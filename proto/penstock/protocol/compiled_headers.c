@@ -1,4 +1,5 @@
-/* Checks a batch and reads its header: as batch.parse and kafka_batch.check_kafka do in Python.
+/* Checks a batch and reads its header: as batch.parse and kafka_batch.check_kafka do in Python. Checks the
+   records of a Kafka batch, as kafka_survey.survey_records does.
 
    It knows only intact batches as producers write them. For anything else, valid or not, it returns None, and the
    caller does the work in Python. So this file has no errors of its own. It keeps nothing between calls. */
@@ -146,9 +147,111 @@ static PyObject *checked_kafka_header(PyObject *module, PyObject *const *argumen
     return new_header(arguments[1], &header);
 }
 
+enum { NO_TIMESTAMP = -1, UNLOCKED_BYTES = 1 << 20 };
+
+typedef struct {
+    int64_t smallest_ms, largest_ms;
+} Times;
+
+/* Read a varint that is still in zigzag encoding. Most have one or two bytes. */
+static inline int read_zigzag(Span *span, uint64_t *number)
+{
+    const uint8_t *at = span->at;
+    if (span->end - at >= 2) {
+        if (at[0] < 0x80) {
+            *number = at[0], span->at += 1;
+            return 1;
+        }
+        if (at[1] < 0x80) {
+            *number = (at[0] & 0x7f) | (uint64_t)at[1] << 7, span->at += 2;
+            return 1;
+        }
+    }
+    return read_varint(span, number);
+}
+
+/* Skip a length and its content. The length -1 stands for an absent field. */
+static inline int skip_content(Span *span, int may_be_absent)
+{
+    uint64_t size;
+    if (!read_zigzag(span, &size))
+        return 0;
+    if (size & 1)
+        return may_be_absent;
+    if (size >> 1 > (uint64_t)(span->end - span->at))
+        return 0;
+    span->at += size >> 1;
+    return 1;
+}
+
+/* Check what follows the length of a record, and get its timestamp. */
+static inline int read_kafka_record(Span record, uint64_t number, int64_t base_ms, int64_t *time_ms)
+{
+    uint64_t stamp, offset, headers;
+    record.at++; /* the attributes */
+    if (!read_zigzag(&record, &stamp) || !read_zigzag(&record, &offset) || offset != 2 * number ||
+        !skip_content(&record, 1) || !skip_content(&record, 1) || !read_zigzag(&record, &headers) || headers & 1)
+        return 0;
+    for (; headers; headers -= 2)
+        if (!skip_content(&record, 0) || !skip_content(&record, 1))
+            return 0;
+    int64_t delta = (int64_t)(stamp >> 1) ^ -(int64_t)(stamp & 1);
+    if (delta > 0 ? base_ms > INT64_MAX - delta : base_ms < INT64_MIN - delta)
+        return 0;
+    *time_ms = base_ms + delta;
+    return record.at == record.end;
+}
+
+static int read_kafka_records(Span span, uint64_t count, int64_t base_ms, Times *times)
+{
+    int64_t smallest_ms = INT64_MAX, largest_ms = INT64_MIN, time_ms;
+    for (uint64_t number = 0; number < count; number++) {
+        uint64_t size;
+        if (!read_zigzag(&span, &size) || size & 1 || size == 0 || size >> 1 > (uint64_t)(span.end - span.at))
+            return 0;
+        Span record = {span.at, span.at + (size >> 1)};
+        span.at = record.end;
+        if (!read_kafka_record(record, number, base_ms, &time_ms))
+            return 0;
+        if (time_ms > largest_ms)
+            largest_ms = time_ms;
+        if (time_ms < smallest_ms && time_ms != NO_TIMESTAMP)
+            smallest_ms = time_ms;
+    }
+    times->smallest_ms = smallest_ms > largest_ms ? NO_TIMESTAMP : smallest_ms;
+    times->largest_ms = largest_ms;
+    return count > 0 && span.at == span.end;
+}
+
+static PyObject *kafka_times(PyObject *module, PyObject *const *arguments, Py_ssize_t given)
+{
+    (void)module;
+    Span span;
+    Times times;
+    int64_t start, count, base_ms;
+    if (given != 4) {
+        PyErr_SetString(PyExc_TypeError, "takes bytes, a position, a count and a timestamp");
+        return NULL;
+    }
+    if (!span_of(arguments[0], &span) || !number_of(arguments[1], &start) || !number_of(arguments[2], &count) ||
+        !number_of(arguments[3], &base_ms) || start < 0 || start > span.end - span.at || count < 0)
+        return declined();
+    span.at += start;
+    /* A thread that reads much must not hold up the event loop. The caller keeps the bytes, which cannot change. */
+    PyThreadState *state = span.end - span.at > UNLOCKED_BYTES ? PyEval_SaveThread() : NULL;
+    int is_usual = read_kafka_records(span, (uint64_t)count, base_ms, &times);
+    if (state != NULL)
+        PyEval_RestoreThread(state);
+    if (!is_usual)
+        return declined();
+    PyObject *items[] = {PyLong_FromLongLong(times.smallest_ms), PyLong_FromLongLong(times.largest_ms)};
+    return new_tuple((PyObject *)&PyTuple_Type, items, 2);
+}
+
 static PyMethodDef functions[] = {
     {"checked_header", (PyCFunction)(void (*)(void))checked_header, METH_FASTCALL, "See compiled.py."},
     {"checked_kafka_header", (PyCFunction)(void (*)(void))checked_kafka_header, METH_FASTCALL, "See compiled.py."},
+    {"kafka_times", (PyCFunction)(void (*)(void))kafka_times, METH_FASTCALL, "See compiled.py."},
     {NULL, NULL, 0, NULL},
 };
 

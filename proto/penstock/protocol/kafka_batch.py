@@ -37,6 +37,7 @@ _CRC_BEGIN = 5
 _CODEC, _APPEND_TIME, _TRANSACTIONAL, _CONTROL = 0x07, 0x08, 0x10, 0x20  # attributes
 _FROM_PRODUCERS = _CODEC | _TRANSACTIONAL | _CONTROL
 _MAX_CODEC = 4
+_CODEC_AT = PREFIX_BYTES + _CRC_BEGIN + 1  # the lower byte of the attributes, in a whole batch
 _CONTROL_RECORD = struct.Struct(">BBBBBhhBhiB")
 
 
@@ -51,6 +52,11 @@ class KafkaFields(NamedTuple):
 def is_kafka(payload: bytes) -> bool:
     """Whether a stored payload is a Kafka batch. Otherwise it is a serialized RecordBatch."""
     return payload[:1] == b"\x02"
+
+
+def is_compressed(batch: "bytes | bytearray | memoryview") -> bool:
+    """Whether a whole Kafka batch, which need not be checked, says that its records are compressed."""
+    return len(batch) > _CODEC_AT and bool(batch[_CODEC_AT] & _CODEC)
 
 
 def parse_kafka(batch: "bytes | bytearray | memoryview") -> tuple[BatchHeader, bytes]:
@@ -170,7 +176,9 @@ def without_producer(payload: bytes) -> bytes:
     return _sealed(fields, memoryview(payload)[HEADER_BYTES:])
 
 
-def seal_kafka(header: BatchHeader, last_offset_delta: int, records: bytes, *, append_time: bool = False) -> bytes:
+def seal_kafka(
+    header: BatchHeader, last_offset_delta: int, records: "bytes | memoryview", *, append_time: bool = False
+) -> bytes:
     """Build a payload from compressed records. `header.compression` says how they are compressed.
 
     Producer ids below -1 stand for the `request_id` of a Publish, which Kafka does not know. They are left out.

@@ -6,11 +6,13 @@ from dataclasses import replace
 import pytest
 
 from penstock.node.requests import validation
-from penstock.node.requests.validation import admit, admit_kafka
+from penstock.node.requests.validation import admit, admit_kafka, admit_usual_kafka
 from penstock.protocol.batch import NOT_STAMPED, NewRecord, ProducerStamp, build, header_of, seal
 from penstock.protocol.compression import COMPRESSIONS
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.kafka_batch import fields_of_kafka, kafka_prefix
+from penstock.protocol.kafka_batch import fields_of_kafka, header_of_kafka, kafka_prefix, seal_kafka
+from penstock.protocol.kafka_compression import compress_for_kafka
+from penstock.protocol.kafka_records import KafkaRecords, encode_records
 from penstock.protocol.markers import marker
 from penstock.protocol.payload import check_payload, to_kafka
 from penstock.protocol.reasons import Reason
@@ -117,3 +119,74 @@ def test_the_leader_stamps_them_where_the_topic_says_so() -> None:
     assert (header.base_timestamp_ms, header.max_timestamp_ms) == (5, NOW)
     assert fields_of_kafka(payload).append_time
     assert header[5:8] == NOT_STAMPED
+
+
+def claiming(times: list[int], compression: str = "none", data: bytes | None = None, **claims: int) -> bytes:
+    """A whole batch of records with these times, or of `data`. `claims` replace the right fields of its header."""
+    right = as_sent(build([NewRecord(b"k", b"v", time_ms) for time_ms in times]))[16:]
+    header = header_of_kafka(right)._replace(compression=COMPRESSIONS[compression], **claims)
+    records = compress_for_kafka(right[45:] if data is None else data, header.compression)
+    payload = seal_kafka(header, header.record_count - 1, records)
+    return kafka_prefix(0, -1, len(payload)) + payload
+
+
+@pytest.mark.parametrize("compression", COMPRESSIONS)
+@pytest.mark.parametrize("claimed", [-1, 0, NOW, NOW + 1, NOW + 10, NOW + 2 * HOUR])
+def test_the_largest_timestamp_is_that_of_the_records(compression: str, claimed: int) -> None:
+    times = [NOW, NOW + 9, -1, NOW + 1]
+    header, payload = admit_kafka(claiming(times, compression, max_timestamp_ms=claimed), topic(TIMED), NOW)
+    assert header == check_payload(payload)
+    assert (header.max_timestamp_ms, payload) == (NOW + 9, claiming(times, compression)[16:])
+
+
+@pytest.mark.parametrize("compression", ["none", "gzip"])
+@pytest.mark.parametrize("time_ms", [NOW + HOUR + 1, NOW - HOUR - 1])
+@pytest.mark.parametrize("claimed", [-1, NOW])
+def test_the_limits_of_time_apply_to_each_record(compression: str, time_ms: int, claimed: int) -> None:
+    sent = claiming([NOW, time_ms, NOW], compression, max_timestamp_ms=claimed)
+    assert outcome(lambda: admit_kafka(sent, topic(TIMED), NOW)) is Reason.INVALID_TIMESTAMP
+
+
+def numbered(*deltas: int, headers: bytes = b"\x00") -> bytes:
+    count = len(deltas)
+    return encode_records(KafkaRecords(deltas, [0] * count, [b"k"] * count, [b"v"] * count, {0: headers}))
+
+
+UNREADABLE = {
+    "fewer records": numbered(0),
+    "more records": numbered(0, 1, 2),
+    "a record that is cut off": numbered(0, 1)[:-1],
+    "a header without a name": numbered(0, 1, headers=b"\x02\x01\x01"),
+    "a missing header": numbered(0, 1, headers=b"\x02"),
+    "a negative number of headers": numbered(0, 1, headers=b"\x01"),
+    "bytes after the headers": numbered(0, 1, headers=b"\x00\x00"),
+}
+
+
+@pytest.mark.parametrize("compression", ["none", "zstd"])
+@pytest.mark.parametrize("name", UNREADABLE)
+def test_records_that_would_stop_consumers_are_refused(compression: str, name: str) -> None:
+    sent = claiming([NOW, NOW], compression, UNREADABLE[name])
+    assert outcome(lambda: admit_kafka(sent, topic(TopicConfig()), NOW)) is Reason.INVALID_BATCH
+
+
+@pytest.mark.parametrize("compression", ["none", "lz4"])
+@pytest.mark.parametrize("deltas", [(0, 0), (1, 0), (0, 7)])
+def test_records_get_the_offsets_that_their_batch_has(compression: str, deltas: tuple[int, int]) -> None:
+    _, payload = admit_kafka(claiming([NOW, NOW], compression, numbered(*deltas)), topic(TopicConfig()), NOW)
+    assert payload == claiming([NOW, NOW], compression)[16:]
+
+
+def test_decompression_is_limited() -> None:
+    sent = as_sent(build([NewRecord(b"k", bytes(2000), NOW)], record_pb2.COMPRESSION_ZSTD))
+    assert outcome(lambda: admit_kafka(sent, topic(TopicConfig()), NOW, unpacked_bytes=2000)) is Reason.INVALID_BATCH
+
+
+@pytest.mark.parametrize("compression", ["none", "snappy"])
+@pytest.mark.parametrize("config", [TopicConfig(), TIMED, APPENDED])
+@pytest.mark.parametrize("claimed", [-1, NOW - 1, NOW + 9, NOW + 2 * HOUR])
+def test_the_quick_check_believes_no_header_that_gives_a_reason_for_doubt(compression, config, claimed) -> None:
+    sent = claiming([NOW, NOW + 9], compression, max_timestamp_ms=claimed)
+    quick = admit_usual_kafka(sent, topic(config), NOW)
+    assert quick in (None, admit_kafka(sent, topic(config), NOW))
+    assert quick or claimed != NOW + 9 or config is TIMED

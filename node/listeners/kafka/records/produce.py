@@ -1,10 +1,11 @@
-"""Produce: appends the batches of Kafka's producers to their partitions unchanged.
+"""Produce: appends the batches of Kafka's producers to their partitions, unchanged unless their header is wrong.
 
 A request's batches are appended before `handle` returns, so that those of the next request follow them. Three cases
-take longer, and then the connection's next request waits. A batch whose records must be checked (for compaction or a
-schema) is read in a thread if it is large or the loop is busy. For transactional producers without KIP-890, which keep
-their epoch, the transaction coordinator is asked (see sequences.py). With access control, it is also asked once which
-user owns each producer id. To *admit* a batch is to validate it. `new` builds a named tuple, only faster.
+take longer, and then the connection's next request waits. A batch whose records must be checked (for compaction, a
+schema, or by sampling.py) is read in a thread if it is large or the loop is busy. For transactional producers without
+KIP-890, which keep their epoch, the transaction coordinator is asked (see sequences.py). With access control, it is
+also asked once which user owns each producer id. To *admit* a batch is to validate it. `new` builds a named tuple, only
+faster.
 """
 
 import asyncio
@@ -14,7 +15,7 @@ from typing import NamedTuple
 
 from penstock.node.guard.access.call_rules import TRANSACTIONAL_ID
 from penstock.node.listeners.kafka.admin.topic_settings import in_kafkas_words
-from penstock.node.listeners.kafka.api import DisconnectError, KafkaApi, RequestContext
+from penstock.node.listeners.kafka.api import DisconnectError, KafkaApi, RequestContext, StateKey
 from penstock.node.listeners.kafka.errors import ErrorCode, expected
 from penstock.node.listeners.kafka.messages.produce import (
     PRODUCE_REQUEST,
@@ -27,6 +28,7 @@ from penstock.node.listeners.kafka.messages.produce import (
     ProduceResponse,
     TopicProduceResponse,
 )
+from penstock.node.listeners.kafka.records.sampling import BatchSampler
 from penstock.node.listeners.kafka.records.sequences import (
     BatchArrival,
     DuplicateBatchError,
@@ -44,10 +46,13 @@ from penstock.node.requests.validation import (
     RECORDS_IN_LOOP_BYTES,
     UNPACKED_IN_LOOP_BYTES,
     admit_kafka,
+    admit_usual_kafka,
     check_transactions,
+    is_costly_to_read,
 )
 from penstock.protocol.batch import NO_PRODUCER, BatchHeader
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.kafka_batch import PREFIX_BYTES
 from penstock.protocol.reasons import Outcome, Reason
 from penstock.protocol.tuples import new
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
@@ -63,6 +68,7 @@ _EMPTY = memoryview(b"")
 _NO_ERROR = ErrorCode.NONE.value
 _NO_HINT = LeaderIdAndEpoch()
 _UNANSWERED = PartitionProduceResponse()
+_SAMPLER = StateKey[BatchSampler]()
 Answer = asyncio.Future[ProduceResponse | None]
 
 
@@ -122,14 +128,11 @@ class _DelayedProduce:
             for at, batch in enumerate(batches):
                 try:
                     leading = self._locator.leader_of(batch.topic.topic_id, batch.slot.partition)
-                    if not batch.topic.config.reads_records:
-                        header, payload = admit_kafka(batch.records, batch.topic, self._now_ms)
-                    elif admitted := self._admit_quickly(batch):
-                        header, payload = admitted
-                    else:
+                    admitted = self._admit_usual(batch) or self._admit_quickly(batch)
+                    if admitted is None:
                         self._append_later(batches[at:])
                         break
-                    self._append(batch, leading, header, payload)
+                    self._append(batch, leading, *admitted)
                 except PenstockError as error:
                     self._refuse_batch(batch, error)
         self._left -= 1
@@ -142,13 +145,39 @@ class _DelayedProduce:
         self._context.connection.is_held = True  # its next request waits until `_append_each` ends
         self._reading = asyncio.get_running_loop().create_task(self._append_each(copies))
 
+    @property
+    def _sampler(self) -> BatchSampler:
+        return self._context.connection.state.get_or_create(_SAMPLER, BatchSampler)
+
+    def _admit_usual(self, batch: _ProducedPartitionBatch) -> tuple[BatchHeader, bytes] | None:
+        """Check a batch at little cost. None: its records must be read with care."""
+        records = batch.records
+        if batch.topic.config.reads_records or (
+            is_costly_to_read(records) and not self._sampler.believes(len(records))
+        ):
+            return None
+        return admit_usual_kafka(records, batch.topic, self._now_ms)
+
+    def _sampled(
+        self, batch: _ProducedPartitionBatch, header: BatchHeader, payload: bytes
+    ) -> tuple[BatchHeader, bytes]:
+        """Note whether a batch that was read has been corrected. Return its header and payload."""
+        is_stamped = batch.topic.config.timestamp_type == common.TIMESTAMP_TYPE_APPEND
+        if is_stamped or payload.startswith(batch.records[PREFIX_BYTES:]):
+            self._sampler.on_right(len(batch.records))
+        else:
+            self._sampler.on_wrong()
+        return header, payload
+
     def _admit_quickly(self, batch: _ProducedPartitionBatch) -> tuple[BatchHeader, bytes] | None:
         """Check a batch whose records must be read, on the loop. None: a thread must do it."""
         heavy, began_s = self._context.connection.limits.heavy, perf_counter()
         if len(batch.records) > RECORDS_IN_LOOP_BYTES or heavy.left_us <= 0:  # or this loop turn has no time left
             return None
         try:
-            return admit_kafka(batch.records, batch.topic, self._now_ms, self._locator.schemas, UNPACKED_IN_LOOP_BYTES)
+            schemas = self._locator.schemas
+            admitted = admit_kafka(batch.records, batch.topic, self._now_ms, schemas, UNPACKED_IN_LOOP_BYTES)
+            return self._sampled(batch, *admitted)
         except PenstockError as error:
             if error.reason is Reason.INVALID_BATCH:  # it may merely exceed UNPACKED_IN_LOOP_BYTES
                 return None
@@ -214,16 +243,14 @@ class _DelayedProduce:
         async with self._context.connection.limits.unpacking:
             if self.answer.cancelled() and self._request.acks:
                 raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the client has gone, and will send the batch again")
-            return await in_thread(
+            admitted = await in_thread(
                 Work.VALIDATE, admit_kafka, batch.records, batch.topic, self._now_ms, self._locator.schemas
             )
+        return self._sampled(batch, *admitted)
 
     async def _append_slowly(self, batch: _ProducedPartitionBatch) -> None:
         self._leading(batch)  # raises before the costly checks if this node does not lead
-        if batch.topic.config.reads_records:
-            header, payload = self._admit_quickly(batch) or await self._admit_in_thread(batch)
-        else:
-            header, payload = admit_kafka(batch.records, batch.topic, self._now_ms)
+        header, payload = self._admit_usual(batch) or self._admit_quickly(batch) or await self._admit_in_thread(batch)
         if not self._context.permissions.caller.is_open:
             await self._locator.owners.learn(header.producer_id, transactional=header.transactional)
         leading = self._leading(batch)
@@ -284,6 +311,8 @@ class _DelayedProduce:
 
     def _refuse_batch(self, batch: _ProducedPartitionBatch, error: PenstockError) -> None:
         """Refuse a batch that was not appended."""
+        if error.reason in {Reason.INVALID_BATCH, Reason.INVALID_TIMESTAMP}:
+            self._sampler.on_wrong()
         self._note(batch.arrival)
         self._refuse(batch.slot, error, batch.topic.topic_id)
 
