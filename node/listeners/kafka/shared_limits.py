@@ -8,6 +8,10 @@ from collections.abc import Callable
 
 from penstock.node.network.heavy_work import HeavyWork
 
+IDLE_S = 600.0
+"""A connection is closed after this time, as by Kafka, if nothing arrives and nothing is unanswered, or if the client
+does not take its responses."""
+
 # ---- work
 
 ITEM_US = 20

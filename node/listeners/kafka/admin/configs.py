@@ -7,15 +7,17 @@ whose value in effect differs from the text. A "step" is a change of one setting
 """
 
 import contextlib
+import math
 from collections.abc import Coroutine, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from penstock.node.cluster.controller.topics import factor_of
+from penstock.node.cluster.controller.topics import DEFAULT_REPLICATION_FACTOR, default_factor, factor_of
 from penstock.node.guard.access.call_rules import CLUSTER, CLUSTER_NAME
 from penstock.node.guard.access.call_rules import GROUP as RESOURCE_GROUP
 from penstock.node.guard.access.call_rules import TOPIC as RESOURCE_TOPIC
 from penstock.node.listeners.kafka.admin.topic_settings import (
+    BROKER_NAMES,
     DEFAULTS_WITHOUT_EFFECT,
     RULES,
     SETTINGS,
@@ -42,15 +44,19 @@ from penstock.node.listeners.kafka.messages.describe_configs import (
     DescribeConfigsResult,
     DescribeConfigsSynonym,
 )
+from penstock.node.listeners.kafka.records.fetch import MAX_RESPONSE_BYTES
+from penstock.node.listeners.kafka.server.frames import MAX_FRAME_BYTES
+from penstock.node.listeners.kafka.shared_limits import IDLE_S
 from penstock.node.listeners.kafka.shares import settings as share_settings
 from penstock.node.listeners.kafka.shares.administration import alter_share_group, settings_of_group
 from penstock.node.listeners.kafka.topic_lookup import valid_topic_of
 from penstock.node.settings.config import Endpoint, NodeConfig
 from penstock.node.settings.topic_defaults import TopicDefaults
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_GROUP_MEMBERS, MAX_OFFSET_METADATA
 from penstock.protocol.reasons import Reason
 from penstock.protocol.topic_settings import TOPIC_SETTINGS
-from penstock.raft.metadata.image import TopicInfo
+from penstock.raft.metadata.image import OFFSETS_TOPIC, TRANSACTIONS_TOPIC, MetadataImage, TopicInfo
 from penstock.raft.metadata.topic_config import TopicConfig, defaults
 from penstock.raft.metadata.topic_rules import has_default_minimum
 from penstock.v1 import topic_service_pb2 as pb
@@ -61,6 +67,19 @@ OF_TOPIC, OF_NODE, DEFAULT, OF_GROUP = 1, 4, 5, 8
 """Kafka's sources of a setting's value."""
 SET, DELETE, APPEND, SUBTRACT = range(4)
 """Operations of IncrementalAlterConfigs."""
+_FIXED: dict[str, bool | int | str] = {
+    "connections.max.idle.ms": int(1000 * IDLE_S),
+    "fetch.max.bytes": MAX_RESPONSE_BYTES,
+    "group.max.size": MAX_GROUP_MEMBERS,
+    "log.cleaner.enable": True,
+    "offset.metadata.max.bytes": MAX_OFFSET_METADATA,
+    "socket.request.max.bytes": MAX_FRAME_BYTES,
+}
+"""The broker settings that are the same on all nodes."""
+_KINDS = {"listeners": ConfigType.LIST} | dict.fromkeys(
+    ("connections.max.idle.ms", "log.cleaner.backoff.ms", "replica.lag.time.max.ms"), ConfigType.LONG
+)
+"""The types of broker settings that their values do not tell."""
 
 
 class ConfigEntry(NamedTuple):
@@ -117,38 +136,80 @@ def _inherited_names(config: TopicConfig, replication_factor: int, of_operator: 
     }
 
 
-def shown_of_node(config: NodeConfig) -> list[ConfigEntry]:
-    """Return the broker settings that Kafka's tools ask for, where Penstock has a counterpart."""
-    limits, of_topics = config.limits, config.topic_defaults
+def shown_of_node(config: NodeConfig, image: MetadataImage | None = None) -> list[ConfigEntry]:
+    """Return Kafka's broker settings, where Penstock has a counterpart. `image` tells how many replicas topics get."""
+    usual_factor = DEFAULT_REPLICATION_FACTOR if image is None else default_factor(image)
+    factor = config.topic_defaults.replication_factor or usual_factor
+    entries = [
+        *_entries(_of_node(config, factor), OF_NODE),
+        *_entries(_FIXED | _of_internal_topics(image or MetadataImage(), usual_factor), DEFAULT),
+        *_defaults_of_topics(config.topic_defaults, factor),
+    ]
+    return sorted(entries)
+
+
+def _entries(values: Mapping[str, bool | int | str], source: int) -> Iterator[ConfigEntry]:
+    for name, value in values.items():
+        kind = {bool: ConfigType.BOOLEAN, int: ConfigType.INT}.get(type(value), ConfigType.STRING)
+        text = str(value).lower() if isinstance(value, bool) else str(value)
+        yield ConfigEntry(name, text, source, _KINDS.get(name, kind))
+
+
+def _of_node(config: NodeConfig, replication_factor: int) -> dict[str, bool | int | str]:
+    limits = config.limits
     listen, protocol = config.kafka_listen, "PLAINTEXT" if config.tls is None else "SSL"
     listening = {protocol: listen} | config.named_addresses("kafka")
     advertised = {protocol: config.kafka_advertise or listen}
     advertised |= {name: one.advertise.get("kafka") for name, one in config.listeners.items()}
-    values = [
-        ("advertised.listeners", _listeners(advertised), ConfigType.STRING),
-        ("auto.create.topics.enable", str(config.kafka_auto_create_topics).lower(), ConfigType.BOOLEAN),
-        ("broker.id", str(config.node_id), ConfigType.INT),
-        ("broker.rack", config.rack, ConfigType.STRING),
-        ("default.replication.factor", str(of_topics.replication_factor or 3), ConfigType.INT),
-        ("delete.topic.enable", "true", ConfigType.BOOLEAN),
-        ("group.max.session.timeout.ms", str(limits.group_session_timeout_max_ms), ConfigType.INT),
-        ("group.min.session.timeout.ms", str(limits.group_session_timeout_min_ms), ConfigType.INT),
-        ("listeners", _listeners(listening), ConfigType.LIST),
-        ("log.dirs", str(config.data_dir), ConfigType.STRING),
-        ("num.partitions", str(of_topics.partitions or 1), ConfigType.INT),
-        ("offsets.retention.minutes", str(limits.offsets_retention_ms // 60_000), ConfigType.INT),
-        ("offsets.topic.num.partitions", str(limits.offsets_topic_partitions), ConfigType.INT),
-        ("transaction.max.timeout.ms", str(limits.transaction_max_timeout_ms), ConfigType.INT),
-        ("transaction.state.log.num.partitions", str(limits.transactions_topic_partitions), ConfigType.INT),
-    ]
-    if_set = [
-        ("log.retention.bytes", of_topics.retention_bytes, ConfigType.LONG),
-        ("log.retention.ms", of_topics.retention_ms, ConfigType.LONG),
-        ("message.max.bytes", of_topics.max_batch_bytes, ConfigType.INT),
-        ("min.insync.replicas", of_topics.min_insync_replicas, ConfigType.INT),
-    ]
-    values += [(name, str(value), kind) for name, value, kind in if_set if value]
-    return [ConfigEntry(name, value, OF_NODE, kind) for name, value, kind in values]
+    return {
+        "advertised.listeners": _listeners(advertised),
+        "auto.create.topics.enable": config.kafka_auto_create_topics,
+        "broker.id": config.node_id,
+        "broker.rack": config.rack,
+        "default.replication.factor": replication_factor,
+        "delete.topic.enable": True,
+        "group.max.session.timeout.ms": limits.group_session_timeout_max_ms,
+        "group.min.session.timeout.ms": limits.group_session_timeout_min_ms,
+        "listeners": _listeners(listening),
+        "log.cleaner.backoff.ms": limits.compaction_interval_ms,
+        "log.dirs": str(config.data_dir),
+        "max.connections": limits.kafka_connections,
+        "node.id": config.node_id,
+        "num.partitions": config.topic_defaults.partitions or 1,
+        "offsets.retention.minutes": limits.offsets_retention_ms // 60_000,
+        "offsets.topic.num.partitions": limits.offsets_topic_partitions,
+        "producer.id.expiration.ms": limits.producer_expiry_ms,
+        "remote.log.storage.system.enable": bool(config.tier_location),
+        "replica.lag.time.max.ms": limits.replica_lag_max_ms,
+        "transaction.max.timeout.ms": limits.transaction_max_timeout_ms,
+        "transaction.state.log.num.partitions": limits.transactions_topic_partitions,
+        "transactional.id.expiration.ms": limits.transactional_id_expiry_ms,
+    }
+
+
+def _of_internal_topics(image: MetadataImage, usual_factor: int) -> dict[str, bool | int | str]:
+    """Until an internal topic is created, the defaults of other topics stand for its settings."""
+    offsets, transactions = (
+        image.topics.get(image.topic_ids.get(name, b"")) for name in (OFFSETS_TOPIC, TRANSACTIONS_TOPIC)
+    )
+    of_transactions = defaults(usual_factor) if transactions is None else transactions.config
+    return {
+        "offsets.topic.replication.factor": usual_factor if offsets is None else factor_of(offsets),
+        "transaction.state.log.min.isr": of_transactions.min_insync_replicas,
+        "transaction.state.log.replication.factor": usual_factor if transactions is None else factor_of(transactions),
+    }
+
+
+def _defaults_of_topics(of_operator: TopicDefaults, replication_factor: int) -> Iterator[ConfigEntry]:
+    """Yield what a new topic shows if its request sets nothing, under the names that brokers have for it."""
+    given = of_operator.settings(replication_factor)
+    values: dict[str, Any] = {one.attribute: given[one.name] for one in TOPIC_SETTINGS if one.name in given}
+    config = replace(defaults(replication_factor), **values)
+    for entry in shown(config, replication_factor, of_operator):
+        if entry.name in BROKER_NAMES:
+            yield entry._replace(name=BROKER_NAMES[entry.name])
+    hours = math.ceil(of_operator.retention_ms / 3_600_000) or -1
+    yield ConfigEntry("log.retention.hours", str(hours), DEFAULT, ConfigType.INT)
 
 
 def _shown_of_group(values: dict[str, str]) -> list[ConfigEntry]:
@@ -213,7 +274,7 @@ def _settings_of(resource: DescribeConfigsResource, context: RequestContext) -> 
     if resource.resource_type == BROKER and not resource.resource_name:
         return []  # the cluster-wide broker defaults: Penstock has no such settings
     if resource.resource_type == BROKER and resource.resource_name == str(services.config.node_id):
-        return shown_of_node(services.config)
+        return shown_of_node(services.config, services.image)
     text = f"no settings of {resource.resource_name!r} (type {resource.resource_type}) can be shown here"
     raise PenstockError(Reason.INVALID_ARGUMENT, text)
 

@@ -253,6 +253,27 @@ DEFAULTS_WITHOUT_EFFECT = {
     "segment.ms": "604800000",
 }
 """Kafka's defaults of the settings without effect. As in Kafka, `internal.segment.bytes` is shown only if it is set."""
+BROKER_NAMES = {
+    "cleanup.policy": "log.cleanup.policy",
+    "compression.type": "compression.type",
+    "delete.retention.ms": "log.cleaner.delete.retention.ms",
+    "local.retention.bytes": "log.local.retention.bytes",
+    "local.retention.ms": "log.local.retention.ms",
+    "max.compaction.lag.ms": "log.cleaner.max.compaction.lag.ms",
+    "max.message.bytes": "message.max.bytes",
+    "message.timestamp.after.max.ms": "log.message.timestamp.after.max.ms",
+    "message.timestamp.before.max.ms": "log.message.timestamp.before.max.ms",
+    "message.timestamp.type": "log.message.timestamp.type",
+    "min.cleanable.dirty.ratio": "log.cleaner.min.cleanable.ratio",
+    "min.compaction.lag.ms": "log.cleaner.min.compaction.lag.ms",
+    "min.insync.replicas": "min.insync.replicas",
+    "retention.bytes": "log.retention.bytes",
+    "retention.ms": "log.retention.ms",
+    "segment.bytes": "log.segment.bytes",
+    "segment.ms": "log.roll.ms",
+    "unclean.leader.election.enable": "unclean.leader.election.enable",
+}
+"""The names under which a broker shows the defaults of topic settings. Those of segments have no effect here either."""
 _REMOTE = "remote.storage.enable"
 _NAMES = {own: name for name, setting in SETTINGS.items() for own in (setting.field, setting.attribute)}
 _OWN_NAME = re.compile(rf"'[^']*'|\b(?:{'|'.join(_NAMES)})\b")

@@ -346,7 +346,7 @@ class _DelayedProduce:
             self._leaders.add(leader)
             leader_hint = LeaderIdAndEpoch(*leader)
         record_errors: tuple[BatchIndexAndErrorMessage, ...] = ()
-        if error.reason is Reason.SCHEMA_MISMATCH:  # clients send the batch's other records again
+        if error.reason in {Reason.SCHEMA_MISMATCH, Reason.KEY_REQUIRED}:  # clients tell it from the other records
             record_errors = (BatchIndexAndErrorMessage(int(error.metadata["record"]), error.message),)
         result = PartitionProduceResponse(
             index,

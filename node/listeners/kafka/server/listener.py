@@ -10,7 +10,7 @@ from penstock.node.listeners.kafka.api import HandlerDependencies
 from penstock.node.listeners.kafka.listener_view import ListenerView
 from penstock.node.listeners.kafka.server.backpressure import STALLED_S
 from penstock.node.listeners.kafka.server.connection import BASE_ITEMS, KafkaConnection, KafkaListenerState
-from penstock.node.listeners.kafka.shared_limits import SHORT_RESPONSE_BYTES
+from penstock.node.listeners.kafka.shared_limits import IDLE_S, SHORT_RESPONSE_BYTES
 from penstock.node.listeners.kafka.transactions import is_stuck
 from penstock.node.network.budget import NodeBudget
 from penstock.node.network.loop_grpc.server import LoopServer
@@ -23,9 +23,6 @@ from penstock.protocol.count_limits import Count, CountLimit
 
 _log = logging.getLogger("penstock.node.listeners.kafka.listener")
 
-IDLE_S = 600.0
-"""A connection is closed after this time, as by Kafka, if nothing arrives and nothing is unanswered, or if the client
-does not take its responses."""
 CHECK_S = 1.0
 STOP_POLL_S = 0.01
 

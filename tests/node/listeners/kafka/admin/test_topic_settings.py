@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from penstock.node.listeners.kafka.admin.configs import DEFAULT, OF_TOPIC, shown, shown_of_node
+from penstock.node.listeners.kafka.admin.configs import DEFAULT, OF_NODE, OF_TOPIC, shown, shown_of_node
 from penstock.node.listeners.kafka.admin.topic_settings import (
     MAX_LONG,
     RULES,
@@ -29,9 +29,11 @@ from penstock.node.listeners.kafka.messages.create_topics import (
 from penstock.node.partitions.cleanup.cleaner import retention_of
 from penstock.node.partitions.cleanup.policy import RetentionPolicy
 from penstock.node.settings.config import Endpoint, NodeConfig
+from penstock.node.settings.topic_defaults import TopicDefaults
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_DURATION_MS
 from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.topic_config import InvalidConfigError, altered, defaults, initial
 from penstock.v1 import topic_service_pb2 as pb
 
@@ -191,6 +193,33 @@ def test_a_node_shows_the_settings_that_it_has():
     assert found["auto.create.topics.enable"] == "true"
     assert found["listeners"] == "PLAINTEXT://0.0.0.0:9092"
     assert found["advertised.listeners"] == "PLAINTEXT://kafka.example.org:9092"
+
+
+def test_a_node_shows_the_defaults_of_topics_whether_the_operator_has_set_them_or_not():
+    names = (
+        "message.max.bytes",
+        "min.insync.replicas",
+        "log.retention.ms",
+        "log.retention.hours",
+        "log.cleanup.policy",
+    )
+
+    def found(**of_operator: int) -> list[tuple[str, int]]:
+        entries = shown_of_node(node_config(topic_defaults=TopicDefaults(**of_operator)))
+        by_name = {one.name: (one.value, one.source) for one in entries}
+        assert len(by_name) == len(entries)
+        return [by_name[name] for name in names]
+
+    assert found() == [(value, DEFAULT) for value in ("8388608", "2", "-1", "-1", "delete")]
+    set_values = [("2000", OF_NODE), ("3", OF_NODE), ("7200000", OF_NODE), ("2", DEFAULT), ("delete", DEFAULT)]
+    assert found(max_batch_bytes=2000, min_insync_replicas=3, retention_ms=7_200_000) == set_values
+
+
+def test_a_node_shows_no_more_replicas_than_a_new_topic_gets():
+    """Debezium creates its history topic with the default that it reads."""
+    found = {one.name: one.value for one in shown_of_node(node_config(), MetadataImage())}
+    names = ("default.replication.factor", "min.insync.replicas", "transaction.state.log.replication.factor")
+    assert [found[name] for name in names] == ["1", "1", "1"]
 
 
 @pytest.mark.parametrize(
