@@ -94,7 +94,7 @@ class BatchRecords:
 def contents_of(batch: LogBatch) -> BatchRecords | None:
     """Return the records of a batch, or None if it must stay as it is, because it is a marker or is unreadable.
 
-    A node does not look into the batches that it stores. So a client may have sent invalid records, or records out of
+    A node does not look into all batches that it stores. So a client may have sent invalid records, or records out of
     order.
     """
     if batch.header.control:

@@ -64,4 +64,4 @@ class SharedLimits:
         self.sessions = Holdings()
         """Partitions of fetch sessions, by the id of their connection."""
         self.unpacking = asyncio.Lock()
-        """Held while a thread reads the records of a batch, which may take 100 MiB."""
+        """Held while a thread reads the records of a batch, which may take 256 MiB."""

@@ -1,7 +1,7 @@
 """Decides how a Fetch response passes its last offsets, if no record is sent for them (ADR 99).
 
 Such a gap comes from markers and aborted batches, which readers do not get, or from records that are gone. A gap that
-records follow needs nothing: their offsets take the reader past it. This is the only place that makes up a batch.
+records follow needs nothing: their offsets take the reader past it. Fetch makes up a batch nowhere else.
 
 Two kinds of reader decide what is safe. librdkafka and KafkaJS move their position only past records, so they need a
 control record. kafka-go and kafka-python 2.0 hand a control record to the program. Those two also fail at a response
