@@ -21,6 +21,10 @@ LIGHT_ITEMS = 100
 
 # ---- memory
 
+MAX_FRAME_BYTES = 64 << 20
+"""The largest request. A larger one is refused before anything is allocated."""
+MAX_RESPONSE_BYTES = 8 << 20
+"""The cap on a Fetch response, since it may wait for a client that does not read. A single batch may be larger."""
 SMALL_RESPONSE_BYTES = 64 << 10
 """A response may always have this many bytes of records."""
 SHORT_RESPONSE_BYTES = 64 << 20

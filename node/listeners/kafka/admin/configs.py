@@ -44,9 +44,7 @@ from penstock.node.listeners.kafka.messages.describe_configs import (
     DescribeConfigsResult,
     DescribeConfigsSynonym,
 )
-from penstock.node.listeners.kafka.records.fetch import MAX_RESPONSE_BYTES
-from penstock.node.listeners.kafka.server.frames import MAX_FRAME_BYTES
-from penstock.node.listeners.kafka.shared_limits import IDLE_S
+from penstock.node.listeners.kafka.shared_limits import IDLE_S, MAX_FRAME_BYTES, MAX_RESPONSE_BYTES
 from penstock.node.listeners.kafka.shares import settings as share_settings
 from penstock.node.listeners.kafka.shares.administration import alter_share_group, settings_of_group
 from penstock.node.listeners.kafka.topic_lookup import valid_topic_of

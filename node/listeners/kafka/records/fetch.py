@@ -44,6 +44,7 @@ from penstock.node.listeners.kafka.shared_limits import (
     FULL_RESPONSE_BYTES,
     ITEM_US,
     LIGHT_ITEMS,
+    MAX_RESPONSE_BYTES,
     MAX_SESSION_PARTITIONS,
     SHORT_RESPONSE_BYTES,
     SMALL_RESPONSE_BYTES,
@@ -62,8 +63,6 @@ from penstock.v1 import common_pb2 as common
 IDS_SINCE = 13
 """From this version on, Fetch names topics by id."""
 DIVERGENCE_SINCE = 12
-MAX_RESPONSE_BYTES = 8 << 20
-"""The cap on a response, since it may wait for a client that does not read. A single batch may be larger."""
 MAX_READ_BYTES = 1 << 20
 """How much is read from one partition at a time, as in a Consume stream."""
 MAX_EMPTY_READS = 64

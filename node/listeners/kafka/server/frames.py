@@ -7,12 +7,11 @@ versions, headers have tagged fields, but the client id stays a non-compact stri
 from struct import Struct, error
 from typing import NamedTuple, cast
 
+from penstock.node.listeners.kafka.shared_limits import MAX_FRAME_BYTES
 from penstock.node.listeners.kafka.wire import Buffer, KafkaDecodeError, WriteBuffer, get_nstring, get_varint
 from penstock.protocol.bearer import MAX_TOKEN
 from penstock.protocol.tuples import new
 
-MAX_FRAME_BYTES = 64 << 20
-"""The largest request. A larger one is refused before anything is allocated."""
 MAX_OTHER_BYTES = 4 << 20
 """The largest request other than Produce. It may list all partitions of a node, or the assignments of a group."""
 MAX_STRANGER_BYTES = 8 << 10
