@@ -53,6 +53,7 @@ from penstock.node.listeners.kafka.shared_limits import (
     ITEM_US,
     LARGE_POLLS_BYTES,
     LIGHT_ITEMS,
+    MAX_FRAME_BYTES,
     MAX_POLLS_BYTES,
     MAX_RESPONSES_BYTES,
     SharedLimits,
@@ -570,7 +571,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Set the limits of a stranger after one of its requests. Raises DisconnectError if it has had too many."""
         self._stranger_requests += 1
         if self.info.identity is not None:
-            self.is_stranger, self._frames.limit = False, frames.MAX_FRAME_BYTES
+            self.is_stranger, self._frames.limit = False, MAX_FRAME_BYTES
             self._account.authenticated()
             self._shared.memory.arriving += self._held
             self._shared.memory.count(self._bytes)
