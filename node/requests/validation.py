@@ -206,15 +206,19 @@ def admit_kafka(
 
 
 def admit_usual_kafka(
-    batch: "bytes | bytearray | memoryview", topic: TopicInfo, now_ms: int
+    batch: "bytes | bytearray | memoryview", topic: TopicInfo, now_ms: int, believes: Callable[[int], bool]
 ) -> tuple[BatchHeader, bytes] | None:
-    """Do as `admit_kafka`, quickly at any size, for a topic that does not read records. None: call that instead.
+    """Do as `admit_kafka`, quickly at any size. None: call that instead.
 
-    If `is_costly_to_read`, the records are not read, and a header is believed unless it gives a reason for doubt.
+    Where reading the records takes much longer than storing them, they are not read. The header is then believed if
+    `believes` says so for a batch of this size, and it gives no reason for doubt.
     """
+    is_costly = _is_costly_to_read(batch)
+    if topic.config.reads_records or (is_costly and not believes(len(batch))):
+        return None
     header, payload = _parsed_kafka(batch, topic)
     times: tuple[int, int] | None = header.base_timestamp_ms, header.max_timestamp_ms
-    if not is_costly_to_read(batch):
+    if not is_costly:
         times = kafka_times(payload, HEADER_BYTES, header.record_count, header.base_timestamp_ms)
     elif _has_doubtful_times(topic, header, now_ms):
         return None
@@ -222,11 +226,12 @@ def admit_usual_kafka(
         return None
     smallest_ms, largest_ms = times
     check_times(topic, smallest_ms, largest_ms, now_ms)
+    if largest_ms == header.max_timestamp_ms and topic.config.timestamp_type != common.TIMESTAMP_TYPE_APPEND:
+        return header, payload
     return _timed(topic, header, payload, largest_ms, now_ms)
 
 
-def is_costly_to_read(batch: "bytes | bytearray | memoryview") -> bool:
-    """Whether reading a whole Kafka batch's records takes much longer than storing them."""
+def _is_costly_to_read(batch: "bytes | bytearray | memoryview") -> bool:
     return kafka_times is decline_times or is_compressed(batch)
 
 

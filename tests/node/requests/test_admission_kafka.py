@@ -187,6 +187,6 @@ def test_decompression_is_limited() -> None:
 @pytest.mark.parametrize("claimed", [-1, NOW - 1, NOW + 9, NOW + 2 * HOUR])
 def test_the_quick_check_believes_no_header_that_gives_a_reason_for_doubt(compression, config, claimed) -> None:
     sent = claiming([NOW, NOW + 9], compression, max_timestamp_ms=claimed)
-    quick = admit_usual_kafka(sent, topic(config), NOW)
+    quick = admit_usual_kafka(sent, topic(config), NOW, lambda _: True)
     assert quick in (None, admit_kafka(sent, topic(config), NOW))
     assert quick or claimed != NOW + 9 or config is TIMED

@@ -50,7 +50,6 @@ from penstock.node.requests.validation import (
     admit_kafka,
     admit_usual_kafka,
     check_transactions,
-    is_costly_to_read,
 )
 from penstock.protocol.batch import NO_PRODUCER, BatchHeader
 from penstock.protocol.errors import PenstockError
@@ -130,8 +129,8 @@ class _DelayedProduce:
             for at, batch in enumerate(batches):
                 try:
                     leading = self._locator.leader_of(batch.topic.topic_id, batch.slot.partition)
-                    admitted = self._admit_usual(batch) or self._admit_quickly(batch)
-                    if admitted is None:
+                    usual = admit_usual_kafka(batch.records, batch.topic, self._now_ms, self._believes)
+                    if (admitted := usual or self._admit_quickly(batch)) is None:
                         self._append_later(batches[at:])
                         break
                     self._append(batch, leading, *admitted)
@@ -151,14 +150,8 @@ class _DelayedProduce:
     def _sampler(self) -> BatchSampler:
         return self._context.connection.state.get_or_create(_SAMPLER, BatchSampler)
 
-    def _admit_usual(self, batch: _ProducedPartitionBatch) -> tuple[BatchHeader, bytes] | None:
-        """Check a batch at little cost. None: its records must be read with care."""
-        records = batch.records
-        if batch.topic.config.reads_records or (
-            is_costly_to_read(records) and not self._sampler.believes(len(records))
-        ):
-            return None
-        return admit_usual_kafka(records, batch.topic, self._now_ms)
+    def _believes(self, size: int) -> bool:
+        return self._sampler.believes(size)
 
     def _sampled(
         self, batch: _ProducedPartitionBatch, header: BatchHeader, payload: bytes
@@ -252,7 +245,8 @@ class _DelayedProduce:
 
     async def _append_slowly(self, batch: _ProducedPartitionBatch) -> None:
         self._leading(batch)  # raises before the costly checks if this node does not lead
-        header, payload = self._admit_usual(batch) or self._admit_quickly(batch) or await self._admit_in_thread(batch)
+        usual = admit_usual_kafka(batch.records, batch.topic, self._now_ms, self._believes)
+        header, payload = usual or self._admit_quickly(batch) or await self._admit_in_thread(batch)
         if not self._context.permissions.caller.is_open:
             await self._locator.owners.learn(header.producer_id, transactional=header.transactional)
         leading = self._leading(batch)
