@@ -105,6 +105,10 @@ of topics that are being restored."""
 BACKUP_REPORT_LEVEL = 21
 """First feature level with a report for each location of backups. Only a backup service raises the level to it."""
 
+OWN_ASSIGNOR_LEVEL = 21
+"""First feature level whose nodes let Kafka's members assign although they name one of our assignors. It has no
+command."""
+
 _LEVELS = {
     "genesis": 0,
     "reassign_partitions": REASSIGNMENT_LEVEL,

@@ -574,7 +574,7 @@ OF_GROUPS = (
         kind=Kind.MADE_UP,
         files=("node/coordinators/group/offsets/former_owners.py", "node/listeners/kafka/groups/unowned_offsets.py"),
         here="A member's offset for a partition that it does not own gets a success and is not stored, if the group "
-        "has come as far or the member only repeats its last offset.",
+        "has come as far and another member reads the partition, or if the member only repeats its last offset.",
         kafka="It stores the offset, so that the group may go back.",
         reason="A former owner must not replace the owner's offset (rule 20).",
     ),
@@ -584,19 +584,22 @@ OF_GROUPS = (
         files=("node/coordinators/group/offsets/former_owners.py", "node/listeners/kafka/groups/unowned_offsets.py"),
         here="A member's offset for a partition that it does not own is refused after 1 s, if it is ahead of what the "
         "owner has committed. It is also refused if it is ahead and may be of a deleted topic of that name: the member "
-        "has never committed for the partition, and the topic or the coordinator is newer than the member.",
+        "has never committed for the partition, has not owned it at this coordinator, and may be older than "
+        "the topic.",
         kafka="It stores the offset.",
         reason="It must not replace the owner's offset, and a success would not be true (rule 20).",
         remedy="Commit a partition's last work when it is revoked.",
         errors=(*_AGAIN, _C.ILLEGAL_GENERATION, _C.STALE_MEMBER_EPOCH),
-        clients=_RETRY_A_COMMIT,
+        clients=f"{_RETRY_A_COMMIT} Java's `commitSync` blocks until the owner has come as far, and throws "
+        "`TimeoutException` if that takes a minute.",
     ),
     Difference(
         name="transaction-on-former-partition",
         kind=Kind.REFUSAL,
-        files=("node/listeners/kafka/groups/unowned_offsets.py",),
+        files=("node/listeners/kafka/groups/unowned_offsets.py", "node/listeners/kafka/groups/assigned_offsets.py"),
         here="In a transaction, a member may name a partition that it does not own only to repeat the last offset that "
-        "it has committed for it under its present member id.",
+        "it has committed for it under its present member id. Where the members assign, and the coordinator has seen no "
+        "such commit, any offset up to the stored one counts as a repetition.",
         kafka="It accepts any offset of a member with the current generation.",
         reason="The owner processes the same records, so both transactions would commit their results (rule 20).",
         remedy="End the transaction when partitions are revoked, and forget their offsets when they are lost.",

@@ -25,6 +25,7 @@ from penstock.node.coordinators.transaction.transitions import fenced
 from penstock.node.guard.access.call_rules import GROUP, TOPIC, TRANSACTIONAL_ID
 from penstock.node.listeners.kafka.api import ConnectionState, HandlerDependencies, KafkaApi, RequestContext, StateKey
 from penstock.node.listeners.kafka.errors import ErrorCode, code_of, expected, group_code, member_code
+from penstock.node.listeners.kafka.groups.assigned_offsets import leave_out_others
 from penstock.node.listeners.kafka.groups.members import (
     FIND_TIMEOUT_S,
     check_instance,
@@ -348,9 +349,9 @@ async def txn_offset_commit(request: TxnOffsetCommitRequest, context: RequestCon
         if not request.member_id:
             await context.services.groups.coordinators.ensure_topic(request.group_id, FIND_TIMEOUT_S)
         staging = await _staging(request, existing, context)
-        coordinator = coordinator_at(context, request.group_id)
-        results = (await coordinator.stage(staging, beside_members=True)).results if existing else ()
-        errors = without_repeats(staging, errors_of(results), context)
+        coordinator, with_others = coordinator_at(context, request.group_id), leave_out_others(staging, context)
+        results = (await coordinator.stage(staging, beside_members=True)).results if staging.offsets else ()
+        errors = with_others(without_repeats(staging, errors_of(results), context))
     except PenstockError as error:
         return _offsets_response(request, denied | dict.fromkeys(keys, _offsets_code(error, context)))
     codes = iter([ErrorCode.NONE if error is None else _offsets_code(error, context) for error in errors])

@@ -34,12 +34,13 @@ class Member:
 
     def __init__(self, client: RawClient, topic: str, letter: str) -> None:
         self.call, self.topic, self.number = client.call, topic, 0
+        self.group = topic
         self.id = f"{letter}-00000000-0000-0000-0000-000000000000"
         self.partitions: set[int] = set()
 
     def join(self, assignor: str = "range") -> int:
         protocols = [(assignor, write_subscription([self.topic], {}))]
-        fields = {"group_id": self.topic, "member_id": self.id, "protocol_type": "consumer", "protocols": protocols}
+        fields = {"group_id": self.group, "member_id": self.id, "protocol_type": "consumer", "protocols": protocols}
         joined = wait_until(
             lambda: self.call("JoinGroup", session_timeout_ms=60_000, rebalance_timeout_ms=60_000, **fields),
             lambda answer: answer.error_code == OK,
@@ -48,13 +49,13 @@ class Member:
         return len(joined.members)
 
     def sync(self, assignments: list | tuple = ()) -> None:
-        fields = {"group_id": self.topic, "member_id": self.id, "generation_id": self.number}
+        fields = {"group_id": self.group, "member_id": self.id, "generation_id": self.number}
         synced = self.call("SyncGroup", assignments=assignments, **fields)
         self.partitions = {index for _, index in assigned_partitions(bytes(synced.assignment))}
 
     def reconcile(self) -> set[int]:
         """Do what the coordinator asks for, and return the partitions."""
-        beat = self.call("Heartbeat", group_id=self.topic, member_id=self.id, generation_id=self.number)
+        beat = self.call("Heartbeat", group_id=self.group, member_id=self.id, generation_id=self.number)
         if beat.error_code != OK:
             self.join()
             self.sync()
@@ -62,7 +63,7 @@ class Member:
 
     def commit(self, offsets: dict[int, int]) -> list[int]:
         topics = [(self.topic, bytes(16), [(*one, -1, "") for one in offsets.items()])]
-        fields = {"group_id": self.topic, "member_id": self.id, "generation_id_or_member_epoch": self.number}
+        fields = {"group_id": self.group, "member_id": self.id, "generation_id_or_member_epoch": self.number}
         return [one.error_code for one in self.call("OffsetCommit", 9, topics=topics, **fields).topics[0].partitions]
 
     def commit_in_transaction(self, offsets: dict[int, int]) -> list[int]:
@@ -73,7 +74,7 @@ class Member:
             lambda answer: answer.error_code == OK,
         )
         producer = name | {"producer_id": started.producer_id, "producer_epoch": started.producer_epoch}
-        member = {"group_id": self.topic, "member_id": self.id, "generation_id": self.number}
+        member = {"group_id": self.group, "member_id": self.id, "generation_id": self.number}
         topics = [(self.topic, [(*one, -1, "") for one in offsets.items()])]
 
         def stage() -> list[int]:
@@ -87,7 +88,7 @@ class Member:
     def committed(self) -> dict[int, int]:
         def fetch() -> list:
             topics = [(self.topic, [0, 1])]
-            return self.call("OffsetFetch", 7, group_id=self.topic, topics=topics, require_stable=True).topics[0][1]
+            return self.call("OffsetFetch", 7, group_id=self.group, topics=topics, require_stable=True).topics[0][1]
 
         found = wait_until(fetch, lambda partitions: not any(one.error_code for one in partitions))
         return {one.partition_index: one.committed_offset for one in found}
@@ -98,7 +99,7 @@ class MemberOfKip848(Member):
         topic_id = self.call("Metadata", topics=[(bytes(16), self.topic)]).topics[0].topic_id
         answer = self.call(
             "ConsumerGroupHeartbeat",
-            group_id=self.topic,
+            group_id=self.group,
             member_id=self.id,
             member_epoch=self.number,
             rebalance_timeout_ms=-1 if self.number else 60_000,
@@ -190,7 +191,7 @@ def test_rule_20_an_offset_of_a_deleted_topic_is_not_stored_for_the_next_of_its_
     assert former.committed()[1] == -1
 
 
-def test_a_former_owner_takes_no_offset_back_where_the_members_assign(
+def test_rule_20_a_former_owner_replaces_no_offset_of_the_owner_where_the_members_assign(
     broker: LocalBroker, clients: list[RawClient]
 ) -> None:
     topic = next(NAMES)
@@ -198,12 +199,50 @@ def test_a_former_owner_takes_no_offset_back_where_the_members_assign(
     former, owner = (Member(client, topic, letter) for client, letter in zip(clients, "ab", strict=True))
     assignments = [(one.id, write_assignment({topic: [index]})) for index, one in enumerate((former, owner))]
     former.join("own")
+    former.sync([(former.id, write_assignment({topic: [0, 1]}))])
+    assert former.commit({1: 10}) == [OK]
     with ThreadPoolExecutor(1) as thread:
         joining = thread.submit(owner.join, "own")
         wait_until(lambda: former.join("own") == 2)
     assert joining.result() == 0
     former.sync(assignments)
     owner.sync()
+    assert (former.commit({1: 12}), former.committed()[1]) == ([OK], 12)
     assert (owner.commit({1: 50}), former.commit({0: 30})) == ([OK], [OK])
     assert former.commit({1: 10, 0: 20}) == [OK, OK]
-    assert former.committed() == {0: 20, 1: 50}
+    assert former.commit({1: 80, 0: 21}) == [AGAIN, OK]
+    assert former.commit_in_transaction({1: 12, 0: 22}) == [OK, OK]
+    for worked_until in (30, 80):
+        assert former.commit_in_transaction({1: worked_until, 0: 23}) == [ErrorCode.ILLEGAL_GENERATION, OK]
+    assert former.committed() == {0: 22, 1: 50}
+
+
+def test_a_member_may_take_back_the_offset_of_a_partition_that_nobody_reads(
+    broker: LocalBroker, clients: list[RawClient], members: list
+) -> None:
+    member, other = members[0], next(NAMES)
+    create(broker, clients[0], other)
+    member.group, member.topic = member.topic, other
+    earlier = Member(clients[1], other, "b")
+    earlier.group, earlier.id, earlier.number = member.group, "", -1
+    assert earlier.commit_in_transaction({0: 50}) == [OK]
+    assert member.committed()[0] == 50
+    assert (member.commit({0: 10}), member.committed()[0]) == ([OK], 10)
+
+
+def test_a_change_of_a_topics_settings_does_not_make_it_another_topic(members: list) -> None:
+    former, owner = members
+    changes = [(2, former.topic, [("retention.ms", 0, "86400000")])]
+    assert former.call("IncrementalAlterConfigs", resources=changes).responses[0].error_code == OK
+    move(former, owner)
+    assert (former.commit({1: 12}), former.committed()[1]) == ([OK], 12)
+
+
+def test_a_consumer_of_kip_848_that_has_not_joined_commits_with_its_id(
+    broker: LocalBroker, clients: list[RawClient]
+) -> None:
+    consumer = MemberOfKip848(clients[0], next(NAMES), "a")
+    create(broker, clients[0], consumer.topic)
+    consumer.id, consumer.number = "a", -1
+    assert wait_until(lambda: consumer.commit({0: 10}), lambda codes: codes != [AGAIN]) == [OK]
+    assert consumer.committed() == {0: 10, 1: -1}

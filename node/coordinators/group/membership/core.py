@@ -707,6 +707,7 @@ class ConsumerGroupCore:
     def _update_session(self, member: GroupMemberInfo, session: MemberSession, now_ms: int) -> None:
         self.sessions[member.member_id] = session
         session.on_metadata(member, now_ms)
+        session.former_partitions = {one for one in session.former_partitions if one.topic_id in self._catalog.names}
 
     def _check_topics(self, request: MembershipRequest, present: GroupMemberInfo | None) -> None:
         subscription = request.subscription

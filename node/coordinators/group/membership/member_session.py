@@ -51,6 +51,8 @@ class MemberSession:
     """The member has announced a restart, and reads nothing now."""
     joined_epoch: int = 0
     """The Raft index of the change that added the member, or a later one. 0 if it joined at a former coordinator."""
+    former_partitions: set[GroupPartition] = field(default_factory=set)
+    """The partitions that the member has given up at this coordinator, or was told to."""
     removal: PendingMemberRemoval | None = None
     revoked: dict[GroupPartition, int] = field(default_factory=dict)
     """The partitions that the member must release, and since when."""
@@ -113,6 +115,7 @@ class MemberSession:
 
     def on_metadata(self, member: GroupMemberInfo, now_ms: int) -> None:
         """The member's metadata changed."""
+        self.former_partitions.update(self.released, self.revoked)
         self.released = {p: granted for p, granted in self.released.items() if member.owned.get(p) == granted}
         to_release = [p for p in member.owned if p not in member.target and p not in self.released]
         self.revoked = {p: self.revoked.get(p, now_ms) for p in to_release}

@@ -53,10 +53,12 @@ class UnownedCommit(NamedTuple):
     """The member that owns the partition, or "". It is the same member if that has got the partition again since."""
     granted: int
     """The generation in which the owner has got the partition."""
+    is_assigned: bool
+    """Whether a member owns the partition, or is about to get it."""
     is_in_flight: bool
     """Whether another commit for the partition is being written, or is staged in a transaction."""
-    is_topic_older: bool
-    """Whether the topic is known to be older than the membership."""
+    knows_topic: bool
+    """Whether the member cannot mean a deleted topic of this name: it has owned the partition, or has joined later."""
 
 
 class UnownedCommitAction(Enum):
@@ -65,11 +67,11 @@ class UnownedCommitAction(Enum):
     SKIP = auto()
     """The group has come at least as far, or the member repeats itself. The answer is a success."""
     STORE = auto()
-    """The offset is ahead of the group's, and the owner has not committed yet. Or it replaces only the member's own."""
+    """The offset is ahead of the group's, and the owner has not committed yet. Or nobody reads the partition."""
     WAIT = auto()
     """The offset is ahead of the owner's. It can be skipped when the owner has come as far."""
     REFUSE = auto()
-    """The offset may be of a deleted topic of the same name. If it was stored, the group would skip records."""
+    """The offset may be of a deleted topic, so that the group would skip records. Or it is a transaction's new work."""
 
 
 def action_for(commit: UnownedCommit) -> UnownedCommitAction:
@@ -78,15 +80,30 @@ def action_for(commit: UnownedCommit) -> UnownedCommitAction:
     last_offset = last_offset_of(commit.member_id, stored)
     if commit.offset == last_offset:
         return UnownedCommitAction.SKIP
-    is_own = stored is not None and stored.member_id == commit.member_id
-    is_late = stored is not None and is_own and commit.generation < stored.generation
-    is_of_this_topic = commit.is_topic_older or (last_offset is not None and not is_late)
+    is_late = stored is not None and commit.generation < stored.generation
     if commit.offset <= (-1 if stored is None else stored.offset):
-        may_go_back = is_own and not is_late and not commit.owner and not commit.is_in_flight
-        return UnownedCommitAction.STORE if may_go_back else UnownedCommitAction.SKIP
+        if commit.is_assigned or is_late:
+            return UnownedCommitAction.SKIP
+        return UnownedCommitAction.WAIT if commit.is_in_flight else UnownedCommitAction.STORE
+    is_own = stored is not None and stored.member_id == commit.member_id
+    is_of_this_topic = commit.knows_topic or (last_offset is not None and not (is_own and is_late))
     if not is_of_this_topic:
         return UnownedCommitAction.REFUSE
     is_of_owner = (
         stored is not None and commit.owner and stored.member_id == commit.owner and stored.generation >= commit.granted
     )
     return UnownedCommitAction.WAIT if is_of_owner or commit.is_in_flight else UnownedCommitAction.STORE
+
+
+def action_beside_assignee(
+    offset: int, stored_offset: int, last_offset: int | None, *, has_assignee_committed: bool, is_in_transaction: bool
+) -> UnownedCommitAction:
+    """Decide on a commit for a partition that the group's leader has assigned to another member.
+
+    `last_offset` is the member's own last one, or None if this coordinator has seen none.
+    """
+    if offset == last_offset or (offset <= stored_offset and (last_offset is None or not is_in_transaction)):
+        return UnownedCommitAction.SKIP
+    if is_in_transaction:
+        return UnownedCommitAction.REFUSE
+    return UnownedCommitAction.WAIT if has_assignee_committed else UnownedCommitAction.STORE

@@ -15,6 +15,7 @@ from penstock.node.guard.access.call_rules import GROUP, TOPIC
 from penstock.node.listeners.kafka.api import KafkaApi, RequestContext
 from penstock.node.listeners.kafka.errors import GROUP_SUBSCRIBED_TO_TOPIC, ErrorCode, expected, group_code, member_code
 from penstock.node.listeners.kafka.groups import client_assigned
+from penstock.node.listeners.kafka.groups.assigned_offsets import leave_out_others
 from penstock.node.listeners.kafka.groups.consumer_protocol import indexes_by_topic, is_given
 from penstock.node.listeners.kafka.groups.members import (
     FIND_TIMEOUT_S,
@@ -25,7 +26,7 @@ from penstock.node.listeners.kafka.groups.members import (
     members_at,
 )
 from penstock.node.listeners.kafka.groups.reconciliation import generation_of
-from penstock.node.listeners.kafka.groups.unowned_offsets import Errors, errors_of, rewinds_of_others, settle_unowned
+from penstock.node.listeners.kafka.groups.unowned_offsets import Errors, errors_of, settle_unowned
 from penstock.node.listeners.kafka.late_requests import call_at, late_request_fence, may_be_late
 from penstock.node.listeners.kafka.messages.offset_commit import (
     OFFSET_COMMIT_REQUEST,
@@ -136,6 +137,8 @@ async def _commit(
 ) -> list[int]:
     """Return the code of each offset."""
     is_classic, generation = True, request.generation_id_or_member_epoch
+    if generation < 0 and not is_given(request.member_id):  # with KIP-848, librdkafka has an id before it joins
+        request = request._replace(member_id="")
     try:
         if not request.member_id:
             await context.services.groups.coordinators.ensure_topic(request.group_id, FIND_TIMEOUT_S)
@@ -148,15 +151,12 @@ async def _commit(
             generation=generation_at(context, request.group_id, request.member_id, generation),
             offsets=commits,
         )
-        skipped = rewinds_of_others(commit, context)
-        for index in sorted(skipped, reverse=True):
-            del commit.offsets[index]
+        with_others = leave_out_others(commit, context)
         if request.member_id:
             _check_in_turn(request, commit.offsets, context)
-        errors = iter(await _store(commit, generation, context) if commit.offsets else ())
+        outcomes = with_others(await _store(commit, generation, context) if commit.offsets else ())
     except PenstockError as error:
         return [_code(error, is_classic=is_classic)] * len(commits)
-    outcomes = (None if index in skipped else next(errors) for index in range(len(commits)))
     return [ErrorCode.NONE if error is None else _code(error, is_classic=is_classic) for error in outcomes]
 
 

@@ -1,14 +1,13 @@
 """Answers the offsets of a commit that are for partitions which the member does not own (rule 20).
 
 Kafka's codes for a refused commit are about the whole member: clients take them for a lost membership. So these offsets
-are skipped, stored or left to a retry, as `offsets/former_owners.py` decides. Loop thread only.
+are skipped, stored or left to a retry, as `offsets/former_owners.py` decides. This is for groups with server-side
+assignment; `assigned_offsets.py` is for the others. Loop thread only.
 Rule numbers refer to docs/replication-rules.md.
 """
 
 from collections.abc import Sequence
-from weakref import WeakKeyDictionary
 
-from penstock.node.coordinators.group.client_assigned.core import ClientAssignedGroupCore
 from penstock.node.coordinators.group.coordinator import GroupCoordinator
 from penstock.node.coordinators.group.offsets.commit_validation import NOT_OWNED
 from penstock.node.coordinators.group.offsets.former_owners import (
@@ -17,10 +16,8 @@ from penstock.node.coordinators.group.offsets.former_owners import (
     action_for,
     last_offset_of,
 )
-from penstock.node.listeners.kafka.api import RequestContext, StateKey
-from penstock.node.listeners.kafka.groups.consumer_protocol import CONSUMER, assigned_partitions
+from penstock.node.listeners.kafka.api import RequestContext
 from penstock.node.listeners.kafka.groups.members import coordinator_at, members_at
-from penstock.node.listeners.kafka.wire import KafkaDecodeError
 from penstock.node.process.clock import loop_s
 from penstock.protocol.errors import PenstockError, from_status
 from penstock.protocol.reasons import Reason
@@ -51,7 +48,9 @@ def _unowned(
     return refused if group is not None and request.generation <= group.generation else {}
 
 
-# ---- groups with server-side assignment
+def owner_is_behind() -> PenstockError:
+    """Return the error after which a client repeats a commit that is ahead of the owner's."""
+    return PenstockError(Reason.COORDINATOR_LOADING, "the partition's owner has not come this far yet")
 
 
 async def settle_unowned(
@@ -78,7 +77,7 @@ async def settle_unowned(
         if action is UnownedCommitAction.SKIP:
             final[index] = None
         elif action is UnownedCommitAction.WAIT or may_retry:
-            final[index] = PenstockError(Reason.COORDINATOR_LOADING, "the partition's owner has not come this far yet")
+            final[index] = owner_is_behind()
     if stored := [index for index, action in actions.items() if action is UnownedCommitAction.STORE]:
         commit = pb.CommitOffsetsRequest(
             group_id=request.group_id,
@@ -101,18 +100,21 @@ def _actions(
     members = members_at(context, request.group_id)
     members.check(request.member_id)
     core, topics = members.core, context.services.image.topics
-    joined_epoch = core.sessions[request.member_id].joined_epoch
+    session = core.sessions[request.member_id]
     actions = {}
     for index, partition in unowned.items():
-        topic = topics.get(partition.topic_id)
+        topic, (owner, granted) = topics.get(partition.topic_id), core.owner_of(partition)
+        is_topic_older = topic is not None and topic.config_epoch < session.joined_epoch
         commit = UnownedCommit(
             request.member_id,
             request.generation,
             request.offsets[index].offset,
             coordinator.stored_commit(request.group_id, partition),
-            *core.owner_of(partition),
+            owner,
+            granted,
+            is_assigned=bool(owner) or any(partition in member.target for member in core.group.members.values()),
             is_in_flight=core.is_in_flight((partition,)),
-            is_topic_older=topic is not None and topic.config_epoch < joined_epoch,
+            knows_topic=is_topic_older or partition in session.former_partitions,
         )
         actions[index] = action_for(commit)
     return actions
@@ -130,45 +132,3 @@ def without_repeats(request: pb.StageOffsetsRequest, errors: Errors, context: Re
         if request.offsets[index].offset == last_offset_of(request.member_id, stored):
             final[index] = None
     return final
-
-
-# ---- groups with client-side assignment
-
-
-def rewinds_of_others(request: pb.CommitOffsetsRequest, context: RequestContext) -> set[int]:
-    """Return the indexes of the offsets that would take back a partition which the leader has given to another member.
-
-    Raises the errors of `coordinator_at`, and those of a member that may not commit.
-    """
-    coordinator, group_id = coordinator_at(context, request.group_id), request.group_id
-    core = coordinator.client_assigned.find(group_id)
-    if core is None or core.protocol_type != CONSUMER or not core.member_count or not request.member_id:
-        return set()
-    coordinator.client_assigned.check_commit(group_id, request.member_id, request.generation)
-    rewinds = {}
-    for index, one in enumerate(request.offsets):
-        stored = coordinator.stored_commit(group_id, GroupPartition(one.topic_id, one.partition))
-        topic = context.services.image.topics.get(one.topic_id)
-        if stored is not None and topic is not None and one.offset < stored.offset:
-            rewinds[topic.name, one.partition] = index
-    readers = _readers(core, context) if rewinds else {}
-    return {index for one, index in rewinds.items() if one in readers and request.member_id not in readers[one]}
-
-
-_Readers = dict[tuple[str, int], set[str]]
-_READERS = StateKey[WeakKeyDictionary[ClientAssignedGroupCore, tuple[int, _Readers]]]()
-
-
-def _readers(core: ClientAssignedGroupCore, context: RequestContext) -> _Readers:
-    """Return the members to which each partition is assigned. The assignments are read once in a generation."""
-    cache = context.services.state.get_or_create(_READERS, WeakKeyDictionary)
-    if core not in cache or cache[core][0] != core.generation:
-        readers: _Readers = {}
-        try:
-            for member in core.members:
-                for partition in assigned_partitions(member.assignment):
-                    readers.setdefault(partition, set()).add(member.member_id)
-        except KafkaDecodeError:  # nothing obliges a leader to write the usual format
-            readers = {}
-        cache[core] = core.generation, readers
-    return cache[core][1]

@@ -44,7 +44,8 @@ def test_the_next_coordinator_reads_them_from_the_log() -> None:
     assert records.decode(*records.encode(record)).commit.former == (FormerCommit("a", 2),)
 
 
-OF_A = UnownedCommit("a", 5, 10, None, "b", 5, is_in_flight=False, is_topic_older=True)
+NOBODYS = {"owner": "", "is_assigned": False}
+OF_A = UnownedCommit("a", 5, 10, None, "b", 5, is_assigned=True, is_in_flight=False, knows_topic=True)
 
 
 @pytest.mark.parametrize(
@@ -56,19 +57,21 @@ OF_A = UnownedCommit("a", 5, 10, None, "b", 5, is_in_flight=False, is_topic_olde
         ({"stored": after(("b", 10))}, SKIP),
         ({"stored": after(("a", 20))}, SKIP),
         ({"stored": after(("b", 20)), "offset": -1}, SKIP),
-        ({"stored": after(("b", 20)), "owner": ""}, SKIP),
-        ({"stored": after(("a", 20)), "owner": "", "generation": 4}, SKIP),  # a late commit
-        ({"stored": after(("a", 20)), "owner": ""}, STORE),
+        ({"stored": after(("b", 20)), "owner": ""}, SKIP),  # it is on its way to another member
+        ({"stored": after(("b", 20)), **NOBODYS}, STORE),
+        ({"stored": after(("b", 20)), **NOBODYS, "is_in_flight": True}, WAIT),
+        ({"stored": after(("a", 20)), **NOBODYS, "generation": 4}, SKIP),  # a late commit
+        ({"stored": after(("a", 20)), **NOBODYS}, STORE),
         ({}, STORE),
         ({"stored": after(("a", 9))}, STORE),
-        ({"stored": after(("a", 9)), "is_topic_older": False}, STORE),
+        ({"stored": after(("a", 9)), "knows_topic": False}, STORE),
         ({"stored": after(("b", 9), generation=2)}, STORE),  # from an earlier time as its owner
         ({"stored": after(("a", 5), ("b", 9))}, WAIT),
         ({"stored": after(("a", 9)), "is_in_flight": True}, WAIT),
         ({"stored": after(("a", 9)), "owner": "a", "generation": 4}, WAIT),  # it has the partition again
-        ({"is_topic_older": False}, REFUSE),
-        ({"stored": after(("b", 9)), "is_topic_older": False}, REFUSE),
-        ({"stored": after(("a", 9)), "is_topic_older": False, "generation": 4}, REFUSE),
+        ({"knows_topic": False}, REFUSE),
+        ({"stored": after(("b", 9)), "knows_topic": False}, REFUSE),
+        ({"stored": after(("a", 9)), "knows_topic": False, "generation": 4}, REFUSE),
     ],
 )
 def test_rule_20_a_former_owner_replaces_no_offset_of_the_owner_and_is_not_told_of_a_false_success(
