@@ -598,8 +598,8 @@ OF_GROUPS = (
         kind=Kind.REFUSAL,
         files=("node/listeners/kafka/groups/unowned_offsets.py", "node/listeners/kafka/groups/assigned_offsets.py"),
         here="In a transaction, a member may name a partition that it does not own only to repeat the last offset that "
-        "it has committed for it under its present member id. Where the members assign, and the coordinator has seen no "
-        "such commit, any offset up to the stored one counts as a repetition.",
+        "it has committed for it under its present member id. Where the members assign, and the coordinator has seen "
+        "no such commit, any offset up to the stored one counts as a repetition.",
         kafka="It accepts any offset of a member with the current generation.",
         reason="The owner processes the same records, so both transactions would commit their results (rule 20).",
         remedy="End the transaction when partitions are revoked, and forget their offsets when they are lost.",
