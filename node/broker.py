@@ -160,7 +160,7 @@ class Broker:
         access = add(AccessControlSubsystem(node, cluster, membership))
         calls = TransactionCalls(node.config.node_id, cluster, lambda: self._parts.transactions)
         partitions = add(PartitionSubsystem(node, storage, cluster, membership, calls.registrar))
-        records = add(RecordSubsystem(node, cluster, membership, partitions, calls.owners))
+        records = add(RecordSubsystem(node, cluster, membership, access, partitions, calls.owners))
         groups = add(ConsumerGroupSubsystem(node, cluster, membership, partitions, records))
         transactions = add(TransactionSubsystem(node, cluster, records, groups, calls))
         queues = add(QueueSubsystem(node, cluster, membership, access, records, groups.leaders))

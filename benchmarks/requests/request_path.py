@@ -9,6 +9,7 @@ nothing. Other programs change the processor time, but not the number of calls o
 
 import argparse
 import asyncio
+import math
 import struct
 import sys
 import time
@@ -34,7 +35,9 @@ from penstock.node.network.in_flight_limit import InFlightLimit
 from penstock.node.partitions import AppendRequest, AppendResult, Done
 from penstock.node.process.clock import wall_ms
 from penstock.node.requests.locator import PartitionLocator
-from penstock.node.services.records.publish import FORWARD_METHOD, PublishHandler
+from penstock.node.services.records.publish import PublishHandler
+from penstock.node.services.records.publish_admission import PublishAdmissions
+from penstock.node.services.records.publish_delivery import FORWARD_METHOD
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.batch import NewRecord, ProducerStamp, build
 from penstock.protocol.kafka_batch import kafka_prefix
@@ -114,7 +117,7 @@ class Channel:
     """A stand-in for the channel to a node, on which other nodes pass calls on."""
 
     def __init__(self, publisher: PublishHandler) -> None:
-        self._service = MultiplexService({FORWARD_METHOD: publisher.append_multiplexed})
+        self._service = MultiplexService({}, {FORWARD_METHOD: publisher.start_forwarded})
         self._handlers: list[asyncio.Task[None]] = []
 
     def get_state(self) -> grpc.ChannelConnectivity:
@@ -131,22 +134,60 @@ class Channel:
         return StreamEnd(responses, requests)
 
 
+class Caller:
+    """A client's connection to a node, on which it makes the same call again and again. It stands for each call too."""
+
+    deadline_s = math.inf
+
+    def __init__(self, admissions: PublishAdmissions, turn: list[Any], request: pb.PublishRequest) -> None:
+        """`turn` has the calls that have arrived at the node in this turn of the event loop."""
+        self.message, self._turn = request.SerializeToString(), turn
+        self.admission: Any = None
+        self.on_leave: Callable[[], None] | None = None
+        self._loop = asyncio.get_running_loop()
+        self._answer: asyncio.Future[bytes]
+        admissions.admit(request, self)
+
+    def admit_more(self, admission: Any) -> None:
+        """Keep the admission, for as long as the benchmark takes."""
+        self.admission, admission.until_s = admission, math.inf
+
+    def send(self) -> "asyncio.Future[bytes]":
+        """Return the future of the response."""
+        self._answer = self._loop.create_future()
+        if not self._turn:
+            self._loop.call_soon(self._pass_on)
+        self._turn.append(self)
+        return self._answer
+
+    def _pass_on(self) -> None:
+        calls = self._turn.copy()
+        self._turn.clear()
+        self.admission.take(calls)
+
+    def respond(self, message: bytes) -> None:
+        """Receive the node's response."""
+        self._answer.set_result(message)
+
+    def serve_alone(self, *why: object) -> None:
+        """Fail: the benchmark would measure something else."""
+        self._answer.set_exception(RuntimeError(f"a call was not served in its list {why}"))
+
+    refuse = serve_alone
+
+
 def by_publish(logs: Logs, senders: int) -> list[Send]:
     """Return senders that call Publish, spread evenly over the nodes."""
-
-    def sender(publisher: PublishHandler) -> Send:
-        async def send() -> bytes:
-            return (await publisher.publish(pb.PublishRequest.FromString(request), None)).SerializeToString()
-
-        return send
-
     channels: dict[int, Any] = {}
-    forwarder = Forwarder(channels.get, lambda _: None, lambda: False)
-    publishers = [PublishHandler(node_id, logs.locator(node_id), forwarder, NodeLimits()) for node_id in NODES]
-    channels.update(zip(NODES, map(Channel, publishers), strict=True))
-    name = logs.view.image.topics[TOPIC].name
-    request = pb.PublishRequest(topic=name, records=[pb.PublishRecord(value=VALUE)]).SerializeToString()
-    return [sender(publishers[number % len(NODES)]) for number in range(senders)]
+    forwarder, limits = Forwarder(channels.get, lambda _: None, lambda: False), NodeLimits()
+    nodes: list[tuple[PublishAdmissions, list[Any]]] = []
+    for node_id in NODES:
+        locator = logs.locator(node_id)
+        publisher = PublishHandler(node_id, locator, forwarder, limits)
+        channels[node_id] = Channel(publisher)
+        nodes.append((PublishAdmissions(publisher, locator, QuotaManager(dict), None, limits.request_objects), []))
+    request = pb.PublishRequest(topic=logs.view.image.topics[TOPIC].name, records=[pb.PublishRecord(value=VALUE)])
+    return [Caller(*nodes[number % len(nodes)], request).send for number in range(senders)]
 
 
 class Socket(asyncio.Transport):

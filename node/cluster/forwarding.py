@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Container, Iterator
 from enum import Enum
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 import grpc
 
@@ -34,6 +34,8 @@ RETRIABLE = frozenset(reason for reason in Reason if reason.outcome is Outcome.R
 _READY, _NO_LEADER = grpc.ChannelConnectivity.READY, Reason.LEADER_NOT_AVAILABLE  # members of enums are slow to look up
 
 Result = TypeVar("Result")
+Stop = Callable[[], object]
+"""Ends some work, whose outcome is then not reported."""
 
 
 class Effect(Enum):
@@ -111,6 +113,77 @@ def after_write(*, may_have_written: bool) -> Iterator[None]:
         raise
 
 
+async def pause(news: asyncio.Event) -> None:
+    """Wait between two attempts. `news` is the forwarder's, from before the last attempt."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(RETRY_S):
+            await news.wait()
+
+
+class Retries:
+    """The rules by which one call is repeated: after one of `reasons`, or after no answer if `effect` allows it."""
+
+    __slots__ = ("_effect", "_reasons", "_until_s", "is_in_doubt")
+
+    def __init__(self, until_s: float, reasons: Container[Reason], effect: Effect) -> None:
+        self._until_s, self._reasons, self._effect = until_s, reasons, effect
+        self.is_in_doubt = False
+        """Whether an attempt so far may have had an effect."""
+
+    def allow_another(self, error: PenstockError) -> bool:
+        """Note the error of an attempt, and return whether another one follows."""
+        is_repeated = error.reason is Reason.OUTCOME_UNKNOWN and self._effect is not Effect.UNREPEATABLE
+        if not (is_repeated or error.reason in self._reasons) or loop_s() + RETRY_S >= self._until_s:
+            return False
+        self.is_in_doubt = self.is_in_doubt or (is_repeated and self._effect is not Effect.NONE)
+        return True
+
+    def final(self, error: PenstockError) -> PenstockError:
+        """Return the error of the call, whose last attempt has had this one."""
+        return unknown_outcome(error) if self.is_in_doubt else error
+
+
+class _Attempt(Protocol):
+    """An attempt in flight: a task in `Forwarder.call`, or a SentAttempt."""
+
+    def cancel(self) -> object:
+        """Give it up, because its owner was replaced."""
+
+
+class SentAttempt(Generic[Result]):
+    """An attempt without a task, on a channel that is connected. Its errors are those of `Forwarder.call`."""
+
+    __slots__ = ("_done", "_effect", "_forwarder", "_owner", "_withdraw")
+
+    def __init__(
+        self, forwarder: "Forwarder", owner: Owner, effect: Effect, done: Callable[[Result | PenstockError], None]
+    ) -> None:
+        self._forwarder, self._owner, self._effect, self._done = forwarder, owner, effect, done
+        self._withdraw: Stop
+
+    def sent(self, withdraw: Stop) -> None:
+        """Note that the request is on its way. After `withdraw`, nobody may call `answer`."""
+        self._withdraw = withdraw
+        self._forwarder.watch(self, self._owner, self._effect)
+
+    def answer(self, outcome: Result | PenstockError) -> None:
+        """Report the owner's answer."""
+        self._forwarder.unwatch(self)
+        if isinstance(outcome, PenstockError):
+            outcome = self._forwarder.explained(self._owner, outcome, self._effect)
+        self._done(outcome)
+
+    def stop(self) -> None:
+        """End the attempt without an outcome."""
+        self._forwarder.unwatch(self)
+        self._withdraw()
+
+    def cancel(self) -> None:
+        """See _Attempt."""
+        self.stop()
+        self._done(self._forwarder.replaced(self._owner, is_harmless=self._effect is Effect.NONE))
+
+
 class Forwarder:
     """The caller of owners on other nodes, over one set of channels. Deadlines are on the loop's clock.
 
@@ -127,11 +200,11 @@ class Forwarder:
         """Whether this node has long served nobody, so that its callers do better at another node."""
         self._channel_to = channel_to
         self._find_peer = find_peer
-        self._attempts: dict[asyncio.Task[Any], tuple[Owner, float]] = {}
+        self._attempts: dict[_Attempt, tuple[Owner, float]] = {}
         """The attempts in flight, each with its owner and the seconds it may go on after that owner is replaced."""
-        self._timers: dict[asyncio.Task[Any], asyncio.TimerHandle] = {}
+        self._timers: dict[_Attempt, asyncio.TimerHandle] = {}
         """Timers for the attempts whose owners were replaced. An asyncio.timeout for each would slow Publish down."""
-        self._news = asyncio.Event()
+        self.news = asyncio.Event()
         """Set and replaced when an owner may have changed. That ends the pauses between attempts."""
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
@@ -141,15 +214,31 @@ class Forwarder:
 
     def recheck(self) -> None:
         """Give up the attempts whose owners were replaced, and end the pauses between attempts."""
-        for task, (owner, patience_s) in self._attempts.items():
-            if task not in self._timers and not owner.is_current():
-                self._timers[task] = task.get_loop().call_later(patience_s, self._give_up, task)
-        self._news.set()
-        self._news = asyncio.Event()
+        for attempt, (owner, patience_s) in self._attempts.items():
+            if attempt not in self._timers and not owner.is_current():
+                self._timers[attempt] = asyncio.get_running_loop().call_later(patience_s, self._give_up, attempt)
+        self.news.set()
+        self.news = asyncio.Event()
 
-    def _give_up(self, task: asyncio.Task[Any]) -> None:
-        del self._attempts[task]
-        task.cancel()
+    def watch(self, attempt: _Attempt, owner: Owner, effect: Effect) -> None:
+        """Cancel an attempt that was sent if its owner is replaced before `unwatch`."""
+        self._attempts[attempt] = owner, LAST_ANSWER_S if effect is Effect.UNREPEATABLE else 0.0
+
+    def unwatch(self, attempt: _Attempt) -> None:
+        """Note that an attempt has ended."""
+        self._attempts.pop(attempt, None)
+        if attempt in self._timers:
+            self._timers.pop(attempt).cancel()
+
+    def _give_up(self, attempt: _Attempt) -> None:
+        del self._attempts[attempt]
+        attempt.cancel()
+
+    def check_in_service(self, reason: Reason = Reason.NOT_SERVING) -> None:
+        """Raise an error with this reason if this node is out of service."""
+        if self._is_out_of_service():
+            text = "this node has no session: no controller is elected, or this node is cut off; try another node"
+            raise PenstockError(reason, text)
 
     async def retry(
         self,
@@ -157,37 +246,27 @@ class Forwarder:
         until_s: float,
         reasons: Container[Reason],
         effect: Effect,
-        on_refused: Callable[[PenstockError], None] | None = None,
         *,
         out_of_service: Reason | None = Reason.NOT_SERVING,
     ) -> Result:
         """Repeat `attempt` after one of `reasons`, and after no answer if `effect` allows it, but not past `until_s`.
 
-        `attempt` is told whether an earlier one may have had an effect. `on_refused` is called before a retry.
+        `attempt` is told whether an earlier one may have had an effect.
 
         A node that is out of service raises `out_of_service` instead of an attempt, unless that is None or an earlier
         attempt may have had an effect, whose outcome it still tries to learn.
         """
-        is_in_doubt = False
+        retries = Retries(until_s, reasons, effect)
         while True:
-            if out_of_service is not None and not is_in_doubt and self._is_out_of_service():
-                text = "this node has no session: no controller is elected, or this node is cut off; try another node"
-                raise PenstockError(out_of_service, text)
-            news = self._news
+            if out_of_service is not None and not retries.is_in_doubt:
+                self.check_in_service(out_of_service)
+            news = self.news
             try:
-                return await attempt(is_in_doubt)
+                return await attempt(retries.is_in_doubt)
             except PenstockError as error:
-                is_repeated = error.reason is Reason.OUTCOME_UNKNOWN and effect is not Effect.UNREPEATABLE
-                if not (is_repeated or error.reason in reasons) or loop_s() + RETRY_S >= until_s:
-                    if is_in_doubt and error.outcome is not Outcome.UNKNOWN:
-                        raise unknown_outcome(error) from error
-                    raise
-                is_in_doubt = is_in_doubt or (is_repeated and effect is not Effect.NONE)
-                if on_refused is not None and not is_in_doubt:
-                    on_refused(error)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(RETRY_S):
-                    await news.wait()
+                if not retries.allow_another(error):
+                    raise retries.final(error)  # noqa: B904  mostly the same error
+            await pause(news)
 
     async def call(
         self,
@@ -203,28 +282,36 @@ class Forwarder:
         task: Any = asyncio.current_task()
         self._attempts[task], is_sent = (owner, 0.0), False
         try:
-            channel = self._channel_to(owner.node_id)
-            if channel is None or channel.get_state() is not _READY:
-                channel = await self.connect(owner, deadline_s)
-            self._attempts[task], is_sent = (owner, LAST_ANSWER_S if effect is Effect.UNREPEATABLE else 0.0), True
+            channel = self.connected(owner.node_id) or await self.connect(owner, deadline_s)
+            self.watch(task, owner, effect)
+            is_sent = True
             return await answer_of(send(channel, max(0.001, deadline_s - loop_s())))
         except asyncio.CancelledError:
             # `_give_up` removes the task and cancels it once. Any other cancellation is meant for the caller.
             if task in self._attempts or task.uncancel():
                 raise
-            is_harmless = not is_sent or effect is Effect.NONE
-            raise self._error(owner, "was replaced before it answered", is_harmless=is_harmless) from None
+            raise self.replaced(owner, is_harmless=not is_sent or effect is Effect.NONE) from None
         except PenstockError as error:
-            if WRONG_ADDRESSEE in error.metadata:
-                raise self._error(owner, f"cannot be reached: {error.message}") from error
-            if error.reason is Reason.OUTCOME_UNKNOWN:
-                text = f"did not complete the call: {error.message}"
-                raise self._error(owner, text, is_harmless=effect is Effect.NONE) from error
-            raise
+            raise self.explained(owner, error, effect)  # noqa: B904  mostly the same error
         finally:
-            self._attempts.pop(task, None)
-            if task in self._timers:
-                self._timers.pop(task).cancel()
+            self.unwatch(task)
+
+    def replaced(self, owner: Owner, *, is_harmless: bool) -> PenstockError:
+        """Return the error of an attempt that was given up. `is_harmless`: it certainly had no effect."""
+        return self._error(owner, "was replaced before it answered", is_harmless=is_harmless)
+
+    def explained(self, owner: Owner, error: PenstockError, effect: Effect) -> PenstockError:
+        """Return what the error of an attempt means for its caller."""
+        if WRONG_ADDRESSEE in error.metadata:
+            return self._error(owner, f"cannot be reached: {error.message}")
+        if error.reason is Reason.OUTCOME_UNKNOWN:
+            return self._error(owner, f"did not complete the call: {error.message}", is_harmless=effect is Effect.NONE)
+        return error
+
+    def connected(self, node_id: int) -> grpc.aio.Channel | None:
+        """Return the channel to a node if it is connected now."""
+        channel = self._channel_to(node_id)
+        return channel if channel is not None and channel.get_state() is _READY else None
 
     async def connect(self, owner: Owner, deadline_s: float) -> grpc.aio.Channel:
         """Return a connected channel, for a stream that carries many calls. Raises `owner.unavailable`."""

@@ -8,12 +8,14 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import Any, TypeAlias
 
 import grpc
 
 from penstock.internal.v1 import multiplex_pb2 as pb
 from penstock.internal.v1 import multiplex_pb2_grpc as services
+from penstock.node.cluster.forwarding import Stop
 from penstock.node.process.wakeup import Wakeup
 from penstock.protocol.calls import from_call
 from penstock.protocol.errors import PenstockError, from_status, to_status
@@ -33,6 +35,10 @@ _BROKEN = "the connection to the other node has broken"
 
 MultiplexedHandler: TypeAlias = Callable[[bytes, float], Awaitable[bytes]]
 """Takes a request and the seconds that its caller waits. Raises PenstockError."""
+Answer: TypeAlias = Callable[[bytes | PenstockError], None]
+"""Takes the outcome of a call."""
+MultiplexedStarter: TypeAlias = Callable[[bytes, float, Answer], Stop]
+"""A handler without a task. It answers once, possibly at once, unless it raises PenstockError or is stopped."""
 LateAnswer: TypeAlias = Callable[[bytes], None]
 """Takes a response that arrived after its call was cancelled."""
 
@@ -42,7 +48,7 @@ class _ClientStream:
 
     def __init__(self, channel: grpc.aio.Channel) -> None:
         self._unsent: dict[int, tuple[str, bytes, float]] = {}
-        self._unanswered: dict[int, asyncio.Future[bytes]] = {}
+        self._unanswered: dict[int, Answer] = {}
         """The unanswered calls, including those that are not sent yet."""
         self._cancelled: list[int] = []
         self._late: dict[int, LateAnswer] = {}
@@ -52,15 +58,30 @@ class _ClientStream:
         self.is_broken = False
         self._task = asyncio.get_running_loop().create_task(self._run(channel))
 
-    async def call(self, method: str, request: bytes, timeout_s: float, on_late: LateAnswer | None) -> bytes:
-        self._last_number += 1
-        number, loop = self._last_number, asyncio.get_running_loop()
-        future: asyncio.Future[bytes] = loop.create_future()
-        self._unanswered[number] = future
+    def begin(self, method: str, request: bytes, timeout_s: float, answer: Answer) -> int:
+        """Send a call, and return its number."""
+        number = self._last_number = self._last_number + 1
+        self._unanswered[number] = answer
         self._unsent[number] = method, request, timeout_s
+        self._changed.set()
+        return number
+
+    def withdraw(self, number: int) -> None:
+        """Cancel a call, unless it has its answer."""
+        if self._unanswered.pop(number, None) is None:
+            return
+        if self._unsent.pop(number, None) is None:
+            self._cancelled.append(number)
+            self._changed.set()
+        else:
+            self._late.pop(number, None)
+
+    async def call(self, method: str, request: bytes, timeout_s: float, on_late: LateAnswer | None) -> bytes:
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[bytes] = loop.create_future()
+        number = self.begin(method, request, timeout_s, partial(_settle, future, on_late))
         if on_late is not None:
             self._late[number] = on_late
-        self._changed.set()
         timer = loop.call_later(timeout_s, self._fail, number, "the other node did not answer in time")
         try:
             return await future
@@ -70,18 +91,13 @@ class _ClientStream:
             raise
         finally:
             timer.cancel()
-            if self._unanswered.pop(number, None) is not None and self._unsent.pop(number, None) is None:
-                self._cancelled.append(number)
-                self._changed.set()
-            else:
-                self._late.pop(number, None)
+            self.withdraw(number)
 
     def _fail(self, number: int, text: str, *, is_refused: bool = False) -> None:
-        future = self._unanswered.get(number)
-        if future is not None and not future.done():
-            is_sent = self._unsent.pop(number, None) is None
-            reason = Reason.OUTCOME_UNKNOWN if is_sent and not is_refused else Reason.LEADER_NOT_AVAILABLE
-            future.set_exception(PenstockError(reason, text))
+        if (answer := self._unanswered.get(number)) is not None:
+            is_harmless = is_refused or number in self._unsent
+            self.withdraw(number)
+            answer(PenstockError(Reason.LEADER_NOT_AVAILABLE if is_harmless else Reason.OUTCOME_UNKNOWN, text))
 
     def abort(self, text: str, *, is_refused: bool = False) -> None:
         """End the stream and all its calls. With `is_refused`, the server has read none of them."""
@@ -120,17 +136,17 @@ class _ClientStream:
             await asyncio.gather(writer, return_exceptions=True)
 
     def _take(self, answer: pb.MultiplexedAnswer) -> None:
-        future, on_late = self._unanswered.pop(answer.number, None), self._late.pop(answer.number, None)
-        if future is None or future.done():
+        done, on_late = self._unanswered.pop(answer.number, None), self._late.pop(answer.number, None)
+        if done is None:
             if on_late is not None and not answer.HasField("error"):
                 on_late(answer.response)
         elif answer.HasField("error"):
             error = from_status(answer.error)
             if error.reason is Reason.UNSUPPORTED:
                 error = PenstockError(error.reason, f"the node in charge is too old, upgrade it: {error.message}")
-            future.set_exception(error)
+            done(error)
         else:
-            future.set_result(answer.response)
+            done(answer.response)
 
     async def _write(self, call: Any) -> None:
         try:
@@ -157,6 +173,16 @@ class _ClientStream:
         return message
 
 
+def _settle(future: "asyncio.Future[bytes]", on_late: LateAnswer | None, outcome: bytes | PenstockError) -> None:
+    if isinstance(outcome, PenstockError):
+        if not future.done():
+            future.set_exception(outcome)
+    elif not future.done():
+        future.set_result(outcome)
+    elif on_late is not None:
+        on_late(outcome)
+
+
 def _is_from_stranger(error: grpc.aio.AioRpcError) -> bool:
     """Return whether a stream was refused before its handler began, because it had reached the wrong server."""
     return error.code() is grpc.StatusCode.UNIMPLEMENTED or WRONG_ADDRESSEE in from_call(error).metadata
@@ -181,13 +207,21 @@ class MultiplexClient:
 
         Raises the handler's error, OUTCOME_UNKNOWN, or LEADER_NOT_AVAILABLE if no node has got it.
         """
+        return self._stream(channel).call(method, request, timeout_s, on_late)
+
+    def begin(self, method: str, request: bytes, channel: grpc.aio.Channel, timeout_s: float, answer: Answer) -> Stop:
+        """Do as `call` does, without a task and without a timer: the caller stops the call at its deadline."""
+        stream = self._stream(channel)
+        return partial(stream.withdraw, stream.begin(method, request, timeout_s, answer))
+
+    def _stream(self, channel: grpc.aio.Channel) -> _ClientStream:
         if self._is_closed:
             raise PenstockError(Reason.NOT_SERVING, "this node is stopping; try another one")
         stream = self._streams.get(channel)
         if stream is None or stream.is_broken:
             self._streams = {other: known for other, known in self._streams.items() if not known.is_broken}
             stream = self._streams[channel] = _ClientStream(channel)
-        return stream.call(method, request, timeout_s, on_late)
+        return stream
 
     def close(self) -> None:
         """Abort all streams, because this node stops."""
@@ -197,26 +231,40 @@ class MultiplexClient:
 
 
 class MultiplexService(services.MultiplexServiceServicer):
-    """The service on the peer listener. `handlers` are by the name of their method."""
+    """The service on the peer listener. `handlers` and `starters` are by the name of their method."""
 
-    def __init__(self, handlers: Mapping[str, MultiplexedHandler]) -> None:
-        self._handlers = handlers
+    def __init__(
+        self, handlers: Mapping[str, MultiplexedHandler], starters: Mapping[str, MultiplexedStarter] | None = None
+    ) -> None:
+        self._handlers, self._starters = handlers, starters or {}
 
     async def Multiplex(  # type: ignore[override]  # noqa: N802  it writes through the context
         self, request_iterator: Any, context: Any
     ) -> None:
         """Answer each call when it is finished, until the other node ends the stream."""
         del request_iterator
-        await _ServerStream(context, self._handlers).run()
+        await _ServerStream(context, self._handlers, self._starters).run()
+
+
+def _error_of(method: str, error: Exception) -> PenstockError:
+    """Return the answer to a call whose handler has raised. Anything but a PenstockError is a bug, and is logged."""
+    if isinstance(error, PenstockError):
+        return error.with_traceback(None)
+    _log.error("unexpected error in %s", method, exc_info=error)
+    return PenstockError(Reason.INTERNAL, f"internal error in {method}; see the node's log for details")
 
 
 class _ServerStream:
     """The server's side of one stream."""
 
-    def __init__(self, context: Any, handlers: Mapping[str, MultiplexedHandler]) -> None:
+    def __init__(
+        self, context: Any, handlers: Mapping[str, MultiplexedHandler], starters: Mapping[str, MultiplexedStarter]
+    ) -> None:
         self._context = context
-        self._handlers = handlers
-        self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._handlers, self._starters = handlers, starters
+        self._unanswered: dict[int, Stop | None] = {}
+        """What stops each call. None while its starter runs."""
+        self._tasks: set[asyncio.Task[None]] = set()
         self._answers: deque[tuple[int, bytes | PenstockError]] = deque()
         self._changed = Wakeup()
 
@@ -229,38 +277,51 @@ class _ServerStream:
                 if side.done():
                     side.result()
         finally:
-            tasks = [*sides, *self._tasks.values()]
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            for side in sides:
+                side.cancel()
+            for number in list(self._unanswered):
+                self._cancel(number)
+            await asyncio.gather(*sides, *self._tasks, return_exceptions=True)
 
     async def _read(self) -> None:
         while (request := await self._context.read()) is not grpc.aio.EOF:
             for call in request.calls:
-                work = self._answer(call.number, call.method, call.request, call.timeout_ms / 1000)
-                self._tasks[call.number] = asyncio.create_task(work)
+                try:
+                    self._start(call.number, call.method, call.request, call.timeout_ms / 1000)
+                except Exception as error:  # noqa: BLE001  the boundary: every error is answered and logged
+                    self._answer(call.number, _error_of(call.method, error))
             for number in request.cancelled:
-                if (task := self._tasks.pop(number, None)) is not None:
-                    task.cancel()
-                    self._answers.append((number, PenstockError(Reason.OUTCOME_UNKNOWN, "it was cancelled")))
-                    self._changed.set()
+                self._cancel(number)
 
-    async def _answer(self, number: int, method: str, request: bytes, timeout_s: float) -> None:
-        answer: bytes | PenstockError
-        handler = self._handlers.get(method)
+    def _start(self, number: int, method: str, request: bytes, timeout_s: float) -> None:
+        self._unanswered[number] = None
+        if len(self._unanswered) > MAX_CALLS:
+            raise PenstockError(Reason.OVERLOADED, f"{MAX_CALLS} calls are being worked on already; try again")
+        if (starter := self._starters.get(method)) is not None:
+            stop = starter(request, timeout_s, partial(self._answer, number))
+        elif method in self._handlers:
+            task = asyncio.create_task(self._handle(number, method, request, timeout_s))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+            stop = task.cancel
+        else:
+            raise PenstockError(Reason.UNSUPPORTED, f"this node does not offer {method}")
+        if number in self._unanswered:
+            self._unanswered[number] = stop
+
+    def _cancel(self, number: int) -> None:
+        if (stop := self._unanswered.get(number)) is not None:
+            stop()
+            self._answer(number, PenstockError(Reason.OUTCOME_UNKNOWN, "it was cancelled"))
+
+    async def _handle(self, number: int, method: str, request: bytes, timeout_s: float) -> None:
         try:
-            if handler is None:
-                answer = PenstockError(Reason.UNSUPPORTED, f"this node does not offer {method}")
-            elif len(self._tasks) > MAX_CALLS:
-                answer = PenstockError(Reason.OVERLOADED, f"{MAX_CALLS} calls are being worked on already; try again")
-            else:
-                answer = await handler(request, timeout_s)
-        except PenstockError as error:
-            answer = error.with_traceback(None)
-        except Exception:  # noqa: BLE001  the boundary: every error is answered and logged
-            _log.exception("unexpected error in %s", method)
-            answer = PenstockError(Reason.INTERNAL, f"internal error in {method}; see the node's log for details")
-        self._tasks.pop(number, None)
+            self._answer(number, await self._handlers[method](request, timeout_s))
+        except Exception as error:  # noqa: BLE001  as above
+            self._answer(number, _error_of(method, error))
+
+    def _answer(self, number: int, answer: bytes | PenstockError) -> None:
+        self._unanswered.pop(number, None)
         self._answers.append((number, answer))
         self._changed.set()
 

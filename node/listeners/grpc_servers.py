@@ -92,7 +92,7 @@ class GrpcServers:
         services = ServiceRegistry(self.client, self._peer_services, reader)
         for subsystem in parts:
             subsystem.add_services(services)
-        add_MultiplexServiceServicer_to_server(MultiplexService(services.multiplexed), services.peer)
+        add_MultiplexServiceServicer_to_server(MultiplexService(services.multiplexed, services.starters), services.peer)
         self.cluster_service = self._new_cluster_service(reader)
         """The owner of this object must close it."""
         self.figures = FiguresService(node.config, parts, self.cluster_service.usage)

@@ -9,6 +9,7 @@ from penstock.node.cluster.producer_ids import ProducerIdManager, producer_id_ba
 from penstock.node.coordinators.internal_log.local_coordinators import CoordinatorHostNode, create_internal_topic
 from penstock.node.coordinators.transaction.owners import ProducerIdOwnerCache
 from penstock.node.guard.quotas.meter import QuotaManager
+from penstock.node.parts.access import AccessControlSubsystem
 from penstock.node.parts.cluster import ClusterSubsystem
 from penstock.node.parts.context import NodeContext
 from penstock.node.parts.membership import MembershipSubsystem
@@ -18,7 +19,9 @@ from penstock.node.requests.locator import NewPartitionWaiter, PartitionLocator
 from penstock.node.services.records.consumer_service import ConsumerService
 from penstock.node.services.records.partition_reads import ForwardingPartitionReader
 from penstock.node.services.records.producer_service import ProducerService
-from penstock.node.services.records.publish import FORWARD_METHOD, LeaderForwardService, PublishHandler
+from penstock.node.services.records.publish import LeaderForwardService, PublishHandler
+from penstock.node.services.records.publish_admission import PublishAdmissions
+from penstock.node.services.records.publish_delivery import FORWARD_METHOD
 from penstock.node.services.subscriptions.service import SubscriptionService
 from penstock.protocol.count_limits import Count
 
@@ -31,6 +34,7 @@ class RecordSubsystem(Subsystem):
         node: NodeContext,
         cluster: ClusterSubsystem,
         membership: MembershipSubsystem,
+        access: AccessControlSubsystem,
         partitions: PartitionSubsystem,
         owners: ProducerIdOwnerCache,
     ) -> None:
@@ -49,6 +53,10 @@ class RecordSubsystem(Subsystem):
         self.new_partitions = NewPartitionWaiter(view, locator, cluster.others)
         self.publisher = PublishHandler(node_id, locator, cluster.new_forwarder(cluster.write_channels), self._limits)
         self.quotas = QuotaManager(lambda: view.image.quotas)
+        self._admissions = None
+        if access.authorizer.enforces or not access.is_on:  # else each call that would be denied is logged
+            most_objects = self._limits.request_objects
+            self._admissions = PublishAdmissions(self.publisher, locator, self.quotas, access.guard, most_objects)
         self.consumer = ConsumerService(locator, self._limits, self.quotas)
         self.reads = ForwardingPartitionReader(node_id, locator, self.consumer.converted, cluster.readers_forwarder)
         self.subscriptions = SubscriptionService(
@@ -65,7 +73,9 @@ class RecordSubsystem(Subsystem):
 
     def producer_service(self) -> ProducerService:
         """Return the service for producers."""
-        return ProducerService(self.locator, self.publisher, self.producer_ids, self._limits, self.quotas)
+        return ProducerService(
+            self.locator, self.publisher, self.producer_ids, self._limits, self.quotas, self._admissions
+        )
 
     def add_services(self, services: ServiceRegistry) -> None:
         """See Subsystem."""
@@ -76,7 +86,7 @@ class RecordSubsystem(Subsystem):
         forward_pb2_grpc.add_ForwardServiceServicer_to_server(forwarded, services.peer)
         applied = AppliedMetadataVersionService(self._view, self.locator.leads)
         applied_pb2_grpc.add_AppliedServiceServicer_to_server(applied, services.peer)
-        services.multiplexed[FORWARD_METHOD] = self.publisher.append_multiplexed
+        services.starters[FORWARD_METHOD] = self.publisher.start_forwarded
         unlimited = ConsumerService(self.locator, self._limits)  # the relaying node enforces the quotas
         services.relayed.extend((unlimited.handler(), self.subscriptions.peer_handler()))
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import grpc
 
-from penstock.node.cluster.multiplexer import MultiplexedHandler
+from penstock.node.cluster.multiplexer import MultiplexedHandler, MultiplexedStarter
 from penstock.node.cluster.vitals.conditions import HealthCondition
 from penstock.node.coordinators.internal_log.local_coordinators import LocalCoordinators
 from penstock.node.services.rpc.metadata_reader import MetadataReader
@@ -38,6 +38,8 @@ class ServiceRegistry:
     """Gives services the metadata, at least as new as their caller asks."""
     multiplexed: dict[str, MultiplexedHandler] = field(default_factory=dict)
     """The calls of other nodes that share one stream, by method."""
+    starters: dict[str, MultiplexedStarter] = field(default_factory=dict)
+    """The same, for handlers that need no task."""
     relayed: list[grpc.GenericRpcHandler] = field(default_factory=list)
     """The services to which other nodes relay their subscribers' calls."""
 

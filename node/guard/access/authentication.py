@@ -57,6 +57,10 @@ class Authenticator:
             return await self._by_header(host, authorization)
         return self.by_certificate(host, subject) if subject is not None else anonymous(host)
 
+    def token_keys(self) -> object:
+        """Return what logins depend on besides the metadata and the time: the same object while it is unchanged."""
+        return None if self._web_tokens is None else self._web_tokens.current_keys()
+
     async def _by_header(self, host: str, authorization: str) -> CallerIdentity:
         scheme, _, content = authorization.partition(" ")
         if scheme.lower() == "bearer":

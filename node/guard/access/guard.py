@@ -49,6 +49,10 @@ class AccessGuard:
             return anonymous(shown.host)
         return identity
 
+    def token_keys(self) -> object:
+        """See Authenticator."""
+        return self._authenticator.token_keys()
+
     def permissions(self, identity: CallerIdentity, call: str) -> CallerPermissions:
         """Return what a caller may do. `call`: the name of what is called, for the audit log."""
         return CallerPermissions(self._authorizer, identity, call)

@@ -164,12 +164,15 @@ class AccessLease:
         if self._is_stream:
             return loss if has_credentials else PenstockError(loss.reason, loss.message, self.told)
         if not self.is_idle:
-            return PenstockError(
-                Reason.OUTCOME_UNKNOWN, f"the call was ended, perhaps after its effect: {loss.message}"
-            )
+            return ended_at_work(loss)
         if has_credentials:
             return loss
         return PenstockError(Reason.NOT_SERVING, f"{loss.message} while the call waited: repeat it with a valid login")
+
+
+def ended_at_work(loss: PenstockError) -> PenstockError:
+    """Return the error of a unary call that had begun its work when its caller lost a right or its credentials."""
+    return PenstockError(Reason.OUTCOME_UNKNOWN, f"the call was ended, perhaps after its effect: {loss.message}")
 
 
 LEASE: ContextVar[AccessLease | None] = ContextVar("lease", default=None)

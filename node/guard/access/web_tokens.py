@@ -127,6 +127,11 @@ class JwtVerifier:
             self._verified[digest] = user, expires_ms
         return CallerIdentity(user, host, "jwt", expires_ms=expires_ms)
 
+    def current_keys(self) -> object:
+        """Return the keys: the same object as long as their file is unchanged."""
+        self._follow()
+        return self._keys
+
     def _checked(self, text: str) -> tuple[str, int]:
         """Verify a token, and return its user and expiry."""
         settings = self._settings

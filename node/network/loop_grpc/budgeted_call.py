@@ -27,6 +27,7 @@ from penstock.node.network.loop_grpc.memory import (
 from penstock.node.network.loop_grpc.options import GrpcLimits
 from penstock.node.network.loop_grpc.served_call import Caller, ServedCall
 from penstock.node.network.loop_grpc.stream import LOOP_DECOMPRESS_BYTES
+from penstock.node.network.loop_grpc.whole_calls import CallAdmission
 from penstock.protocol.errors import PenstockError, to_status
 from penstock.protocol.keepalive import WINDOW_BYTES
 from penstock.protocol.reasons import Reason
@@ -74,6 +75,12 @@ class BudgetedConnection(Holder, Protocol):
     def count_unauthenticated(self) -> None:
         """Tell the account what the connection holds now."""
 
+    def admission_of(self, block: bytes) -> CallAdmission | None:
+        """Return what takes the calls with a header block, if anything."""
+
+    def admit(self, block: bytes, admission: CallAdmission, trailers: bytes) -> None:
+        """Pass further calls with a header block to an admission. `trailers` go with their status OK."""
+
 
 class BudgetedCall(ServedCall):
     """A call whose handler has a RequestParser as its deserializer, and reads its requests itself."""
@@ -87,6 +94,7 @@ class BudgetedCall(ServedCall):
         "_kept_bytes",
         "_memory",
         "_pools",
+        "block",
         "counts_responses",
         "holder",
         "is_with_handler",
@@ -103,6 +111,8 @@ class BudgetedCall(ServedCall):
         # Whether the handler has the latest request; whether unread responses count in `CallMemory.responses`. The
         # calls of subscribers turn the latter off, since they have a limit of their own.
         self.is_with_handler, self.counts_responses = False, True
+        self.block = b""
+        """The header block without its timeout, if the connection has it in its cache."""
         self.reads_ahead = True
         """Whether a stream of large requests gets more than its first window."""
         self.on_wait: Callable[[], None] | None = None
@@ -121,6 +131,15 @@ class BudgetedCall(ServedCall):
     def authenticate(self) -> None:
         """Mark the call's connection as authenticated, now that the caller is known."""
         self._account.authenticated()
+
+    @property
+    def admission(self) -> CallAdmission | None:
+        """What `admit_more` was last given for calls like this one."""
+        return cast("BudgetedConnection", self.holder).admission_of(self.block)
+
+    def admit_more(self, admission: CallAdmission) -> None:
+        """Let further calls with these headers on this connection go to an admission: see `whole_calls`."""
+        cast("BudgetedConnection", self.holder).admit(self.block, admission, self._trailing)
 
     def hold_metadata(self, size: int) -> None:
         """Count the memory of the call's metadata, until its end."""

@@ -37,6 +37,7 @@ from penstock.node.network.loop_grpc.memory import FIRST_WINDOW_BYTES, CallMemor
 from penstock.node.network.loop_grpc.options import limits_of
 from penstock.node.network.loop_grpc.quiet import QuietConnection, QuietFrames, QuietPort
 from penstock.node.network.loop_grpc.served_call import Caller, FindHandler, ServedCall
+from penstock.node.network.loop_grpc.whole_calls import MAX_CALLS, AdmittedHeaders, CallAdmission, WholeCall, WholeCalls
 from penstock.node.network.tls.port import BACKLOG, ConnectionAcceptor, ListeningPort, listening_sockets
 from penstock.node.network.tls.protocol_detection import DetectedProtocol
 from penstock.protocol.address import Address, unmapped
@@ -103,6 +104,7 @@ class LoopServer(grpc.aio.Server):
         self.connections: set[_ServerConnection] = set()
         self.quiet: set[QuietConnection] = set()
         self.handlers: set[asyncio.Task[None]] = set()
+        self.whole_calls = WholeCalls()
         self.context = contextvars.copy_context()
         """The context of which each handler gets a copy, regardless of what accepted its connection."""
         self.find: FindHandler = self._find
@@ -271,6 +273,7 @@ class _ServerConnection(Http2Connection):
     """The connection of one client. It takes its frames in portions, as long as the loop's turn has room."""
 
     __slots__ = (
+        "_admitted",
         "_arrived_bytes",
         "_begun",
         "_caller",
@@ -301,6 +304,7 @@ class _ServerConnection(Http2Connection):
         self.reserved_bytes = self.asked_bytes = 0  # these and `slow_until_s` belong to the pools: see memory.Holder
         self.slow_until_s = 0.0
         self._known: dict[bytes, Request] = {}  # the cache of parsed header blocks
+        self._admitted: dict[bytes, AdmittedHeaders] = {}  # those of them whose calls need no handlers
         # In order: the highest stream id; streams not charged to the budget yet; running handlers; bytes received
         # before authentication.
         self._last_stream = self._new_streams = self._handler_count = self._arrived_bytes = 0
@@ -438,6 +442,10 @@ class _ServerConnection(Http2Connection):
             return
         try:
             block, timeout_s = split_timeout(block)
+            admitted, whole_calls = self._admitted.get(block), self._server.whole_calls
+            if admitted is not None and not is_last and len(whole_calls.open) < MAX_CALLS:
+                whole_calls.begin(self, number, admitted, timeout_s)
+                return
             request = self._known.get(block) or self._read(block)
         except CallError as error:
             self.session.respond(number, RESPONSE + status_block(error.code, error.details), True)  # noqa: FBT003  compiled: no keywords
@@ -457,6 +465,7 @@ class _ServerConnection(Http2Connection):
         if len(block) <= KNOWN_REQUEST_BYTES and len(request.invocation_metadata) <= KNOWN_REQUEST_FIELDS:
             if len(self._known) >= KNOWN_REQUESTS:
                 self._known.clear()
+                self._admitted.clear()
             self._known[block] = request
         return request
 
@@ -468,15 +477,37 @@ class _ServerConnection(Http2Connection):
             self._begun.append(call)
             return
         call = BudgetedCall(server.limits, request, self._caller, self, self._memory)
+        call.block = block if block in self._known else b""
         call.open(self, number, timeout_s)
         self._begun.append(call)
-        if block not in self._known:
+        if not call.block:
             call.hold_metadata(len(block) + FIELD_BYTES * len(request.invocation_metadata))
         max_calls = server.admission.most_calls
         if len(server.handlers) >= max_calls and self._handler_count >= max(
             LEAST_CALLS, max_calls // len(server.connections)
         ):
             call.refuse_overloaded(f"this node serves {len(server.handlers)} calls")
+
+    def admission_of(self, block: bytes) -> CallAdmission | None:
+        """See BudgetedConnection."""
+        return self._admitted[block].admission if block in self._admitted else None
+
+    def admit(self, block: bytes, admission: CallAdmission, trailers: bytes) -> None:
+        """See BudgetedConnection."""
+        if block in self._known and self.account.is_authenticated:
+            self._admitted[block] = AdmittedHeaders(admission, block, self._known[block], trailers)
+
+    def serve_alone(
+        self, number: int, headers: AdmittedHeaders, timeout_s: float | None, data: bytes, *, has_all: bool
+    ) -> None:
+        """Put a call with a handler in the place of a whole call, which has had this data so far."""
+        self._open(number, headers.request, timeout_s, headers.block)
+        if data and number in self.streams:
+            self.streams[number].on_data(data)
+        if has_all and number in self.streams:
+            self.streams[number].on_end()
+        if not self._is_dispatching:
+            self._start_handlers()
 
     def _start_handlers(self) -> None:
         """Start the handlers of new calls. A call that has ended within its portion of frames gets none."""
@@ -529,6 +560,8 @@ class _ServerConnection(Http2Connection):
         for number, stream in list(self.streams.items()):
             if isinstance(stream, ServedCall) and not self.session.watch_unsent(number):
                 stream.fail(Code.UNAVAILABLE, STOPPED)
+            elif isinstance(stream, WholeCall):
+                stream.stop(STOPPED)
         self.flush()
         self.close(STOPPED)
         if not self.transport.is_closing():

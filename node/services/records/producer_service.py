@@ -35,6 +35,7 @@ from penstock.node.process.wakeup import Wakeup
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.requests.validation import admit, check_transactions
 from penstock.node.services.records.publish import PublishHandler
+from penstock.node.services.records.publish_admission import PublishAdmissions
 from penstock.node.services.records.request_batches import (
     Outcomes,
     admitted,
@@ -170,7 +171,10 @@ class ProducerService:
         producer_ids: ProducerIdManager,
         limits: NodeLimits,
         quotas: QuotaManager = UNLIMITED,
+        admissions: PublishAdmissions | None = None,
     ) -> None:
+        """Without `admissions`, each call of Publish passes the interceptors."""
+        self._admissions = admissions
         self._locator = locator
         self._publisher = publisher
         self._producer_ids = producer_ids
@@ -191,6 +195,8 @@ class ProducerService:
 
     async def publish(self, request: pb.PublishRequest, context: Context) -> pb.PublishResponse:
         """Append plain records, on this node or on the leaders of their partitions."""
+        if self._admissions is not None:
+            self._admissions.admit(request, context)
         return await self._publisher.publish(request, context.time_remaining())
 
     def handler(self) -> grpc.GenericRpcHandler:

@@ -34,7 +34,7 @@ class _GrpcAbortArguments(NamedTuple):
     details: tuple[tuple[str, bytes], ...]
 
 
-def _end_of(error: PenstockError) -> _GrpcAbortArguments:
+def end_of(error: PenstockError) -> _GrpcAbortArguments:
     """Return the error's code, message and ErrorInfo."""
     return _GrpcAbortArguments(
         _STATUS_CODES[error.reason.code], error.message, ((DETAILS_KEY, to_status(error).SerializeToString()),)
@@ -80,13 +80,13 @@ def _wrap(behavior: Any, method: str) -> Any:
         try:
             return await behavior(request, context)
         except PenstockError as error:
-            abort_arguments = _end_of(error)
+            abort_arguments = end_of(error)
         except NotImplementedError:
             abort_arguments = _not_offered(method)
         except (grpc.aio.AbortError, grpc.aio.InternalError):  # InternalError: the caller has disconnected
             raise
         except Exception:  # noqa: BLE001  the boundary: every error is answered and logged
-            abort_arguments = _end_of(fault(method))
+            abort_arguments = end_of(fault(method))
         del request
         return await context.abort(*abort_arguments)
 
@@ -99,13 +99,13 @@ def _wrap_generator(behavior: Any, method: str) -> Any:
             async for response in behavior(request, context):
                 yield response
         except PenstockError as error:
-            abort_arguments = _end_of(error)
+            abort_arguments = end_of(error)
         except NotImplementedError:
             abort_arguments = _not_offered(method)
         except (grpc.aio.AbortError, grpc.aio.InternalError):  # InternalError: the caller has disconnected
             raise
         except Exception:  # noqa: BLE001  the boundary: every error is answered and logged
-            abort_arguments = _end_of(fault(method))
+            abort_arguments = end_of(fault(method))
         else:
             return
         del request

@@ -17,12 +17,8 @@ from penstock.node.cluster.multiplexer import MultiplexService
 from penstock.node.cluster.peers import channel_to
 from penstock.node.network import in_flight_limit
 from penstock.node.partitions import AppendRequest, AppendResult, Done
-from penstock.node.services.records.publish import (
-    FORWARD_METHOD,
-    MULTIPLEXED_BYTES,
-    LeaderForwardService,
-    PublishHandler,
-)
+from penstock.node.services.records.publish import LeaderForwardService, PublishHandler
+from penstock.node.services.records.publish_delivery import FORWARD_METHOD, MULTIPLEXED_BYTES
 from penstock.node.services.rpc.status import ErrorStatusInterceptor
 from penstock.node.settings.config import Endpoint, NodeLimits
 from penstock.protocol.address import Address
@@ -80,6 +76,7 @@ async def leader(request: pytest.FixtureRequest) -> Any:
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
     async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
+        await channel.channel_ready()
         view, replicas = SimpleNamespace(image=image), SimpleNamespace(find=lambda key: None)
         locator = lone_locator(HERE, view, replicas, lambda: True)
 

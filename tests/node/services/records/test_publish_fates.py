@@ -141,7 +141,7 @@ def test_the_records_of_a_caller_that_has_left_are_not_sent(leader, stays, cance
         node.elect(leader)
         await asyncio.sleep(5)
         assert [call.result() for call in staying] == [[0]] * stays
-        assert not node.publisher._forwarded._queues
+        assert not node.publisher._routed._queues
         return node.batches
 
     assert in_virtual_time(scene()) == [[b"stays"]] * stays
@@ -167,12 +167,12 @@ def test_calls_that_have_given_up_are_not_kept(in_batch):
         node.publish(b"stays")
         leaving = [node.publish(b"leaves", 1) for _ in range(10)]
         assert await asyncio.gather(*leaving) == [Reason.LEADER_NOT_AVAILABLE] * 10
-        return sum(type(one).__name__ == "_PendingPublishCall" for one in gc.get_objects(generation=0))
+        return sum(type(one).__name__ == "PublishPart" for one in gc.get_objects(generation=0))
 
     gc.disable()
     gc.collect(0)
     try:
-        assert in_virtual_time(scene()) == 1
+        assert in_virtual_time(scene()) == (1 if in_batch else 2), "only those that still wait"
     finally:
         gc.enable()
 
@@ -190,7 +190,7 @@ def test_calls_that_wait_have_no_tasks_and_no_timers_of_their_own(leader):
             assert await asyncio.gather(*calls) == [[0], *([offset] for offset in range(99))]
         return timers.call_count, tasks.call_count
 
-    assert in_virtual_time(scene()) == (1, 1)
+    assert in_virtual_time(scene()) == (1, 0 if leader == HERE else 2), "the other node takes only unary calls"
 
 
 @pytest.mark.parametrize("odd", [-1, -(2**63)])

@@ -15,6 +15,7 @@ from penstock.node.services.records.shared_batches import (
     PublishBatch,
     PublishBatchAccumulator,
     Published,
+    PublishPart,
 )
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -26,46 +27,60 @@ TOPIC = TopicInfo(b"t" * 16, "t", TopicConfig(), (INFO, replace(INFO, partition=
 AFTER_ELECTION = replace(TOPIC, partitions=(replace(INFO, leader_epoch=2),))
 
 
+class Call(asyncio.Future):
+    """The offsets of a call with one part."""
+
+    def placed(self, part, offset, is_duplicate):
+        self.set_result(list(range(offset, offset + len(part.records))))
+
+    def failed(self, part, error):
+        self.set_exception(error)
+
+    def cancel(self, msg=None):
+        self.part.leave()
+        return super().cancel(msg)
+
+
 class Log:
     """Appends batches when it is told to."""
 
     def __init__(self) -> None:
         self.batches: list[list[bytes]] = []
-        self.answers: list[asyncio.Future[None]] = []
+        self.under_way: list[tuple[PublishBatch, list[bytes]]] = []
         self.refused: dict[bytes, PenstockError] = {}
         self.end = 0
         self.shared = PublishBatchAccumulator(self.append)
 
-    async def append(self, batch: PublishBatch) -> Published:
+    def append(self, batch: PublishBatch) -> None:
         values = [record.value for record in batch.take()]
+        if b"bug" in values:
+            raise ZeroDivisionError
         self.batches.append(values)
-        self.answers.append(asyncio.get_running_loop().create_future())
-        await self.answers[-1]
-        for value in values:
-            if value in self.refused:
-                raise self.refused[value]
-        first, self.end = self.end, self.end + len(values)
-        return Published(first, duplicate=False)
+        self.under_way.append((batch, values))
+        batch.stop = lambda: self.under_way.remove((batch, values))
 
-    def publish(
-        self, *values: bytes, topic: TopicInfo = TOPIC, deadline: float | None = None, **fields: Any
-    ) -> "asyncio.Task[Any]":
-        request = pb.PublishRequest(
-            topic="t", records=[pb.PublishRecord(value=value) for value in values], **{"partition": 0, **fields}
-        )
-        return asyncio.ensure_future(self._offsets(request, topic, deadline or loop_s() + 600))
+    def publish(self, *values: bytes, **more: Any) -> "Call":
+        """Begin a call in a list of its own."""
+        call = self.enter(*values, **more)
+        self.shared.begin()
+        return call
 
-    async def _offsets(self, request: pb.PublishRequest, topic: TopicInfo, deadline: float) -> list[int]:
-        own = PublishBatch(request, request.records[:], request.ByteSize(), topic, deadline)
-        first = (await self.shared.publish(own)).base_offset
-        return list(range(first, first + len(request.records)))
+    def enter(self, *values: bytes, topic: TopicInfo = TOPIC, deadline: float | None = None, **fields: Any) -> "Call":
+        records = [pb.PublishRecord(value=value) for value in values]
+        request, call = pb.PublishRequest(topic="t", records=records, **{"partition": 0, **fields}), Call()
+        size, deadline = request.ByteSize(), deadline or loop_s() + 600
+        call.part = PublishPart(call, request, topic, request.partition, records, size, deadline)
+        self.shared.add(call.part)
+        return call
 
     async def answer(self) -> None:
         """Answer what is under way."""
         await settled()
-        for answer in self.answers:
-            if not answer.done():
-                answer.set_result(None)
+        under_way, self.under_way = self.under_way, []
+        for batch, values in under_way:
+            refusals = [self.refused[value] for value in values if value in self.refused]
+            batch.end(refusals[0] if refusals else Published(self.end, duplicate=False))
+            self.end += 0 if refusals else len(values)
         await settled()
 
 
@@ -95,6 +110,29 @@ async def test_calls_that_come_while_a_batch_is_under_way_share_the_next_one() -
     assert log.batches[-1] == [b"e"], "nothing is under way any more"
     await log.answer()
     assert await last == [4]
+
+
+async def test_the_calls_of_one_list_share_the_first_batch() -> None:
+    log = Log()
+    calls = [log.enter(b"a"), log.enter(b"b", partition=1), log.enter(b"c")]
+    log.shared.begin()
+    assert log.batches == [[b"a", b"c"], [b"b"]]
+    await log.answer()
+    assert [await call for call in calls] == [[0], [2], [1]]
+
+
+async def test_a_partition_that_does_not_answer_holds_up_no_other() -> None:
+    log = Log()
+    stuck = [log.enter(b"stuck"), log.publish(b"a", partition=1), log.publish(b"behind")][::2]
+    held = log.under_way.pop(0)
+    later = log.publish(b"b", partition=1)
+    await log.answer()
+    await log.answer()
+    assert await later == [1]
+    assert not any(call.done() for call in stuck)
+    log.under_way.append(held)
+    log.shared.close()
+    await asyncio.gather(*stuck, return_exceptions=True)
 
 
 @pytest.mark.parametrize(
@@ -208,7 +246,7 @@ async def test_calls_that_share_a_timer_end_each_at_its_own_deadline(monkeypatch
     deadlines = [1 + NEAR_S * share for share in (0.75, 0.0, 0.25, 0.25, 0.5)]
     first, calls = log.publish(b"a"), [log.publish(b"b", deadline=deadline) for deadline in deadlines]
     await settled()
-    assert len(timers) == 1
+    assert len(timers) == 2, "one is for the first call"
     for now in sorted({*deadlines, *(deadline - 0.001 for deadline in deadlines)}):
         timers.pass_until(now)
         await settled()
@@ -254,18 +292,15 @@ async def test_a_new_leader_is_not_kept_waiting_by_the_former_one() -> None:
 
 async def test_a_fault_is_told_to_everybody() -> None:
     log = Log()
-    log.refused[b"b"] = ZeroDivisionError()  # type: ignore[assignment]  # a bug
-    calls = [log.publish(b"a"), log.publish(b"b"), log.publish(b"c")]
+    calls = [log.publish(b"a"), log.publish(b"bug"), log.publish(b"c")]
     await log.answer()
-    await log.answer()
-    found = await asyncio.gather(*calls, return_exceptions=True)
-    assert [type(result) for result in found] == [list, ZeroDivisionError, ZeroDivisionError]
+    assert [await calls[0], await refusal(calls[1]), await refusal(calls[2])] == [[0], Reason.INTERNAL, Reason.INTERNAL]
 
 
 async def test_closing_ends_what_is_under_way() -> None:
     log = Log()
-    calls = [log.publish(b"a"), log.publish(b"b"), log.publish(b"c")]
+    calls = [log.publish(b"a"), log.publish(b"b")]
     await log.answer()
-    await log.shared.close()
-    await settled()
-    assert [call.cancelled() for call in calls] == [False, True, True]
+    calls.append(log.publish(b"c"))
+    log.shared.close()
+    assert [await refusal(call) for call in calls[1:]] == [Reason.OUTCOME_UNKNOWN, Reason.NOT_SERVING]
