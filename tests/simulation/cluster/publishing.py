@@ -2,13 +2,15 @@
 
 import asyncio
 import contextlib
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby
 from typing import Any
 from unittest import mock
 
-from penstock.node.services.records import publish
+from penstock.internal.v1.forward_pb2 import ForwardPublishRequest
+from penstock.node.services.records import publish_delivery
 from penstock.node.services.records.publish import PublishHandler
+from penstock.node.services.records.publish_admission import PublishAdmissions
 from penstock.protocol.calls import answer_of
 from penstock.protocol.errors import REUSED_REQUEST_ID, PenstockError
 from penstock.protocol.reasons import Outcome as Effect
@@ -189,22 +191,45 @@ def watched(history: History, scheduler: Scheduler) -> Iterator[None]:
     In some worlds nodes wait less than callers do, as with a low `produce_timeout_max_ms`. Otherwise a caller has
     nearly always left before it could hear what has become of its partitions.
     """
-    build, forward_request = publish.build, publish._forward_request
+    build, forward_request = publish_delivery.build, publish_delivery._forward_request
+    make, start, take = PublishHandler.__init__, PublishHandler.start_forwarded, PublishAdmissions.take
     limit_s = scheduler.rng("publish limit").choice(LIMITS_S)
 
     def host() -> str:
         return str(getattr(asyncio.get_running_loop(), "name", ""))
 
+    def opened(request: pb.PublishRequest) -> Callable[[], None]:
+        """Note a call, and return what notes its end."""
+        history.handled.append(noted := Handled(host(), _values(request.records), scheduler.now))
+        return lambda: setattr(noted, "ended", min(noted.ended, scheduler.now))
+
+    def make_impatient(publisher: PublishHandler, *arguments: Any) -> None:
+        make(publisher, *arguments)
+        publisher.limit_s = min(publisher.limit_s, limit_s)
+
     def handled(handle: Any) -> Any:
         async def call(publisher: PublishHandler, request: pb.PublishRequest, *more: Any, **named: Any) -> Any:
-            publisher.limit_s = min(publisher.limit_s, limit_s)
-            history.handled.append(noted := Handled(host(), _values(request.records), scheduler.now))
+            ended = opened(request)
             try:
                 return await handle(publisher, request, *more, **named)
             finally:
-                noted.ended = scheduler.now
+                ended()
 
         return call
+
+    def note_and_take(admissions: PublishAdmissions, calls: list[Any]) -> None:
+        for call in calls:
+            call.on_end = opened(pb.PublishRequest.FromString(call.message))
+        take(admissions, calls)
+
+    def note_and_start(publisher: PublishHandler, data: bytes, timeout_s: float, answer: Any) -> Any:
+        ended = opened(ForwardPublishRequest.FromString(data).publish)
+        try:
+            stop = start(publisher, data, timeout_s, lambda outcome: (ended(), answer(outcome)))
+        except PenstockError:
+            ended()
+            raise
+        return lambda: (ended(), stop())
 
     def note_and_build(records: Any, **more: Any) -> Any:
         history.attempts.append(Attempt(host(), _values(records), scheduler.now))
@@ -216,9 +241,12 @@ def watched(history: History, scheduler: Scheduler) -> Iterator[None]:
         return request
 
     with (
+        mock.patch.object(PublishHandler, "__init__", make_impatient),
         mock.patch.object(PublishHandler, "publish", handled(PublishHandler.publish)),
         mock.patch.object(PublishHandler, "append_here", handled(PublishHandler.append_here)),
-        mock.patch.object(publish, "build", note_and_build),
-        mock.patch.object(publish, "_forward_request", note_and_forward),
+        mock.patch.object(PublishHandler, "start_forwarded", note_and_start),
+        mock.patch.object(PublishAdmissions, "take", note_and_take),
+        mock.patch.object(publish_delivery, "build", note_and_build),
+        mock.patch.object(publish_delivery, "_forward_request", note_and_forward),
     ):
         yield

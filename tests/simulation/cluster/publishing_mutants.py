@@ -3,10 +3,20 @@
 Whole-system worlds find each.
 """
 
+from types import SimpleNamespace
+
 from penstock.client.producer.sequencing import InFlightBatchWindow
 from penstock.node.requests import validation
-from penstock.node.services.records import publish, repeats, request_batches, shared_batches
-from penstock.node.services.records.shared_batches import _SharedPublishBatch
+from penstock.node.services.records import (
+    publish,
+    publish_delivery,
+    publish_messages,
+    repeats,
+    request_batches,
+    shared_batches,
+)
+from penstock.node.services.records.publish_admission import _AdmittedCall
+from penstock.node.services.records.shared_batches import PublishBatchAccumulator
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.mutation import Edit, Mutant
@@ -14,8 +24,7 @@ from tests.simulation.cluster.mutants import failure_of
 from tests.simulation.cluster.plan import options_of
 
 WORLDS = "cluster"
-_error_of_call = publish._error_of_call
-_release = _SharedPublishBatch.release
+_error_of_call = publish_messages._error_of_call
 
 
 def _with_publishers(seed):
@@ -38,18 +47,24 @@ def _first_error(failures, parts):
     return failures[0] if len(failures) == parts else _error_of_call(failures, parts)
 
 
-def _leaves_only_a_queue(call):
-    call.deadlines.forget(call)
-    call.queue.waiting.pop(call, None)
+class _BatchOfAll(shared_batches.PublishBatch):
+    """Sends the records that it began with."""
+
+    def __init__(self, accumulator, parts):
+        super().__init__(accumulator, parts)
+        self.first = parts
+
+    def take(self):
+        self.refusal, self.sent = None, self.first
+        return [record for part in self.sent for record in part.records]
 
 
-def _releases_who_is_left(self):
-    return [call for call in _release(self) if not call.done()]
+def _only_stops_listening(call):
+    call._listed = SimpleNamespace(admission=call._listed.admission, respond=lambda _: None, refuse=lambda *_: None)
 
 
-def _any_timestamp_shares(own):
-    request = own.request
-    return own.size <= shared_batches.MAX_CALL_BYTES and not (request.request_id or request.HasField("expected_offset"))
+def _any_timestamp_shares(request, _records, size):
+    return size <= shared_batches.MAX_CALL_BYTES and not (request.request_id or request.HasField("expected_offset"))
 
 
 def _any_distance(*arguments):
@@ -70,28 +85,60 @@ MUTANTS = (
         "Publish",
         "if all partitions of a call fail, it has the error of the first, though another one may have appended",
         300,
-        ((publish, "_error_of_call", _first_error),),
+        ((publish_messages, "_error_of_call", _first_error),),
     ),
     _mutant(
         "callers stay in their batch",
         "Publish",
         "a batch that waits for its leader is sent with the records of callers who have left",
         100,
-        ((_SharedPublishBatch, "release", _releases_who_is_left), (shared_batches, "_leave", _leaves_only_a_queue)),
+        ((shared_batches, "PublishBatch", _BatchOfAll),),
+    ),
+    _mutant(
+        "a listed call cannot leave",
+        "Publish",
+        "the records of a call in a list are sent although its client has cancelled it",
+        100,
+        ((_AdmittedCall, "on_leave", _only_stops_listening),),
+    ),
+    _mutant(
+        "who leaves takes its offsets along",
+        "Publish",
+        "the calls of a batch get the offsets of an earlier one that has left while the batch was under way",
+        200,
+        (
+            Edit(
+                PublishBatchAccumulator,
+                "settle",
+                "offset += len(part.records)",
+                "offset += len(part.records) * (part in parts)",
+            ),
+        ),
+    ),
+    _mutant(
+        "an unanswered batch is sent again",
+        "Publish",
+        "a batch without a request_id is repeated after an attempt that may have appended it",
+        100,
+        ((publish_delivery, "_UNREPEATABLE", publish_delivery._IDEMPOTENT),),
     ),
     _mutant(
         "any timestamp shares",
         "Publish",
         "a timestamp that is too far from the others fails all calls of its batch",
         100,
-        ((shared_batches, "may_share", _any_timestamp_shares), (publish, "check_records", _any_distance)),
+        (
+            (shared_batches, "may_share", _any_timestamp_shares),
+            (publish, "check_records", _any_distance),
+            (publish_delivery, "check_records", _any_distance),
+        ),
     ),
     _mutant(
         "a repeat is believed",
         "25",
         "a call that repeats a request_id is given offsets for all its records, whatever the log has",
         30,
-        ((publish, "check_repeat", _any_repeat),),
+        ((publish_delivery, "check_repeat", _any_repeat),),
     ),
     _mutant(
         "a repeat is only counted",

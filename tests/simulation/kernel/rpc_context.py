@@ -116,6 +116,13 @@ class ServerCall:
     def invocation_metadata(self) -> tuple[Any, ...]:
         return self._metadata
 
+    @property
+    def admission(self) -> Any:
+        return self._connection.admitted.get((self.method, tuple(self._metadata or ())), (None,))[0]
+
+    def admit_more(self, admission: Any) -> None:
+        self._connection.admitted[self.method, tuple(self._metadata or ())] = admission, self._trailing
+
     def set_code(self, code: grpc.StatusCode) -> None:
         self._code = code
 

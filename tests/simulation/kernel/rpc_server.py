@@ -4,7 +4,8 @@ As grpc.aio 1.85 does (tried on loopback): an exception that escapes a handler i
 a call whose client cancels, goes or runs out of time has its write fail with ExecuteBatchError, its read give EOF and
 then its handler's task cancelled, in this order; a handler that is cancelled by its own side ends without a word, so
 that the client waits on; `stop` cancels what is left with UNAVAILABLE "Cancelling all calls".
-Unlike it: what the interceptors answer is asked once for each method.
+Unlike it: what the interceptors answer is asked once for each method. And a handler may admit further calls, as at a
+node's own server (rpc_lists).
 """
 
 import asyncio
@@ -17,6 +18,7 @@ import grpc
 from tests.simulation.kernel.network import End, Network
 from tests.simulation.kernel.rpc_context import ServerCall
 from tests.simulation.kernel.rpc_keepalive import KeepaliveOptions, Options
+from tests.simulation.kernel.rpc_lists import CallLists, ListedCall
 from tests.simulation.kernel.rpc_wire import (
     CREDIT,
     GOAWAY,
@@ -51,8 +53,11 @@ class ServerConnection:
         self.server = server
         self.end = end
         self.loop = loop
-        self.wire = Wire(end, loop, server.keepalive, lambda: bool(self.calls))
+        self.wire = Wire(end, loop, server.keepalive, lambda: bool(self.calls or self.listed))
         self.calls: dict[int, ServerCall] = {}
+        self.listed: dict[int, ListedCall] = {}
+        self.admitted: dict[tuple[Any, ...], tuple[Any, tuple[Any, ...]]] = {}
+        """By method and metadata: the admission, and the trailers of its calls."""
         self.deadlines = Deadlines(loop)
         self.wire.open(self._take, self._lost)
         loop.call_soon(self.wire.send, (SETTINGS, 0))
@@ -63,10 +68,15 @@ class ServerConnection:
             if self.server.is_stopping:
                 self.wire.send((STATUS, number, grpc.StatusCode.UNAVAILABLE, "GOAWAY received", (), None))
                 return
-            call = self.calls[number] = ServerCall(self, frame)
-            self.server.active[call] = None
-            call.task = self.loop.create_task(call.run(self.server))
+            admitted = self.admitted.get((frame[2], tuple(frame[3] or ()))) if self.admitted else None
+            if admitted is None or frame[5] is None:
+                self.serve(frame)
+            else:
+                self.listed[number] = ListedCall(self, frame, *admitted)
+                self.server.lists.add(self.listed[number], self.loop)
             return
+        if kind == RESET and number in self.listed:
+            self.listed[number].leave()
         known = self.calls.get(number)
         if known is None:
             return
@@ -79,10 +89,16 @@ class ServerConnection:
         elif kind == RESET:
             known.leave()
 
+    def serve(self, frame: Frame) -> None:
+        """Give a call a handler."""
+        call = self.calls[frame[1]] = ServerCall(self, frame)
+        self.server.active[call] = None
+        call.task = self.loop.create_task(call.run(self.server))
+
     def _lost(self, _: str) -> None:
         self.server.connections.pop(self, None)
         self.deadlines.close()
-        for call in list(self.calls.values()):
+        for call in (*self.calls.values(), *self.listed.values()):
             call.leave()
 
 
@@ -98,6 +114,7 @@ class SimServer:
         self.active: dict[ServerCall, None] = {}
         """Calls whose handler has not ended."""
         self.connections: dict[ServerConnection, None] = {}
+        self.lists = CallLists()
         self.is_stopping = False
         self._interceptors = tuple(interceptors)
         self._generic: list[Any] = []
@@ -165,6 +182,8 @@ class SimServer:
         for connection in self.connections:
             for call in list(connection.calls.values()):
                 call.refuse()
+            for listed in list(connection.listed.values()):
+                listed.stop()
         self._stopped = True
         await pass_turn()
         for connection in list(self.connections):
