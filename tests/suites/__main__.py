@@ -35,6 +35,7 @@ from tests.suites.chart import suite as chart
 from tests.suites.churn import suite as churn
 from tests.suites.known import Comparison, Known, compare, parse
 from tests.suites.move import suite as move
+from tests.suites.programs import suite as programs
 from tests.suites.proxies import suite as proxies
 from tests.suites.results import Outcome, Result
 from tests.suites.second_site import suite as second_site
@@ -50,6 +51,7 @@ SUITES: dict[str, Callable[[], list[Result]]] = {
     "sarama": sarama.run,
     "share-consumers": share_consumers.run,
     "churn": churn.run,
+    "programs": programs.run,
     "debezium": debezium.run,
     "flink": flink.run,
     "quix-streams": quix.run,
