@@ -60,6 +60,11 @@ class Program:
         return self.role in (Role.CONSUME, Role.COPY)
 
     @property
+    def loses_its_coordinators(self) -> bool:
+        """Whether they are on the killed node. kafka-python's transactions would wait minutes for it, with Kafka too."""
+        return not (self.client is Client.KAFKA_PYTHON and self.role in (Role.TRANSACT, Role.COPY))
+
+    @property
     def has_two_members(self) -> bool:
         return self.role is Role.CONSUME or (self.role is Role.COPY and self.client in _NAMING_THE_MEMBER)
 
@@ -91,7 +96,7 @@ _PROGRAMS = {
     **{f"kip848-commit-{way}": (_KIP_848, _consume(way, "consumer")) for way in ("auto", "sync", "async", "map")},
     "own-assignor": (ALL - {Client.LIBRDKAFKA}, _consume("auto", assignor="own")),
     "transactions": (_TRANSACTIONAL, _transact(500)),
-    HELD: (_TRANSACTIONAL, _transact(3_600_000)),
+    HELD: (_TRANSACTIONAL - {Client.KAFKA_PYTHON}, _transact(3_600_000)),
     "copy": (_TRANSACTIONAL, _copy("classic")),
     "kip848-copy": (_KIP_848, _copy("consumer")),
     "search": (ALL, (Role.SEARCH, {"topic": contents.TIMED, "times": ",".join(map(str, contents.SEARCHED_TIMES))})),

@@ -12,7 +12,7 @@ class Stage(StrEnum):
     JOIN = "join"
     """Each group gets a second member."""
     KILL = "kill"
-    """A node is killed, which coordinates all groups and transactions."""
+    """A node is killed, which coordinates nearly all groups and transactions."""
     RESTART = "restart"
     LEAVE = "leave"
     """Each group's first member leaves."""

@@ -18,7 +18,7 @@ from tests.suites.programs import contents
 from tests.suites.programs.catalogue import HELD, Client, Program, Role
 from tests.suites.programs.history import Event, History, Stage
 from tests.suites.programs.processes import Process
-from tests.suites.programs.system import GROUP, TRANSACTION, System, flush
+from tests.suites.programs.system import GROUP, SURVIVOR, TRANSACTION, VICTIM, System, flush
 from tests.waiting import wait_until
 
 PATIENCE_S = 60.0
@@ -140,12 +140,13 @@ class _Run:
     def _start(self, programs: Iterable[Program], member: str) -> None:
         for program in programs:
             who, settings = f"{program}.{member}", dict(program.settings)
+            node = VICTIM if program.loses_its_coordinators else SURVIVOR
             if program.is_in_group:
                 if program not in self._groups:
-                    self._groups[program] = self._system.key_at_victim(GROUP, str(program))
+                    self._groups[program] = self._system.key_at(node, GROUP, str(program))
                 settings["group"] = self._groups[program]
             if program.role in (Role.TRANSACT, Role.COPY):
-                settings["id"] = self._transactional_ids[who] = self._system.key_at_victim(TRANSACTION, who)
+                settings["id"] = self._transactional_ids[who] = self._system.key_at(node, TRANSACTION, who)
             words = [f"{name}={value}" for name, value in settings.items()]
             self.processes[program.client].tell("start", who, program.role, *words)
 

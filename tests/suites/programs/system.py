@@ -22,6 +22,7 @@ from tests.waiting import PATIENCE_S, wait_until
 NODES = 3
 VICTIM = 1
 """The node that is killed. It leads a partition of the input and of the output, and the topic that is searched."""
+SURVIVOR = 3
 GROUP, TRANSACTION = 0, 1
 """The key types of FindCoordinator."""
 PENSTOCK_LIMITS = {"compaction_interval_ms": 500}
@@ -126,7 +127,7 @@ class System:
     def coordinator(self, key_type: int, key: str) -> int | None:
         """Ask a node that is never killed for the coordinator of a group or a transactional id."""
         body = struct.pack(f">h{len(key)}sb", len(key), key.encode(), key_type)
-        answer = self._ask(NODES, _FIND_COORDINATOR, 1, body)
+        answer = self._ask(SURVIVOR, _FIND_COORDINATOR, 1, body)
         _, error, message_length = struct.unpack_from(">ihh", answer)
         return None if error else struct.unpack_from(">i", answer, 8 + max(message_length, 0))[0]
 
@@ -146,12 +147,12 @@ class System:
             connection.sendall(struct.pack(">i", len(request)) + request)
             return stream.read(int.from_bytes(stream.read(4)))[4:]
 
-    def key_at_victim(self, key_type: int, prefix: str) -> str:
-        """Return the name of a group or a transactional id whose coordinator will be killed."""
+    def key_at(self, node: int, key_type: int, prefix: str) -> str:
+        """Return the name of a group or a transactional id that a node coordinates."""
         keys = (f"{prefix}-{number}" for number in itertools.count())
         return wait_until(
-            lambda: key if self.coordinator(key_type, key := next(keys)) == VICTIM else None,
-            what=f"node {VICTIM} coordinates a key",
+            lambda: key if self.coordinator(key_type, key := next(keys)) == node else None,
+            what=f"node {node} coordinates a key",
             every_s=0.002,
         )
 
