@@ -61,7 +61,7 @@ class Program:
 
     @property
     def loses_its_coordinators(self) -> bool:
-        """Whether they are on the killed node. kafka-python's transactions would wait minutes for it, with Kafka too."""
+        """Whether they are on the killed node. kafka-python's transactions would hang, as they do with Kafka."""
         return not (self.client is Client.KAFKA_PYTHON and self.role in (Role.TRANSACT, Role.COPY))
 
     @property

@@ -115,6 +115,11 @@ class _Run:
         self._tell_to_stop(self._held, FIRST)
         self._wait_working(feed.ticks, self._held)
 
+        # kafka-python's search would keep asking a former leader that is alive, as it does with Kafka.
+        searches = [program for program in self._steady if program.role is Role.SEARCH]
+        self._steady = [program for program in self._steady if program not in searches]
+        self._tell_to_stop(searches, FIRST)
+
         self._stage = Stage.RESTART
         self._system.restart()
         self._stalled.clear()  # with Kafka, some clients wait for the dead coordinator

@@ -73,14 +73,12 @@ class System:
     def create_topics(self) -> None:
         """Create all topics, and write the records that they begin with."""
         spread = [[(first + n) % NODES + 1 for n in range(NODES)] for first in range(contents.PARTITIONS)]
-        forever = {"retention.ms": "-1"}
+        at_victim, at_survivor = [spread[VICTIM - 1]], [spread[SURVIVOR - 1]]
         topics = [
             *(NewTopic(name, len(spread), replica_assignment=spread) for name in (contents.INPUT, contents.OUTPUT)),
-            *(
-                NewTopic(name, 1, replica_assignment=spread[:1], config=forever)
-                for name in (contents.TIMED, contents.TRANSACTED)
-            ),
-            *(NewTopic(name, 1, replica_assignment=spread[:1], config=_COMPACTING) for name in contents.CHANGES),
+            NewTopic(contents.TIMED, 1, replica_assignment=at_victim, config={"retention.ms": "-1"}),
+            NewTopic(contents.TRANSACTED, 1, replica_assignment=at_survivor),
+            *(NewTopic(name, 1, replica_assignment=at_survivor, config=_COMPACTING) for name in contents.CHANGES),
         ]
         admin = AdminClient(self._settings)
         for created in admin.create_topics(topics, request_timeout=PATIENCE_S).values():
