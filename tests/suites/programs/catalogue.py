@@ -60,11 +60,6 @@ class Program:
         return self.role in (Role.CONSUME, Role.COPY)
 
     @property
-    def loses_its_coordinators(self) -> bool:
-        """Whether they are on the killed node. kafka-python's transactions would hang, as they do with Kafka."""
-        return not (self.client is Client.KAFKA_PYTHON and self.role in (Role.TRANSACT, Role.COPY))
-
-    @property
     def has_two_members(self) -> bool:
         return self.role is Role.CONSUME or (self.role is Role.COPY and self.client in _NAMING_THE_MEMBER)
 

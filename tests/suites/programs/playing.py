@@ -1,7 +1,7 @@
 """Runs programs against one system, all at the same time, through the stages of history.py.
 
 A stage waits for conditions. A program that does not meet one in time gets the event `stalled`, and nothing waits for
-it again until the killed node is back.
+it any more.
 """
 
 import json
@@ -18,7 +18,7 @@ from tests.suites.programs import contents
 from tests.suites.programs.catalogue import HELD, Client, Program, Role
 from tests.suites.programs.history import Event, History, Stage
 from tests.suites.programs.processes import Process
-from tests.suites.programs.system import GROUP, SURVIVOR, TRANSACTION, VICTIM, System, flush
+from tests.suites.programs.system import GROUP, TRANSACTION, System, flush
 from tests.waiting import wait_until
 
 PATIENCE_S = 60.0
@@ -122,7 +122,6 @@ class _Run:
 
         self._stage = Stage.RESTART
         self._system.restart()
-        self._stalled.clear()  # with Kafka, some clients wait for the dead coordinator
         wait_until(
             self._system.is_in_sync, what="the node has caught up", timeout_s=2 * PATIENCE_S, every_s=_ASK_EVERY_S
         )
@@ -145,7 +144,7 @@ class _Run:
     def _start(self, programs: Iterable[Program], member: str) -> None:
         for program in programs:
             who, settings = f"{program}.{member}", dict(program.settings)
-            node = VICTIM if program.loses_its_coordinators else SURVIVOR
+            node = self._system.coordinating(program)
             if program.is_in_group:
                 if program not in self._groups:
                     self._groups[program] = self._system.key_at(node, GROUP, str(program))

@@ -7,7 +7,7 @@ when a coordinator has moved.
 import itertools
 import socket
 import struct
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass
 
@@ -17,6 +17,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from benchmarks.peers.kafka.brokers import Brokers
 from penstock.client.local.cluster import DevCluster
 from tests.suites.programs import contents
+from tests.suites.programs.catalogue import HELD, Client, Program, Role
 from tests.waiting import PATIENCE_S, wait_until
 
 NODES = 3
@@ -53,6 +54,8 @@ class System:
     restart: Callable[[], object]
     compacted_away: tuple[str, str | None]
     """A record that is gone when compaction has done all that it will do."""
+    hanging: Collection[Client]
+    """The transactions of these clients may hang for good if their coordinator dies while they use it."""
 
     @classmethod
     def of_penstock(cls, cluster: DevCluster) -> "System":
@@ -60,12 +63,20 @@ class System:
             cluster.start([VICTIM])
             cluster.wait_serving()
 
-        return cls(cluster.bootstrap, lambda: cluster.kill(VICTIM), restart, contents.EARLIER_TOMBSTONE)
+        return cls(
+            cluster.bootstrap, lambda: cluster.kill(VICTIM), restart, contents.EARLIER_TOMBSTONE, [Client.KAFKA_PYTHON]
+        )
 
     @classmethod
     def of_kafka(cls, brokers: Brokers) -> "System":
         """Kafka removes a tombstone only when more records come."""
-        return cls(brokers.bootstrap, lambda: brokers.kill_one(VICTIM), brokers.launch, contents.OVERWRITTEN)
+        hanging = [Client.KAFKA_PYTHON, Client.LIBRDKAFKA]
+        return cls(brokers.bootstrap, lambda: brokers.kill_one(VICTIM), brokers.launch, contents.OVERWRITTEN, hanging)
+
+    def coordinating(self, program: Program) -> int:
+        """Return the node that shall coordinate a program. A program that hangs on Kafka would excuse any fault."""
+        is_busy = program.role in (Role.TRANSACT, Role.COPY) and program.name != HELD
+        return SURVIVOR if is_busy and program.client in self.hanging else VICTIM
 
     def producer(self, **settings: object) -> Producer:
         return Producer(self._settings | {"enable.idempotence": True} | settings)

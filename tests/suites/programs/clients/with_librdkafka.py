@@ -9,7 +9,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Message, Pro
 from tests.suites.programs.clients.host import PARTITIONS, PAUSE_S, Job, serve
 
 BATCH = 100
-SEARCH_TIMEOUT_S = 30
+SEARCH_TIMEOUT_S = 15
 
 
 def produce(job: Job) -> None:
