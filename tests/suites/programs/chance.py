@@ -44,7 +44,7 @@ CHANCES = (
     # librdkafka's search may wait for the dead leader.
     Chance(["librdkafka.search"], ["_TIMED_OUT"], [Stage.KILL]),
     # A leader cannot ask the coordinator about a transaction, or that cannot end the last one. sarama soon gives up.
-    Chance(["sarama.transactions", "sarama.copy"], ["NOT_ENOUGH_REPLICAS", "CONCURRENT_TRANSACTIONS"], [Stage.KILL]),
+    Chance(["sarama.transactions", "sarama.copy"], ["NOT_ENOUGH_REPLICAS", "CONCURRENT_TRANSACTIONS"], AFTER_THE_KILL),
     # franz-go gives up its partitions if a heartbeat fails. The error that it reports with that is judged by itself.
     Chance(["franz-go.*"], [LOST], [Stage.KILL]),
     # A commit meets a rebalance. Some clients also join again when their coordinator moves.

@@ -81,7 +81,10 @@ function consume(job) {
       handled[partition] = { topic, partition, offset: `${Number(messages.at(-1).offset) + 1}` };
       if (job.commit === "auto") return;
       const offsets = job.commit === "map" ? Object.values(handled) : [handled[partition]];
-      await consumer.commitOffsets(offsets).catch((error) => job.error("commit", error));
+      await consumer.commitOffsets(offsets).catch((error) => {
+        job.error("commit", error);
+        throw error; // only then does KafkaJS look for another coordinator, or join again
+      });
     },
   }));
 }
