@@ -41,6 +41,8 @@ CHANCES = (
     Chance(["*"], [CONNECTION, "NETWORK_EXCEPTION", "LEADER_NOT_AVAILABLE", "NOT_LEADER_OR_FOLLOWER"], AFTER_THE_KILL),
     Chance(["*"], ["NOT_COORDINATOR", "COORDINATOR_NOT_AVAILABLE", "COORDINATOR_LOAD_IN_PROGRESS"], AFTER_THE_KILL),
     Chance(["librdkafka.*"], ["_WAIT_COORD"], AFTER_THE_KILL),
+    # kafka-python follows the hint to a leader that has just come back, before it knows that node's address.
+    Chance(["kafka-python.*"], ["UnknownBrokerIdError"], (Stage.RESTART, Stage.LEAVE, Stage.END)),
     # librdkafka's search may wait for the dead leader.
     Chance(["librdkafka.search"], ["_TIMED_OUT"], [Stage.KILL]),
     # A leader cannot ask the coordinator about a transaction, or that cannot end the last one. sarama soon gives up.

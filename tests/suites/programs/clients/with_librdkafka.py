@@ -106,6 +106,7 @@ def copy(job: Job) -> None:
                 for message in messages:
                     value = job.value(message.value().decode(), commits=commits)
                     producer.produce(job["to"], value, partition=message.partition())
+                producer.flush()  # an abort would drop what is not sent yet
                 producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata())
                 producer.commit_transaction() if commits else producer.abort_transaction()
             for message in messages:
