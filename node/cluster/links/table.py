@@ -29,6 +29,8 @@ SLOW_WEIGHT = 10_000_000
 UNFIT_WEIGHT = 1_000_000_000
 """The weight of a node that is unfit because its work hangs or its metadata lags."""
 WHY_CHARACTERS = 300
+DRIFT_PERCENT = 1
+"""How much slower than this node's monotonic clock that of another node may run."""
 LASTING_TIMEOUTS = 3
 """A connection counts as lasting once it has been open for this many session timeouts."""
 BREAKS = 3
@@ -127,7 +129,7 @@ class LinkTable:
     def on_reports(self, reports: Iterable[pb.LinkReport], now_ms: int) -> None:
         """Store the reports from a peer's probe or answer."""
         for report in reports:
-            node, made_ms = report.node_id, now_ms - report.age_ms
+            node, made_ms = report.node_id, self._made_ms(report, now_ms)
             if node in self._peers and (node not in self._reports or self._reports[node][0] <= made_ms):
                 self._reports[node] = (made_ms, report)
 
@@ -172,6 +174,10 @@ class LinkTable:
     def running(self, now_ms: int) -> Collection[int]:
         """Return the nodes that any node has heard from recently, fenced or not. Older versions are never included."""
         return self._fresh(now_ms).keys()
+
+    def silences_ms(self, now_ms: int) -> dict[int, int]:
+        """Return how long ago each node was last known to run."""
+        return {node: now_ms - made_ms for node, (made_ms, _) in self._reports.items()} | {self.node_id: 0}
 
     def running_since_ms(self, now_ms: int) -> int:
         """Return since when this node has run without a pause."""
@@ -252,6 +258,25 @@ class LinkTable:
         """Return the time for which this node has run without a pause. A long gap between ticks begins a new one."""
         was_frozen = now_ms - self._running.last_ms > self.timeout_ms // 2
         return _Span(now_ms if was_frozen else self._running.first_ms, now_ms)
+
+    def _made_ms(self, report: pb.LinkReport, now_ms: int) -> int:
+        """Return when a report was made.
+
+        Its age lacks the time on the way, so it would get younger each time that it is passed on, or while it waits
+        for a frozen node. Such a report is dated from the known one instead, by how much longer its node has run.
+        """
+        made_ms = now_ms - report.age_ms
+        if report.node_id not in self._reports:
+            return made_ms
+        known_ms, known = self._reports[report.node_id]
+        # No way takes two rounds. A report that seems so much newer is, even if its node's clock has stood still.
+        was_passed_on = report.age_ms > 0 and made_ms - known_ms <= 2 * self._round_ms
+        may_have_waited = now_ms - self._own(now_ms).first_ms < self.timeout_ms
+        longer_ms = report.running_ms - known.running_ms
+        is_of_next_run = longer_ms != 0 and made_ms - report.running_ms > known_ms
+        if is_of_next_run or not (was_passed_on or may_have_waited):
+            return made_ms
+        return min(made_ms, known_ms + longer_ms * (100 + DRIFT_PERCENT) // 100)
 
     def _report(self, now_ms: int) -> pb.LinkReport:
         report = pb.LinkReport(

@@ -176,7 +176,8 @@ class ClusterHealthReporter:
             self._flapping.observe(parts.view.image, now_ms)
         stalls = parts.conditions.progress()
         flapping = [*self._flapping.problems(now_ms), *self._flapping.warnings(now_ms)]
-        shared = with_links(self._problem_ages.summary, self._of_links())
+        self._problem_ages.date(self._problem_ages.summary, now_ms)
+        shared = self._with_links(self._problem_ages.summary)
         found = [*shared, *flapping, *stalls.problems, *stalls.warnings]
         if self._is_controller():
             found += [*location.problems, *location.warnings]
@@ -223,12 +224,15 @@ class ClusterHealthReporter:
     def _of_links(self) -> list[pb.HealthProblem]:
         return list(link_problems(self._parts.links, self._parts.view.image, monotonic_ms()))
 
+    def _with_links(self, of_metadata: Iterable[pb.HealthProblem]) -> Iterator[pb.HealthProblem]:
+        return with_links(of_metadata, self._of_links(), self._parts.links.silences_ms(monotonic_ms()))
+
     def _of_metadata(self) -> pb.GetHealthResponse:
         image, controller, now_ms = self._parts.view.image, self._parts.controller(), monotonic_ms()
         self._problem_ages.observe(image, controller, now_ms)
         all_problems, all_warnings = problems(image, controller), [*warnings(image), *unfinished(image)]
         self._problem_ages.date([*all_problems, *all_warnings], now_ms)
-        all_problems = [*with_links(all_problems, self._of_links()), *self._flapping.problems(now_ms)]
+        all_problems = [*self._with_links(all_problems), *self._flapping.problems(now_ms)]
         all_warnings += self._flapping.warnings(now_ms)
         report = pb.GetHealthResponse(problems=all_problems, warnings=all_warnings, metadata_version=image.version)
         report.MergeFrom(self._of_locations(image, now_ms))

@@ -4,7 +4,7 @@ A link is broken if one node cannot connect to another. A node is unfit if it re
 """
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
 from penstock.node.cluster.links.table import LinkTable
 from penstock.raft.metadata.image import MetadataImage
@@ -28,13 +28,19 @@ def link_problems(table: LinkTable, image: MetadataImage, now_ms: int) -> Iterat
         yield HealthProblem(reason="LINK_BROKEN", message=text, metadata=names, age_ms=age_ms)
 
 
-def with_links(of_metadata: Iterable[HealthProblem], of_links: list[HealthProblem]) -> Iterator[HealthProblem]:
-    """Merge both kinds of problems. A fenced node with a link problem is running, so it is reported as cut off."""
-    running = {node_id for problem in of_links for node_id in problem.metadata.values()}
+def with_links(
+    of_metadata: Iterable[HealthProblem], of_links: list[HealthProblem], silences_ms: Mapping[int, int]
+) -> Iterator[HealthProblem]:
+    """Merge both kinds of problems. A fenced node with a link problem is cut off, if it has run since it was fenced.
+
+    Its link problems alone do not show that: they outlast its process. `silences_ms` is that of the LinkTable.
+    """
+    named = {node_id for problem in of_links for node_id in problem.metadata.values()}
     yield from of_links
     for one in of_metadata:
-        if one.reason == "BROKER_FENCED" and one.metadata["node_id"] in running:
-            text = f"broker {one.metadata['node_id']} runs, but is fenced"
+        node_id = one.metadata.get("node_id", "")
+        if one.reason == "BROKER_FENCED" and node_id in named and silences_ms[int(node_id)] <= one.age_ms:
+            text = f"broker {node_id} runs, but is fenced"
             yield HealthProblem(reason="BROKER_CUT_OFF", message=text, metadata=one.metadata, age_ms=one.age_ms)
         else:
             yield one

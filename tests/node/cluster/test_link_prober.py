@@ -1,6 +1,7 @@
 """What probes conclude from connections that break, on the simulated network."""
 
 import asyncio
+from itertools import permutations
 
 import pytest
 
@@ -20,9 +21,10 @@ STEP_S = 0.1
 
 
 class Nodes:
-    """Three processes that only probe each other."""
+    """Processes that only probe each other."""
 
-    def __init__(self):
+    def __init__(self, count=3):
+        self.ids = set(range(1, count + 1))
         self.scheduler = Scheduler(1)
         self.network = Network(self.scheduler, self.scheduler.rng("network"))
         self.loops, self.probers = {}, {}
@@ -45,7 +47,7 @@ class Nodes:
         server.add_insecure_port("0.0.0.0:9093")
         await server.start()
         while True:
-            prober.tick(() if is_older else {1, 2, 3} - {node}, FIT, monotonic_ms())
+            prober.tick(() if is_older else self.ids - {node}, FIT, monotonic_ms())
             await asyncio.sleep(STEP_S)
 
     def reset(self, connections=None):
@@ -69,10 +71,10 @@ class Nodes:
 
 
 @pytest.fixture
-def nodes():
-    made = Nodes()
+def nodes(request):
+    made = Nodes(getattr(request, "param", 3))
     with in_place(ProcessTime(), made.scheduler):
-        for node in (1, 2, 3):
+        for node in sorted(made.ids):
             made.start(node)
         made.run(11.3)
         yield made
@@ -122,6 +124,18 @@ def test_connections_that_end_while_a_node_is_frozen_break_no_link(nodes, node):
         nodes.reset()
 
     assert nodes.run(60, freeze, 7) | nodes.run(30) == {()}
+
+
+@pytest.mark.parametrize("nodes", [5], indirect=True)
+@pytest.mark.parametrize("one_way_s", [0.05, 0.25])
+def test_rule_69_the_last_report_of_a_dead_node_gets_no_younger_by_going_round(nodes, one_way_s):
+    nodes.network.delays = {(f"n{one}", f"n{other}"): one_way_s for one, other in permutations(nodes.ids, 2)}
+    nodes.run(6)
+    nodes.loops[5].close()
+    nodes.network.lose_host("n5", silently=False)
+    assert nodes.run(10 + one_way_s + STEP_S) == {()}
+    assert not any(5 in nodes.probers[node].table.running(int(1000 * nodes.scheduler.now)) for node in range(1, 5))
+    assert nodes.run(10) == {()}
 
 
 def test_an_older_version_is_no_suspect(nodes):

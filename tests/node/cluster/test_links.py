@@ -5,7 +5,8 @@ from itertools import combinations, permutations
 
 import pytest
 
-from penstock.node.cluster.links.table import UNFIT_WEIGHT, LinkTable, Verdict
+from penstock.internal.v1.links_pb2 import LinkReport
+from penstock.node.cluster.links.table import FIT, UNFIT_WEIGHT, LinkTable, Verdict
 
 SESSION_MS, TICK_MS = 3_000, 200
 
@@ -151,3 +152,44 @@ def test_rule_71_one_node_alone_confirms_no_version():
     nodes.tables[3].metadata_version = 80
     nodes.run(3)
     assert nodes.tables[1].confirmed_version() == 80
+
+
+# ---- when a report was made
+
+HOUR_MS = 3_600_000
+
+
+def listening(*heard, frozen=range(0)):
+    """Return for how long node 2 has been silent at the last of these reports: (arrival, its run, its age), in ms."""
+    table, end_ms = LinkTable(1, SESSION_MS, -HOUR_MS), heard[-1][0]
+    arrivals = {at_ms: LinkReport(node_id=2, running_ms=run_ms, age_ms=age_ms) for at_ms, run_ms, age_ms in heard}
+    for now_ms in range(-2 * SESSION_MS, end_ms + 1, TICK_MS):
+        if now_ms not in frozen:
+            table.tick({2}, FIT, now_ms)
+        if now_ms in arrivals:
+            table.on_reports([arrivals[now_ms]], now_ms)
+    return table.silences_ms(end_ms)[2]
+
+
+@pytest.mark.parametrize(
+    ("run_ms", "then", "silent_ms"),
+    [
+        pytest.param(HOUR_MS, (6_000, HOUR_MS, 1_000), 6_000, id="the same report"),
+        pytest.param(50, (6_000, 50, 1_000), 6_000, id="the same report of a run that had just begun"),
+        pytest.param(HOUR_MS, (6_000, HOUR_MS - 900, 1_000), 6_000, id="an earlier one"),
+        pytest.param(HOUR_MS, (6_000, HOUR_MS + 1_000, 1_000), 4_990, id="a later one that was long on its way"),
+        pytest.param(HOUR_MS, (6_000, HOUR_MS + 5_000, 1_000), 1_000, id="a later one"),
+        pytest.param(HOUR_MS, (6_000, 2_000, 1_000), 1_000, id="one of the next run"),
+        pytest.param(HOUR_MS, (60_000, HOUR_MS + 2_000, 1_000), 1_000, id="one of a machine whose clock stood still"),
+    ],
+)
+def test_rule_69_a_report_that_is_passed_on_is_dated_by_the_clock_of_its_node(run_ms, then, silent_ms):
+    assert listening((0, run_ms, 0), then) == silent_ms
+
+
+def test_rule_69_a_report_that_has_waited_for_a_frozen_node_is_not_new():
+    assert listening((0, HOUR_MS, 0), (30_000, HOUR_MS + 2_000, 0), frozen=range(1_000, 30_000)) == 27_980
+
+
+def test_a_node_with_a_slow_clock_that_is_only_heard_through_others_does_not_fall_silent():
+    assert listening(*((at_ms, HOUR_MS + at_ms * 999 // 1000, 400) for at_ms in range(0, 600_000, 2_000))) == 400

@@ -26,11 +26,15 @@ def table(*broken, unfit=()):
     return made
 
 
-def said(known, *fenced):
+def said(known, *fenced, fenced_ms=5_000, now_ms=NOW_MS):
     world = World.with_nodes(4)
     for node_id in fenced:
         world.fence(node_id)
-    return list(links.with_links(problems(world.image, 1), list(links.link_problems(known, world.image, NOW_MS))))
+    found = problems(world.image, 1)
+    for one in found:
+        one.age_ms = fenced_ms
+    of_links = list(links.link_problems(known, world.image, now_ms))
+    return list(links.with_links(found, of_links, known.silences_ms(now_ms)))
 
 
 def test_those_that_cannot_connect_to_a_node_share_a_line():
@@ -49,6 +53,11 @@ def test_a_fenced_node_is_to_be_started_unless_it_is_known_to_run():
     assert [one.reason for one in said(table(unfit=[3]), 3)] == ["BROKER_UNFIT", "BROKER_CUT_OFF"]
 
 
+def test_a_node_that_was_in_trouble_and_has_ended_is_not_said_to_run():
+    for known in (table(unfit=[3]), table((3, 1))):
+        assert said(known, 3, fenced_ms=1_000, now_ms=NOW_MS + 2_000)[-1].reason == "BROKER_FENCED"
+
+
 def test_restart_checks_get_links_without_their_direction():
     assert KnownFaults.of(table((1, 3), (3, 1), unfit=[2]), NOW_MS) == ({frozenset((1, 3))}, {2}, set())
 
@@ -62,7 +71,7 @@ MUTANTS = [
         "False",
     ),
     SourceMutant(
-        test_a_fenced_node_is_to_be_started_unless_it_is_known_to_run, links, "with_links", " in running", " in ()"
+        test_a_fenced_node_is_to_be_started_unless_it_is_known_to_run, links, "with_links", " in named", " in ()"
     ),
 ]
 
