@@ -1,5 +1,5 @@
 # Alert rules for Prometheus. docs/metrics.md explains the metrics, and docs/troubleshooting.md what to do.
-# The rules add up nodes by `job`: give each cluster a job of its own.
+# The rules add up nodes by `job`: give each cluster a job of its own, whose name begins with `penstock`.
 groups:
   - name: penstock
     rules:
@@ -10,8 +10,26 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} does not answer"
           description: "If it does not run, start it with its data directory as it is: it catches up and rejoins by itself. If it runs, check its network."
+      - alert: PenstockClusterDown
+        expr: max by (job) (up{job=~"penstock.*"}) == 0 or max by (job) (penstock_serving) == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "No node of {{ $labels.job }} is seen to serve"
+          description: "Run `penstock cluster health`. If the cluster works, Prometheus cannot scrape it, and no other alert can fire: its page of targets says why, such as a token that has ended."
+      # The first half knows a job for a day after its last target. The second half needs no history.
+      - alert: PenstockNoTargets
+        expr: >-
+          max by (job) (max_over_time(up{job=~"penstock.*"}[1d])) unless on (job) up
+          or absent(max_over_time(up{job=~"penstock.*"}[1d])) unless on () penstock_serving
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus finds no node of {{ or $labels.job \"any job that begins with penstock\" }}"
+          description: "The nodes are gone, or their discovery is broken, and no other alert can fire. If the cluster was retired or its job renamed, silence this for a day."
+      # A node that is gone counts as 0 for a while, so that this goes on until one of the two alerts above fires.
       - alert: PenstockNoController
-        expr: max by (job) (penstock_controller) == 0
+        expr: max by (job) (penstock_controller or 0 * max_over_time(penstock_controller[5m])) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -105,8 +123,17 @@ groups:
         annotations:
           summary: "{{ $labels.file }} of {{ $labels.instance }} has ended"
           description: "New connections fail. Replace the file; no restart is needed."
+      # These cannot wait for the next rule, and some end by themselves after 5 minutes.
+      - alert: PenstockNodeTrouble
+        expr: penstock_health_problems{reason=~"AUDIT_LOG_FAILING|BROKER_RESTARTS|CERTIFICATE_(ENDED|UNSUITABLE)|CLOCK_OFF|CONNECTIONS_REFUSED|NODE_ID_REUSED|SEGMENTS_REFUSED"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports {{ $labels.reason }}"
+          description: "`penstock cluster health` says what it means, and what helps."
+      # Every problem and warning, also those of later versions. Leave out what you accept: {reason!~"OPEN_LISTENER"}
       - alert: PenstockNeedsAttention
-        expr: max by (job, reason) (penstock_health_problems{reason=~"CERTIFICATE_(ENDS|UNUSABLE)|TWO_VOTERS|VOTER_.*|.*_SHARE_MACHINE|MOVES_WAIT|MIXED_VERSIONS|NO_KAFKA_LISTENER|LISTENER_MISSING|DISK_FAILING|STORE_UNCHECKED|TIER_WITHOUT_LOCATION|TIER_NOT_PRUNED"}) > 0
+        expr: max by (job, reason) (penstock_health_problems) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -228,14 +255,30 @@ groups:
         annotations:
           summary: "A transaction in {{ $labels.job }} is open for more than 15 minutes"
           description: "Readers of committed records wait for it. `penstock transaction list` names it, `penstock transaction abort` ends it. If programs keep theirs open for longer on purpose, raise this threshold to transaction_max_timeout_ms."
+      # The counters of the next two rules appear with their first error, which `increase` does not see. So a series also
+      # counts if its node answered without it 10 minutes ago, or has started since.
       - alert: PenstockCoordinatorFailed
-        expr: increase(penstock_coordinator_restarts_total[10m]) > 0
+        expr: >-
+          increase(penstock_coordinator_restarts_total[10m]) > 0
+          or penstock_coordinator_restarts_total > 0
+            unless penstock_coordinator_restarts_total offset 10m
+            unless on (job, instance) up offset 10m == 0
+          or penstock_coordinator_restarts_total > 0
+            and on (job, instance) time() - process_start_time_seconds < 600
         labels: {severity: warning}
         annotations:
           summary: "A coordinator of {{ $labels.topic }} on {{ $labels.instance }} failed and began again"
           description: "That is a fault of Penstock. The node's log has the error; please report it."
       - alert: PenstockInternalErrors
-        expr: sum by (job, instance, call) (increase(penstock_request_errors_total{reason=~"INTERNAL|UNKNOWN_SERVER_ERROR"}[10m])) > 0
+        expr: >-
+          sum by (job, instance, call) (
+            increase(penstock_request_errors_total{reason=~"INTERNAL|UNKNOWN_SERVER_ERROR"}[10m]) > 0
+            or penstock_request_errors_total{reason=~"INTERNAL|UNKNOWN_SERVER_ERROR"}
+              unless penstock_request_errors_total offset 10m
+              unless on (job, instance) up offset 10m == 0
+            or penstock_request_errors_total{reason=~"INTERNAL|UNKNOWN_SERVER_ERROR"}
+              and on (job, instance) time() - process_start_time_seconds < 600
+          ) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.call }} failed with an internal error on {{ $labels.instance }}"

@@ -18,6 +18,7 @@ from penstock.client.cli.tools.backup import app as backup_commands
 from penstock.node.guard.access.first_administrator import read_token
 from penstock.node.settings.config import NodeConfig, load
 from tests.docs.repository import ROOT
+from tests.simulation.lasting.promql import shipped_alerts
 
 CHART = ROOT / "deploy" / "helm" / "penstock"
 HELM = shutil.which("helm")
@@ -200,6 +201,14 @@ def test_reused_values_which_lack_the_newer_defaults_give_the_same(values: str, 
     (chart / "values.yaml").write_text(yaml.safe_dump(former))
     values += "\nnewClusterUntil: '2026-01-01T00:00:00Z'"
     assert rendered(values, chart) == rendered(values)
+
+
+def test_the_job_has_a_name_that_the_alerts_select_whatever_the_release_is_called() -> None:
+    objects = rendered("serviceMonitor: {enabled: true}")
+    (monitor,) = (one for (kind, _), one in objects.items() if kind == "ServiceMonitor")
+    (job,) = (one["replacement"] for one in monitor["spec"]["endpoints"][0]["relabelings"])
+    (pattern,) = set(re.findall(r'job=~"(.+?)"', " ".join(shipped_alerts().values())))
+    assert re.fullmatch(pattern, job)
 
 
 def test_prometheus_gets_a_token_where_nodes_require_a_login_but_never_the_administrators() -> None:

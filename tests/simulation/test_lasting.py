@@ -147,6 +147,9 @@ def _scraped():
         ("lag unless on (instance) most", []),
         ("calls_total / most >= 0.2", [0.2]),
         ("most < time()", [10]),
+        ("lag offset 20s > 1", [4, 2]),
+        ("most unless most offset 1m", [10]),
+        ("absent(least) or absent(most)", [1]),
     ],
 )
 def test_an_expression_is_evaluated_as_in_prometheus(expression, values):

@@ -15,6 +15,7 @@ LINUX = {
         "cluster/operations/test_metrics.py::test_every_metric_is_documented_and_every_documented_one_is_there",
         "cluster/operations/test_metrics.py::test_they_count_what_clients_do",
         "cluster/topics/test_subscribe.py::test_readers_that_stand_still_take_little_memory",
+        "deploy/test_alerts.py",
         "floods/",
         "storage/test_compactor.py::test_one_process_plans_for_many_logs_until_it_is_closed",
         "storage/test_compactor.py::test_who_stops_listening_leaves_no_process",

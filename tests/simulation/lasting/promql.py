@@ -9,10 +9,12 @@ import re
 from functools import cache
 from itertools import pairwise
 
+import yaml
+
 from tests.docs.repository import ROOT
 
 ALERTS = ROOT / "deploy" / "prometheus" / "alerts.yaml"
-_TOKEN = re.compile(r'"[^"]*"|\[\w+\]|[a-zA-Z_]\w*|[\d.]+(?:e\d+)?|=~|!~|[=!<>]=|\S')
+_TOKEN = re.compile(r'"[^"]*"|\[\w+\]|[a-zA-Z_]\w*|\d+[smhd]\b|[\d.]+(?:e\d+)?|=~|!~|[=!<>]=|\S')
 _SAMPLE = re.compile(r"^(\w+)(?:\{(.*)\})? (\S+)$", re.MULTILINE)
 _LABEL = re.compile(r'(\w+)="((?:[^"\\]|\\.)*)"')
 _UNITS_S = {"s": 1, "m": 60, "h": 3_600, "d": 86_400}
@@ -52,7 +54,13 @@ _OVER_TIME = {
 @cache
 def shipped_alerts():
     """Give the expression of each alert by its name."""
-    return dict(re.findall(r"- alert: (\w+)\n +expr: (.+)", ALERTS.read_text()))
+    (group,) = yaml.safe_load(ALERTS.read_text())["groups"]
+    return {rule["alert"]: rule["expr"] for rule in group["rules"]}
+
+
+def seconds(span):
+    """Give the length of a span such as `10m`."""
+    return int(span[:-1]) * _UNITS_S[span[-1]]
 
 
 class Scrapes:
@@ -137,6 +145,8 @@ class _Evaluation:
             return float(self._tokens.pop())
         if self._take("time"):
             return self._enclosed(lambda: self._rounds[-1][0])
+        if self._take("absent"):
+            return {} if self._enclosed(self._binary) else {(): 1.0}
         if self._take("histogram_quantile"):
             return self._enclosed(self._quantile)
         if self._take(*_OVER_TIME):
@@ -146,7 +156,9 @@ class _Evaluation:
             for labels, value in self._enclosed(self._binary).items():
                 groups.setdefault(key(labels), []).append(value)
             return {labels: _AGGREGATIONS[token](values) for labels, values in groups.items()}
-        return self._selector()(self._rounds[-1][1])
+        select = self._selector()
+        then = self._rounds[-1][0] - (seconds(self._tokens.pop()) if self._take("offset") else 0)
+        return select(next((vectors for time, vectors in reversed(self._rounds) if time <= then), {}))
 
     def _selector(self):
         name, matchers = self._tokens.pop(), []
@@ -162,7 +174,7 @@ class _Evaluation:
 
     def _over_time(self, function):
         select, span, series = self._selector(), self._tokens.pop(), {}
-        since = self._rounds[-1][0] - int(span[1:-2]) * _UNITS_S[span[-2]]
+        since = self._rounds[-1][0] - seconds(span[1:-1])
         for time, vectors in self._rounds:
             for labels, value in select(vectors).items() if time >= since else ():
                 series.setdefault(labels, []).append((time, value))
