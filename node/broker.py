@@ -170,6 +170,7 @@ class Broker:
             tuple(made),
             storage=storage,
             cluster=cluster,
+            access=access,
             membership=membership,
             partitions=partitions,
             records=records,

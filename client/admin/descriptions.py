@@ -4,7 +4,7 @@ A node is a broker, and its store is its partition data on disk. Voters are the 
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Self
 
 from penstock.client.admin.topic_config_fields import TopicConfig as TopicConfig
@@ -160,12 +160,16 @@ class HealthProblem:
     """How long the problem has lasted, or None if unknown."""
     is_older: bool = False
     """The problem already existed when the answering node began to watch, so it may be older than `age_ms`."""
+    details: Mapping[str, str] = field(default_factory=dict, repr=False, compare=False)
+    """The values from which the message was made, if any. Unlike those of `metadata`, their names may change."""
 
     @classmethod
     def of(cls, message: cluster_service_pb2.HealthProblem) -> Self:
         """Read a node's message."""
         age_ms = message.age_ms if message.HasField("age_ms") else None
-        return cls(message.reason, message.message, dict(message.metadata), age_ms, message.is_older)
+        return cls(
+            message.reason, message.message, dict(message.metadata), age_ms, message.is_older, dict(message.details)
+        )
 
 
 @dataclass(frozen=True, slots=True)

@@ -123,6 +123,13 @@ groups:
         annotations:
           summary: "{{ $labels.file }} of {{ $labels.instance }} has ended"
           description: "New connections fail. Replace the file; no restart is needed."
+      - alert: PenstockTokenExpiring
+        expr: max by (job) (penstock_health_problems{reason="TOKEN_EXPIRING"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A token that is in use at {{ $labels.job }} ends soon, or has ended"
+          description: "`penstock cluster health` names it and its user. Give its programs a new one, then revoke it."
       # These cannot wait for the next rule, and some end by themselves after 5 minutes.
       - alert: PenstockNodeTrouble
         expr: penstock_health_problems{reason=~"AUDIT_LOG_FAILING|BROKER_RESTARTS|CERTIFICATE_(ENDED|UNSUITABLE)|CLOCK_OFF|CONNECTIONS_REFUSED|NODE_ID_REUSED|SEGMENTS_REFUSED"} > 0

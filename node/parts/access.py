@@ -2,14 +2,16 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import grpc
 
+from penstock.internal.v1.conditions_pb2 import AccessReport
 from penstock.node.cluster.access_changes import AccessChangeSubmitter
-from penstock.node.cluster.vitals.conditions import HealthCondition, of_audit_log, of_wildcards
+from penstock.node.cluster.vitals.conditions import HealthCondition, of_audit_log, of_web_tokens, of_wildcards
 from penstock.node.guard.access import new_administrator
 from penstock.node.guard.access.audit import AuditLog, ChangesOnlyAuditLog, NoAuditLog, audited
 from penstock.node.guard.access.authentication import Authenticator
@@ -20,6 +22,7 @@ from penstock.node.guard.access.guard import AccessGuard
 from penstock.node.guard.access.identity import CallerIdentity
 from penstock.node.guard.access.interceptor import AccessInterceptor, AuthenticationInterceptor
 from penstock.node.guard.access.leases import AccessLeases
+from penstock.node.guard.access.token_uses import TokenUseTable
 from penstock.node.guard.access.web_tokens import JwksFileError, JwtVerifier
 from penstock.node.network.tls.subject import subject_of_call
 from penstock.node.parts.cluster import ClusterSubsystem
@@ -30,7 +33,9 @@ from penstock.node.parts.subsystem import (
     ServiceRegistry,
     Subsystem,
 )
-from penstock.node.process.clock import agreed_ms
+from penstock.node.process.clock import agreed_ms, loop_s
+from penstock.node.process.message_file import load_message, save_message
+from penstock.node.process.threads import Work, in_thread
 from penstock.node.services.admin.access_service import AccessService
 from penstock.node.services.admin.quota_service import QuotaService
 from penstock.node.services.rpc.metadata_reader import MetadataReader
@@ -43,7 +48,9 @@ _log = logging.getLogger("penstock.node.parts.access")
 FOUNDING_TIMEOUT_S = 10.0
 RETRY_S = 1.0
 LOOK_S = 1.0
-"""How often the node checks whether `penstockd add-administrator` was run."""
+"""How often the node checks whether `penstockd add-administrator` was run, and which tokens are being used."""
+SAVE_S = 600.0
+"""How often the uses of tokens are saved. The first use of a token is saved at once."""
 
 
 class AccessControlSubsystem(Subsystem):
@@ -79,8 +86,12 @@ class AccessControlSubsystem(Subsystem):
             enforces=settings.mode == "on",
             requires_login=settings.require_login,
         )
+        self.token_uses = TokenUseTable(wall_ms)
+        self._uses_file = node.platform.token_uses_file(config) if self.is_on else None
+        if self._uses_file is not None:
+            self.token_uses.merge(load_message(self._uses_file, AccessReport).token_uses)
         self.authenticator = Authenticator(
-            lambda: view.image.access, names_by(settings.certificate_names), wall_ms, web_tokens
+            lambda: view.image.access, names_by(settings.certificate_names), wall_ms, web_tokens, self.token_uses.note
         )
         self.leases = AccessLeases(self.authorizer, wall_ms)
         if self.authorizer.enforces:
@@ -153,7 +164,10 @@ class AccessControlSubsystem(Subsystem):
     def conditions(self) -> Iterable[HealthCondition]:
         """See Subsystem."""
         node_id = self._node.config.node_id
-        return (*of_audit_log(node_id, self.audit.failure), *of_wildcards(node_id, self._opened_by_wildcards()))
+        yield from of_audit_log(node_id, self.audit.failure)
+        yield from of_wildcards(node_id, self._opened_by_wildcards())
+        takes_web_tokens = self.authorizer.enforces and self._node.config.access.web_tokens is not None
+        yield from of_web_tokens(node_id, may_make_tokens=takes_web_tokens and not self.authorizer.requires_login)
 
     def _opened_by_wildcards(self) -> list[str]:
         acls = self._view.image.access.acls
@@ -165,6 +179,30 @@ class AccessControlSubsystem(Subsystem):
             self._open_by_wildcard = (acls, list(map(str, needs)))
         return self._open_by_wildcard[1]
 
+    def tasks(self) -> Iterable[Coroutine[None, None, None]]:
+        """See Subsystem."""
+        if self._uses_file is not None:
+            yield self._keep_token_uses(self._uses_file)
+
+    async def _keep_token_uses(self, file: Path) -> None:
+        """Count requests that wait as uses of their tokens, and save the uses, so that a rare one outlasts restarts."""
+        uses = self.token_uses
+        saved, saved_s = dict(uses.settled()), loop_s()
+        try:
+            while True:
+                await asyncio.sleep(LOOK_S)
+                for token_id in self.leases.token_ids():
+                    uses.note(token_id)
+                if len(uses.settled()) > len(saved) or (loop_s() >= saved_s + SAVE_S and uses.settled() != saved):
+                    if self.authorizer.is_current():
+                        uses.prune(self._view.image.access)
+                    saving = dict(uses.settled())
+                    await in_thread(Work.STORE_FILES, _save_uses, file, AccessReport(token_uses=uses.records()))
+                    saved, saved_s = saving, loop_s()
+        finally:
+            if uses.settled() != saved:
+                _save_uses(file, AccessReport(token_uses=uses.records()))
+
     def on_first_served(self) -> None:
         """See Subsystem."""
         self._node.spawn(self.add_administrators())
@@ -173,3 +211,10 @@ class AccessControlSubsystem(Subsystem):
         """See Subsystem."""
         self.leases.close()
         self.audit.close()
+
+
+def _save_uses(file: Path, report: AccessReport) -> None:
+    try:
+        save_message(file, report)
+    except OSError as error:
+        _log.warning("cannot write %s, so a start may forget which tokens are in use: %s", file, error)

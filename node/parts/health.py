@@ -11,6 +11,7 @@ from penstock.node.cluster.vitals.judgement import NodeJudge, OldestWork, Sympto
 from penstock.node.cluster.vitals.shell import HealthMonitorDependencies, NodeHealthMonitor
 from penstock.node.cluster.vitals.slowness import EventLoopLagDetector
 from penstock.node.partitions.replicas import TICK_MS
+from penstock.node.parts.access import AccessControlSubsystem
 from penstock.node.parts.cluster import ClusterSubsystem
 from penstock.node.parts.context import NodeContext
 from penstock.node.parts.groups import ConsumerGroupSubsystem
@@ -20,10 +21,11 @@ from penstock.node.parts.records import RecordSubsystem
 from penstock.node.parts.storage import StorageSubsystem
 from penstock.node.parts.subsystem import CoordinatingSubsystem, ServiceRegistry, Subsystem, Ticks
 from penstock.node.parts.transactions import TransactionSubsystem
-from penstock.node.process.clock import loop_s, monotonic_ms
+from penstock.node.process.clock import agreed_ms, loop_s, monotonic_ms
 from penstock.node.process.threads import oldest_disk_work
 from penstock.node.process.traffic_history import TrafficHistory
 from penstock.node.process.usage import PortConnectionCounter
+from penstock.node.services.health.access_health import AccessHealthMonitor
 from penstock.node.services.health.cluster_health import (
     ClusterHealthReporter,
     ClusterHealthSources,
@@ -45,6 +47,7 @@ class HealthSubsystem(Subsystem):
         *,
         storage: StorageSubsystem,
         cluster: ClusterSubsystem,
+        access: AccessControlSubsystem,
         membership: MembershipSubsystem,
         partitions: PartitionSubsystem,
         records: RecordSubsystem,
@@ -71,8 +74,17 @@ class HealthSubsystem(Subsystem):
         self._progress = self._new_progress(records)
         self.is_stalled = False
         """Whether partitions that this node leads acknowledge nothing. Then it is not ready for more clients."""
+        self._has_access_control = access.is_on
+        requires_login = access.authorizer.enforces and access.authorizer.requires_login
+        of_access = AccessHealthMonitor(node_id, access.token_uses, agreed_ms, requires_login=requires_login)
         self._conditions = NodeConditionsService(
-            node_id, view, self.vitals.present, cluster.channels.to, self._progress.found, counters
+            node_id,
+            view,
+            self.vitals.present,
+            cluster.channels.to,
+            self._progress.found,
+            counters,
+            access=of_access.own,
         )
         self.restores = self._conditions.restores
         self.cluster = ClusterHealthReporter(
@@ -86,6 +98,7 @@ class HealthSubsystem(Subsystem):
                 node.config.limits.tier_unsaved_ms,
                 node.config.tier_location,
                 node.wall.trusted_ms,
+                of_access,
             )
         )
 
@@ -163,6 +176,8 @@ class HealthSubsystem(Subsystem):
         if self._progress.has_members:
             self.group_lags.begin()
         self.cluster.tick(now_ms, has_served=self._node.has_served())
+        if (self._has_access_control or self._view.image.access.users) and self.cluster.is_access_due(now_ms):
+            self._node.spawn(self.cluster.ask_for_access())
         if self.is_stalled != any(one.reason == "PARTITION_STALLED" for one in self._progress.found().problems):
             self.is_stalled = not self.is_stalled
             self.report_readiness()

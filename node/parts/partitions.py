@@ -161,7 +161,7 @@ class PartitionSubsystem(Subsystem):
 
     def add_services(self, services: ServiceRegistry) -> None:
         """See Subsystem."""
-        repairs = RepairService(self._storage.store, self.compactor.wanted.add)
+        repairs = RepairService(self._storage.store, self.compactor.wanted.add, self.repairer.leader_checks.is_waiting)
         repair_pb2_grpc.add_RepairServiceServicer_to_server(repairs, services.peer)
         services.peer.add_generic_rpc_handlers((self.replicas.handler(),))
 

@@ -127,6 +127,10 @@ class HostPlatform:
         """Return the file for the scrubber's findings, or None if the scrubber does not run."""
         return config.data_dir / findings.FILE
 
+    def token_uses_file(self, config: NodeConfig) -> Path | None:
+        """Return the file that says when tokens were used, or None if that is not kept across restarts."""
+        return config.data_dir / "token-uses"
+
     def schema_checker(self) -> SchemaChecker:
         """Return the checker that parses clients' schemas. The caller closes it."""
         return SchemaCheckerProcess()

@@ -57,7 +57,7 @@ class Subsystem:
         return ()
 
     def conditions(self) -> Iterable[HealthCondition]:
-        """Return what is wrong now. Called at each tick. Each reason needs a row in `health_advice.ADVICE`."""
+        """Return what is wrong now. Called at each tick. Each reason needs a row in `health_advice.CONDITIONS`."""
         return ()
 
     def costly_conditions(self) -> Iterable[HealthCondition]:

@@ -128,10 +128,15 @@ def is_served_by_kafka(cluster: DevCluster, name: str) -> bool:
         return False
 
 
-def warnings(cluster: DevCluster) -> list[str]:
+def warnings(cluster: DevCluster, reason: str = "ANONYMOUS_ACCESS") -> list[str]:
     with caller(cluster, "admin") as admin:
         health = admin.persistently(admin.cluster.GetHealth, cluster_service_pb2.GetHealthRequest())
-    return [one.message for one in health.warnings if one.reason == "ANONYMOUS_ACCESS"]
+    return [one.message for one in health.warnings if one.reason == reason]
+
+
+def test_health_warns_if_a_web_token_can_make_a_token_that_outlives_it(strict: DevCluster, lenient: DevCluster) -> None:
+    assert warnings(lenient, "JWT_MAKES_TOKENS") == ["broker 1 lets a JSON Web Token make tokens that outlive it"]
+    assert warnings(strict, "JWT_MAKES_TOKENS") == []
 
 
 @pytest.mark.parametrize("name", ["", "proxy"])

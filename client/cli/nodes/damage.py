@@ -71,7 +71,8 @@ def give_up(
             say("\n".join(table_lines(OutputTable(COLUMNS, [_row(one) for one in ranges]))))
             confirm(settings, "Give up for good the records in this range that no replica has?")
             ranges, state = await admin.give_up_records(topic_name, partition, force=force), "given up"
-        table = OutputTable(COLUMNS, [_row(one, state) for one in ranges]) if ranges else "there is nothing to give up"
+        nothing = "no record was given up: replicas had them all" if state else "there is nothing to give up"
+        table = OutputTable(COLUMNS, [_row(one, state) for one in ranges]) if ranges else nothing
         show(settings, {"ranges": list(map(asdict, ranges)), "dry_run": settings.dry_run}, table)
         return EXIT_OK
 

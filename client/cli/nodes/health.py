@@ -14,7 +14,7 @@ from penstock.protocol.address import address_text
 from penstock.protocol.health_advice import ADVICE as ADVICE
 from penstock.protocol.health_advice import Advice as Advice
 from penstock.protocol.health_advice import advice_for as advice_for
-from penstock.protocol.health_advice import advice_for_all
+from penstock.protocol.health_advice import advice_for_all, details_of, text_for
 from penstock.protocol.health_lines import health_lines
 
 
@@ -50,7 +50,9 @@ def _as_dev(problem: HealthProblem, cluster: DevCluster) -> HealthProblem:
     for node in cluster.plan.nodes:
         if problem.reason == _FENCED and f" at {node.client} " in problem.message:
             metadata = {**problem.metadata, _LOG: str(cluster.log_path(node.node_id))}
-            return replace(problem, message=problem.message.replace(node.client, node.bootstrap), metadata=metadata)
+            details = {name: text.replace(node.client, node.bootstrap) for name, text in problem.details.items()}
+            message = problem.message.replace(node.client, node.bootstrap)
+            return replace(problem, message=message, metadata=metadata, details=details)
     return problem
 
 
@@ -131,12 +133,13 @@ def with_reach_judged(report: HealthReport, *, only_warns: bool) -> HealthReport
 
 
 def advice_lines(problems: Iterable[HealthProblem]) -> Sequence[str]:
-    """Return the text for people: each reason once, with the names of its first problem."""
-    by_reason: dict[str, list[HealthProblem]] = {}
+    """Return the text for people: each advice once, with the names of its first problem."""
+    by_advice: dict[tuple[str, str], list[HealthProblem]] = {}
     for problem in problems:
-        by_reason.setdefault(problem.reason, []).append(problem)
+        if (row := text_for(problem.reason, details_of(problem))) is not None:
+            by_advice.setdefault((problem.reason, row.remedy), []).append(problem)
     lines = []
-    for reason, alike in by_reason.items():
+    for (reason, _), alike in by_advice.items():
         if (advice := dev_advice(alike[0]) or advice_for_all(alike)) is not None:
             lines += ["", reason, f"  for clients: {advice.effect}", f"  what helps: {advice.remedy}"]
     return lines

@@ -1,7 +1,9 @@
 """The health conditions of a node: each `of_...` function turns measurements into conditions with messages. Pure."""
 
 import datetime as dt
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from types import MappingProxyType
 from typing import NamedTuple
 
 from penstock.node.cluster.clock_trust import ClockSkewDetector
@@ -10,13 +12,14 @@ from penstock.node.network.tls.credentials import CertificateStatus
 from penstock.protocol import limits
 from penstock.protocol.certificate import problem_of_time
 from penstock.protocol.count_limits import RELIEF_PERCENT, WARNING_PERCENT, Count, CountLimit
+from penstock.protocol.health_advice import worded
 from penstock.raft.metadata.image import ConsumerGroupMetadata, MetadataImage
 from penstock.v1.cluster_service_pb2 import DamagedRange
 
 NOTICE = dt.timedelta(days=30)
-"""How long before its expiry a certificate causes a warning."""
+"""How long before its expiry a certificate or token causes a warning."""
 NOTICE_SHARE = 0.2
-"""The warning lasts at most this share of a certificate's life: tools renew short ones when a third is left."""
+"""The warning lasts at most this share of its life: tools renew short ones when a third is left."""
 FILES_SHARE = 0.8
 """The share of the open-file limit at which a warning is raised."""
 STILL_REACHED_PERCENT = 98
@@ -43,79 +46,91 @@ class HealthCondition(NamedTuple):
     """How long the condition holds before it is first reported."""
     about: tuple[tuple[str, str], ...] = ()
     """Extra values for the advice text. A `node_id` among them replaces that of the reporting node."""
+    details: Mapping[str, str] = MappingProxyType({})
+    """The values from which the message was made."""
+
+
+def condition(reason: str, **facts: object) -> HealthCondition:
+    """Return a warning in the words of its row in `health_advice.CONDITIONS`."""
+    message, details = worded(reason, **facts)
+    return HealthCondition(reason, message, details=details)
 
 
 def of_pace(node_id: int, loop: EventLoopLagDetector, disk: SlowDiskDetector) -> Iterator[HealthCondition]:
     """Yield conditions for a slow event loop or disk."""
     if disk.is_slow:
-        yield HealthCondition("DISK_SLOW", f"the disk of broker {node_id} is slow: {disk.text()}")
+        yield condition("DISK_SLOW", node_id=node_id, figures=disk.text())
     if loop.is_slow:
-        yield HealthCondition("BROKER_OVERLOADED", f"broker {node_id} is overloaded: {loop.text()}")
+        yield condition("BROKER_OVERLOADED", node_id=node_id, figures=loop.text())
 
 
 def of_reads(node_id: int, slow_ms: int) -> Iterator[HealthCondition]:
     """Yield a condition if reads are slow. `slow_ms` is how long they take then, or else 0."""
     if slow_ms:
-        text = f"the disk of broker {node_id} is slow: a read has taken {slow_ms / 1000:.1f} s"
-        yield HealthCondition("DISK_SLOW", text)
+        yield condition("DISK_SLOW", node_id=node_id, figures=f"a read has taken {slow_ms / 1000:.1f} s")
 
 
 def of_clock(node_id: int, trust: ClockSkewDetector) -> Iterator[HealthCondition]:
     """Yield what is wrong with the wall clock."""
     if trust.ahead_ms:
         side = "ahead of" if trust.ahead_ms > 0 else "behind"
-        text = f"is {_span(dt.timedelta(milliseconds=abs(trust.ahead_ms)))} {side} those of most brokers"
+        text = f"is {span_text(dt.timedelta(milliseconds=abs(trust.ahead_ms)))} {side} those of most brokers"
     elif trust.has_jumped:
         text = "has jumped, and is trusted again when it has been right for 10 minutes"
     elif trust.is_unconfirmed:
         text = "is confirmed by no majority: the other brokers are down, or their clocks differ"
     else:
         return
-    yield HealthCondition("CLOCK_OFF", f"the clock of broker {node_id} {text}")
+    yield condition("CLOCK_OFF", node_id=node_id, state=text)
 
 
 def of_certificates(node_id: int, files: Iterable[CertificateStatus], now: dt.datetime) -> Iterator[HealthCondition]:
     """Yield conditions for certificates that expire soon, have expired, are unsuitable, or are new and unusable."""
     for status in files:
-        own_path = next(iter(status.validities))  # the node's certificate comes first, then the CA's
-        # `further` has the certificates of the chain that not every client needs, by their position in the file.
-        for number, (begins, ends) in (status.further or {}).items():
-            if _ends_soon(begins, ends, now):
-                name = f"certificate number {number} in {own_path} of broker {node_id}"
-                text = f"{name} {'ended' if ends <= now else 'ends'} on {ends:%Y-%m-%d %H:%M} UTC"
-                yield HealthCondition(
-                    "CERTIFICATE_ENDS", f"{text}; it is a CA's, which not all clients need", str(own_path)
-                )
-        for path, (begins, ends) in status.validities.items():
-            name, day = f"the certificate {path} of broker {node_id}", f"{ends:%Y-%m-%d %H:%M} UTC"
-            if ends <= now:
-                yield HealthCondition("CERTIFICATE_ENDED", f"{name} ended on {day}", str(path), is_problem=True)
-            elif problem := problem_of_time(begins, ends, now):
-                yield HealthCondition("CERTIFICATE_ENDED", f"{name} {problem}", str(path), is_problem=True)
-            elif _ends_soon(begins, ends, now):
-                yield HealthCondition("CERTIFICATE_ENDS", f"{name} ends in {_span(ends - now)}, on {day}", str(path))
-        if status.flaw:  # why some clients or nodes refuse the certificate in use
-            yield HealthCondition("CERTIFICATE_UNSUITABLE", f"on broker {node_id}, {status.flaw}", str(own_path))
-        if status.refusal:  # why changed files cannot be used
-            text = f"broker {node_id} goes on with the certificate that it read before: {status.refusal}"
-            yield HealthCondition("CERTIFICATE_UNUSABLE", text, str(own_path))
+        for one in _of_certificate(node_id, status, now):
+            yield one._replace(file=one.details["file"], is_problem=one.reason == "CERTIFICATE_ENDED")
+
+
+def _of_certificate(node_id: int, status: CertificateStatus, now: dt.datetime) -> Iterator[HealthCondition]:
+    of_own = partial(condition, node_id=node_id, file=next(iter(status.validities)))  # the CA's come after the node's
+    # `further` has the certificates of the chain that not every client needs, by their position in the file.
+    for number, (begins, ends) in (status.further or {}).items():
+        if _ends_soon(begins, ends, now):
+            verb = "ended" if ends <= now else "ends"
+            yield of_own("CERTIFICATE_ENDS", case="chain", number=number, ends=verb, day=day_text(ends))
+    for path, (begins, ends) in status.validities.items():
+        of_file = partial(condition, node_id=node_id, file=path)
+        if ends <= now:
+            yield of_file("CERTIFICATE_ENDED", day=day_text(ends))
+        elif problem := problem_of_time(begins, ends, now):
+            yield of_file("CERTIFICATE_ENDED", case="early", state=problem)
+        elif _ends_soon(begins, ends, now):
+            yield of_file("CERTIFICATE_ENDS", left=span_text(ends - now), day=day_text(ends))
+    if status.flaw:  # why some clients or nodes refuse the certificate in use
+        yield of_own("CERTIFICATE_UNSUITABLE", flaw=status.flaw)
+    if status.refusal:  # why changed files cannot be used
+        yield of_own("CERTIFICATE_UNUSABLE", why=status.refusal)
 
 
 def _ends_soon(begins: dt.datetime, ends: dt.datetime, now: dt.datetime) -> bool:
-    return ends - now <= min(NOTICE, NOTICE_SHARE * (ends - begins))
+    return (ends - now).total_seconds() <= notice_s((ends - begins).total_seconds())
+
+
+def notice_s(life_s: float) -> float:
+    """Return how long before its end a certificate or token with this lifetime causes a warning."""
+    return min(NOTICE.total_seconds(), NOTICE_SHARE * life_s)
 
 
 def of_files(node_id: int, opened: int, limit: int) -> Iterator[HealthCondition]:
     """Yield a condition if the process is close to its limit of open files and connections."""
     if 0 < FILES_SHARE * limit <= opened:
-        text = f"broker {node_id} has {opened} files and connections open, and may open {limit}"
-        yield HealthCondition("FILES_RUN_OUT", text)
+        yield condition("FILES_RUN_OUT", node_id=node_id, opened=opened, most=limit)
 
 
 def of_refusals(node_id: int, latest: str) -> Iterator[HealthCondition]:
     """Yield a condition if the node keeps refusing connections. `latest` is the latest refusal then, or else empty."""
     if latest:
-        yield HealthCondition("CONNECTIONS_REFUSED", f"broker {node_id} keeps turning clients away: {latest}")
+        yield condition("CONNECTIONS_REFUSED", node_id=node_id, why=latest)
 
 
 def of_damage(
@@ -127,43 +142,51 @@ def of_damage(
         by_partition.setdefault((one.topic, one.partition), []).append(one)
     for one in under_way:
         by_partition.setdefault((one.topic, one.partition), [one])
+    among = f" (one of {len(by_partition)} such partitions)" * (len(by_partition) > NAMED_PARTITIONS)
     for (topic, index), (one, *more) in list(by_partition.items())[:NAMED_PARTITIONS]:
-        text = f"broker {node_id} cannot repair offsets {one.start_offset} to {one.end_offset - 1} of partition {index}"
-        text += f" of {topic!r} in {one.file}{f' and {len(more)} more ranges' * bool(more)}: {one.why_unrepaired}"
-        if not one.why_unrepaired:
-            text = f"broker {node_id} is repairing partition {index} of {topic!r}, now at offset {one.start_offset}"
-        text += f" (one of {len(by_partition)} such partitions)" * (len(by_partition) > NAMED_PARTITIONS)
+        facts = {"node_id": node_id, "topic": topic, "partition": index, "first": one.start_offset, "among": among}
+        if one.why_unrepaired:
+            facts |= {"last": one.end_offset - 1, "file": one.file, "why": one.why_unrepaired}
+            facts["more"] = f" and {len(more)} more ranges" * bool(more)
+        if one.only_outdated_copy or not one.why_unrepaired:
+            facts["case"] = "outdated" if one.only_outdated_copy else "repairing"
         about = (("replica", f"{topic}/{index}"), ("topic", topic), ("partition", str(index)))
-        yield HealthCondition("RECORDS_LOST" if one.lost else "REPLICA_DAMAGED", text, is_problem=True, about=about)
+        yield condition("RECORDS_LOST" if one.lost else "REPLICA_DAMAGED", **facts)._replace(
+            is_problem=True, about=about
+        )
 
 
 def of_wear(node_id: int, ages_ms: Iterable[int], unchecked_ms: int, interval_ms: int) -> Iterator[HealthCondition]:
     """Yield conditions if disk damage is frequent, or was not checked for. `ages_ms` has the age of each finding."""
     if (count := sum(age_ms < 24 * HOUR_MS for age_ms in ages_ms)) >= FAILING_FILES:
-        yield HealthCondition("DISK_FAILING", f"broker {node_id} has found damage in {count} files within a day")
+        yield condition("DISK_FAILING", node_id=node_id, files=count)
     if interval_ms and unchecked_ms > max(2 * interval_ms, HOUR_MS):
-        span = _span(dt.timedelta(milliseconds=unchecked_ms))
-        yield HealthCondition("STORE_UNCHECKED", f"the store of broker {node_id} was not checked whole for {span}")
+        yield condition("STORE_UNCHECKED", node_id=node_id, span=span_text(dt.timedelta(milliseconds=unchecked_ms)))
 
 
 def of_segments(node_id: int, refusal: str) -> Iterator[HealthCondition]:
     """Yield why the store can write no segments, if it cannot."""
     if refusal:
-        yield HealthCondition("SEGMENTS_REFUSED", f"broker {node_id} cannot write segments: {refusal}")
+        yield condition("SEGMENTS_REFUSED", node_id=node_id, why=refusal)
 
 
 def of_audit_log(node_id: int, failure: str) -> Iterator[HealthCondition]:
     """Yield what went wrong with the last line of the audit log, if anything did."""
     if failure:
-        yield HealthCondition("AUDIT_LOG_FAILING", f"broker {node_id} {failure}")
+        yield condition("AUDIT_LOG_FAILING", node_id=node_id, failure=failure)
 
 
 def of_wildcards(node_id: int, opened: Sequence[str]) -> Iterator[HealthCondition]:
     """Yield a condition if ACLs for `User:*` allow callers without a login something. `opened` says what."""
     if opened:
         what = opened[0] + f", and {len(opened) - 1} more" * (len(opened) > 1)
-        text = f"broker {node_id} serves callers without a login, and ACLs for User:* let them {what}"
-        yield HealthCondition("ANONYMOUS_ACCESS", text)
+        yield condition("ANONYMOUS_ACCESS", node_id=node_id, allowed=what)
+
+
+def of_web_tokens(node_id: int, *, may_make_tokens: bool) -> Iterator[HealthCondition]:
+    """Yield a condition if each caller with a JSON Web Token may make one of the cluster's own tokens."""
+    if may_make_tokens:
+        yield condition("JWT_MAKES_TOKENS", node_id=node_id)
 
 
 def of_count(count: Count, former: str) -> Iterator[HealthCondition]:
@@ -177,7 +200,13 @@ def of_count(count: Count, former: str) -> Iterator[HealthCondition]:
         yield HealthCondition("LIMIT_NEAR", str(count), limit=count.limit.label)
 
 
-def _span(time: dt.timedelta) -> str:
+def day_text(time: dt.datetime) -> str:
+    """Return a time in UTC as messages name it."""
+    return f"{time:%Y-%m-%d %H:%M} UTC"
+
+
+def span_text(time: dt.timedelta) -> str:
+    """Return a duration in its largest unit."""
     seconds = time.total_seconds()
     for unit, size in (("days", 86_400), ("hours", 3_600), ("minutes", 60)):
         if seconds >= 1.98 * size:  # not "120 minutes" for a measurement that is a little short

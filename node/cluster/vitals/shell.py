@@ -16,7 +16,7 @@ from penstock.node.cluster.vitals.slowness import EventLoopLagDetector, SlowDisk
 from penstock.node.network.tls.credentials import CertificateFiles
 from penstock.node.process.clock import agreed_ms, busy_ms
 from penstock.protocol.count_limits import Count
-from penstock.protocol.health_advice import ADVICE
+from penstock.protocol.health_advice import CONDITIONS
 from penstock.storage.durations import SlowCommitStats
 
 _log = logging.getLogger("penstock.node.cluster.vitals.shell")
@@ -102,7 +102,7 @@ class NodeHealthMonitor:
         previous, current = self._lasting, {_key(one): one for one in self._conditions()}
         for key, condition in current.items():
             if key not in previous:
-                _log.warning("%s: %s. For clients: %s", key[0], condition.message, ADVICE[condition.reason].effect)
+                _log.warning("%s: %s. For clients: %s", key[0], condition.message, CONDITIONS[condition.reason].effect)
         for key, ended in previous.items():
             if key not in current:
                 _log.info("%s is over after %d s", " of ".join(filter(None, key)), (now_ms - ended.since_ms) // 1000)

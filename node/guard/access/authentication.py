@@ -43,13 +43,18 @@ class Authenticator:
         name_of: Callable[[str], str | None],
         wall_ms: Callable[[], int],
         web_tokens: JwtVerifier | None = None,
+        on_token: Callable[[str], None] = lambda _: None,
     ) -> None:
-        """`name_of` returns the user's name for the subject of a certificate, or None. See certificate_names."""
+        """`name_of` returns the user's name for the subject of a certificate, or None. See certificate_names.
+
+        `on_token` gets the id of each of the cluster's own tokens that is shown with its secret, even after its end.
+        """
         self._table = table
         self._name_of = name_of
         self._wall_ms = wall_ms
         self._passwords = PasswordVerifier()
         self._web_tokens = web_tokens
+        self._on_token = on_token
 
     async def identify(self, host: str, authorization: str, subject: str | None) -> CallerIdentity:
         """Identify the caller by its Authorization header, or by its certificate if the header is ""."""
@@ -89,8 +94,10 @@ class Authenticator:
             return self._web_tokens.identify(text, host)
         if text.startswith(WEB_TOKEN_START):
             raise _refused("the token is not valid: it is a JSON Web Token, and this node has no security.jwt")
-        identity = identity_by_token(self._table(), text, host, self._wall_ms())
-        if identity is None:
+        identity = identity_by_token(self._table(), text, host)
+        if identity is not None:
+            self._on_token(identity.token_id)
+        if identity is None or 0 < identity.expires_ms <= self._wall_ms():
             raise _refused("the token is not valid: it does not exist, was revoked, or has expired")
         return identity
 

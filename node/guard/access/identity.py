@@ -108,14 +108,13 @@ def hash_of(text: str) -> bytes:
     return hashlib.sha256(text.encode()).digest()
 
 
-def identity_by_token(table: AccessControlImage, text: str, host: str, now_ms: int) -> CallerIdentity | None:
-    """Return the identity that a token stands for, or None if it does not exist or has expired."""
+def identity_by_token(table: AccessControlImage, text: str, host: str) -> CallerIdentity | None:
+    """Return the identity that a token stands for, or None if it does not exist. It may have expired."""
     token_id, separator, _ = text.removeprefix(PREFIX).partition("_")
     user = table.users.get(table.token_users.get(token_id, ""))
     if not separator or user is None:
         return None
     token = user.tokens[token_id]
-    is_valid = hmac.compare_digest(token.hash, hash_of(text))
-    if not is_valid or 0 < token.expires_ms <= now_ms:
+    if not hmac.compare_digest(token.hash, hash_of(text)):
         return None
     return CallerIdentity(user.name, host, "token", token_id, token.expires_ms)

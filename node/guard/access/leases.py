@@ -48,6 +48,10 @@ class AccessLeases:
         """Stop watching a request. It may be repeated."""
         self._open.pop(permissions, None)
 
+    def token_ids(self) -> set[str]:
+        """Return the token id of each caller with a request in progress."""
+        return {one.identity.token_id for one in self._open}
+
     def void_credentials(self, permissions: CallerPermissions) -> PenstockError | None:
         """Return UNAUTHENTICATED if the caller's token or password has ended since it was shown."""
         identity = permissions.identity

@@ -30,6 +30,7 @@ from penstock.node.listeners.metrics.families import (
     queue_metrics,
     store_metrics,
     tier_metrics,
+    token_metrics,
     traffic_metrics,
     transaction_metrics,
 )
@@ -230,6 +231,7 @@ class MetricsListener:
                 lambda: health_metrics(parts.health.cluster.counted_here(is_serving=parts.is_serving())),
                 lambda: limit_metrics(parts.health.highest_counts()),
                 partial(certificate_metrics, parts.health.certificates),
+                lambda: token_metrics(parts.health.cluster.tokens_here(is_serving=parts.is_serving())),
             ),
             slow=(
                 lambda: queue_metrics(self._queue_counts.figures, config.limits.queue_cache_bytes),

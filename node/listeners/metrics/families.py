@@ -13,6 +13,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from penstock import __version__, _system
 from penstock.node.coordinators.group.membership.core import group_state
 from penstock.node.coordinators.transaction.states import TransactionMetadata
+from penstock.node.guard.access.token_uses import UsedToken
 from penstock.node.listeners.metrics.partition_counts import (
     OFFLINE,
     UNDER_MIN_ISR,
@@ -395,7 +396,7 @@ def mirror_metrics(topics: Sequence[MirroredTopic]) -> Iterator[Metric]:
     yield gauge("penstock_mirror_stopped_partitions", "Partitions that the mirror cannot go on with", labels, stopped)
 
 
-# ---- health, limits and certificates
+# ---- health, limits, certificates and tokens
 
 
 def health_metrics(problems: Sequence[HealthProblem]) -> Iterator[Metric]:
@@ -433,6 +434,12 @@ def certificate_metrics(files: Iterable[CertificateFiles]) -> Iterator[Metric]:
     ends = {str(path): one.ends.timestamp() for state in states for path, one in state.validities.items()}
     rows = [((path,), end_s) for path, end_s in ends.items()]
     yield gauge("penstock_certificate_end_time_seconds", "When a certificate that is in use expires", ("file",), rows)
+
+
+def token_metrics(tokens: Iterable[UsedToken]) -> Iterator[Metric]:
+    """Return when the tokens in use expire."""
+    rows = [((one.user, one.token.token_id), one.token.expires_ms / 1000) for one in tokens]
+    yield gauge("penstock_token_end_time_seconds", "When a token that is in use expires", ("user", "token_id"), rows)
 
 
 # ---- the event loop, the store and connections

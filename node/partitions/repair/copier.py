@@ -28,6 +28,8 @@ from penstock.storage.segment_files import DENIED
 from penstock.storage.writes import CopiedBatch
 
 NO_COPY = "has no intact copy"
+TOO_OLD = "has values that were deleted here, and is too outdated to be compacted"
+"""A replica that waits for a seed never gets the tombstones that it has missed."""
 PORTION_BYTES = 4 * RANGE_BYTES
 """In the legacy file (store formats 3 to 5), a damaged range can have any size. So it is written in portions of about
 this size."""
@@ -43,6 +45,8 @@ class NoCopyError(Exception):
         self.start, self.end = start, end
         self.is_lost = all(why == NO_COPY for why in reasons.values())
         """Whether all replicas have answered, and none has the batches."""
+        self.only_outdated_copy = not self.is_lost and all(why in {NO_COPY, TOO_OLD} for why in reasons.values())
+        """Whether all replicas have answered, and waiting makes none of their copies usable."""
         self.ahead = ahead
         """A node that has the batches, but has already removed tombstones that this log needs."""
 
@@ -196,6 +200,9 @@ class RangeCopier:
             if (mismatch := draft.log.mismatch(remote.stage, start, batches[-1].batch.last_offset + 1)) is None:
                 return self._take_remote(draft, node, remote)
             reasons[node], mismatches[mismatch] = mismatch.value, (node, remote)
+            has_missed_tombstones = remote.awaits_seed and remote.high_watermark < draft.log.stage.tombstones_below
+            if mismatch is Mismatch.BEHIND and has_missed_tombstones:
+                reasons[node] = TOO_OLD
         if takes_any and mismatches:
             return self._take_remote(draft, *(mismatches.get(Mismatch.AHEAD) or mismatches[Mismatch.BEHIND]))
         ahead = mismatches[Mismatch.AHEAD][0] if Mismatch.AHEAD in mismatches else None

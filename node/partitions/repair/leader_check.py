@@ -43,6 +43,10 @@ class LeaderChecks:
             self._checks[key] = partition.leader_epoch, asyncio.create_task(self._check(partition, start))
         return False
 
+    def is_waiting(self, key: PartitionKey) -> bool:
+        """Whether this follower is to drop its log, and waits for its leader's answer."""
+        return key in self._checks and not self._checks[key][1].done()
+
     def tick(self) -> None:
         """End the checks that nobody waits for."""
         for key in list(self._checks):

@@ -64,6 +64,8 @@ class Damage(NamedTuple):
     """Why the repair has failed. Empty until one has."""
     is_lost: bool = False
     """All replicas have answered, and some of the records are intact on none."""
+    only_outdated_copy: bool = False
+    """All replicas have answered, and only giving up with force takes the records from those that have them."""
 
     def __str__(self) -> str:
         text = f"offsets {self.start} to {self.end - 1} are damaged in {self.file} ({self.what})"
@@ -322,7 +324,8 @@ class Repairer:
             except (NoCopyError, StorageError) as failure:
                 is_lost = isinstance(failure, NoCopyError) and failure.is_lost and damage.what != DENIED
                 why = f"{DENIED}; {failure}" if damage.what == DENIED else str(failure)
-                damaged.know(damage._replace(why_unrepaired=why, is_lost=is_lost))
+                is_outdated = isinstance(failure, NoCopyError) and failure.only_outdated_copy and damage.what != DENIED
+                damaged.know(damage._replace(why_unrepaired=why, is_lost=is_lost, only_outdated_copy=is_outdated))
                 # A block may end in records that were never committed. Their lack loses none of those before them.
                 if isinstance(failure, NoCopyError) and failure.start >= max(partition.high_watermark, error.start + 1):
                     why = f"their block goes on at offset {failure.start}, for which {why}"

@@ -23,9 +23,15 @@ _FIELDS = ("base_offset", "last_offset", "leader_epoch", "append_time_ms", "batc
 class RepairService(services.RepairServiceServicer):
     """The service from which other replicas read this node's logs. `compact` asks for a log to be compacted soon."""
 
-    def __init__(self, store: ReplicaLogStore, compact: Callable[[PartitionKey], None]) -> None:
+    def __init__(
+        self,
+        store: ReplicaLogStore,
+        compact: Callable[[PartitionKey], None],
+        awaits_seed: Callable[[PartitionKey], bool],
+    ) -> None:
         self._store = store
         self._compact = compact
+        self._awaits_seed = awaits_seed
 
     async def ReadRange(self, request: pb.ReadRangeRequest, context: Any) -> pb.ReadRangeResponse:  # noqa: N802
         """Return intact batches. They need not be committed: the caller compares their epochs with its own."""
@@ -51,6 +57,7 @@ class RepairService(services.RepairServiceServicer):
             high_watermark=state.high_watermark,
             cleaned_offset=state.cleaned_offset,
             tombstones_below=state.tombstones_below,
+            awaits_seed=self._awaits_seed(log.key),
         )
         for batch, undo, since_ms in found.batches:
             # All fields of the batch are sent except the fifth, its header, which the receiver reads from the payload.
@@ -69,6 +76,7 @@ class RemoteRange(NamedTuple):
     stage: CompactionStage
     why_none: str
     """Why it has no batches, if that is neither damage nor a shorter log."""
+    awaits_seed: bool = False
 
 
 async def read_remote(channel: grpc.aio.Channel, request: pb.ReadRangeRequest, timeout_s: float) -> RemoteRange:
@@ -82,4 +90,6 @@ async def read_remote(channel: grpc.aio.Channel, request: pb.ReadRangeRequest, t
     batches = [CopiedBatch(batch, undo, since_ms) for batch, (_, undo, since_ms) in zip(checked, sent, strict=True)]
     stage = CompactionStage(response.cleaned_offset, response.tombstones_below)
     why_none = "has deleted them already" * response.is_deleted or f"says that {DENIED}" * response.is_denied
-    return RemoteRange(batches, response.read_end, response.resumes_at, response.high_watermark, stage, why_none)
+    return RemoteRange(
+        batches, response.read_end, response.resumes_at, response.high_watermark, stage, why_none, response.awaits_seed
+    )

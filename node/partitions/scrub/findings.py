@@ -1,12 +1,10 @@
 """Saves the damage that the scrubber has found, and its progress, in a file. Losing it costs only a new check."""
 
 import logging
-import zlib
-from contextlib import suppress
 from pathlib import Path
 
-from penstock import _system
 from penstock.node.partitions.repair.repairer import Damage
+from penstock.node.process.message_file import load_message, save_message
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1.cluster_service_pb2 import CheckStoreResponse, DamagedRange
 
@@ -16,21 +14,13 @@ FILE = "store-check"
 
 def load(path: Path) -> CheckStoreResponse:
     """Read the file. One that is missing or damaged counts as empty."""
-    # The file is a CRC-32 of 4 bytes, then the message. The CRC starts from 1, so a file of zeros is not valid.
-    with suppress(OSError):
-        if (content := path.read_bytes())[:4] == zlib.crc32(content[4:], 1).to_bytes(4):
-            return CheckStoreResponse.FromString(content[4:])
-    return CheckStoreResponse()
+    return load_message(path, CheckStoreResponse)
 
 
 def save(path: Path, findings: CheckStoreResponse) -> None:
     """Replace the file, or log why that fails."""
     try:
-        with path.with_suffix(".new").open("wb") as file:
-            file.write(zlib.crc32(body := findings.SerializeToString(), 1).to_bytes(4) + body)
-            file.flush()
-            _system.sync_file(file.fileno())
-        path.with_suffix(".new").replace(path)
+        save_message(path, findings)
     except OSError as error:
         LOG.warning("cannot write %s, so a start may forget what checks have found: %s", path, error)
 
@@ -41,4 +31,5 @@ def described(damage: Damage, image: MetadataImage) -> DamagedRange:
     message = DamagedRange(topic_id=topic_id, topic=topic.name if topic else topic_id.hex(), partition=index)
     message.start_offset, message.end_offset, message.file = damage.start, damage.end, damage.file
     message.why_unrepaired, message.lost = damage.why_unrepaired, damage.is_lost
+    message.only_outdated_copy = damage.only_outdated_copy
     return message

@@ -10,8 +10,10 @@ import grpc
 from penstock.internal.v1 import conditions_pb2, conditions_pb2_grpc
 from penstock.node.cluster.links.table import LinkTable
 from penstock.node.cluster.vitals.shell import ActiveHealthCondition
+from penstock.node.guard.access.token_uses import UsedToken
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.process.counters import NodeCounters
+from penstock.node.services.health.access_health import AccessHealthMonitor
 from penstock.node.services.health.backup_health import BackupServiceMonitor
 from penstock.node.services.health.flapping import FlappingDetector
 from penstock.node.services.health.links import link_problems, with_links
@@ -19,6 +21,7 @@ from penstock.node.services.health.location_health import LocationHealthMonitor
 from penstock.node.services.health.problem_log import LastingProblemLog
 from penstock.node.services.health.problems import HealthProblemAgeTracker, problems, unfinished, warnings
 from penstock.node.services.health.restore_activity import RestoreActivityTracker, activity
+from penstock.node.services.health.wording import node_problem
 from penstock.protocol.health_advice import Advice, advice_for_all
 from penstock.protocol.health_lines import health_lines
 from penstock.raft.metadata.image import MetadataImage
@@ -31,6 +34,8 @@ CONDITIONS_TIMEOUT_S = 4.0
 RECENT_MS = 10 * 60 * 1000
 LOOK_MS = 1_000
 """How often the metadata is looked at for problems that have begun."""
+ACCESS_MS = 10_000
+"""How often the controller asks the other nodes about their access control, for its metrics and its log."""
 
 
 Context: TypeAlias = grpc.aio.ServicerContext[Any, Any]
@@ -39,7 +44,7 @@ Context: TypeAlias = grpc.aio.ServicerContext[Any, Any]
 class NodeConditionsService(conditions_pb2_grpc.ConditionsServiceServicer):
     """The service by which nodes ask each other about their own health. `channel_to` opens a node's peer listener."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  the sources of its answer
         self,
         node_id: int,
         view: MetadataCache,
@@ -47,6 +52,8 @@ class NodeConditionsService(conditions_pb2_grpc.ConditionsServiceServicer):
         channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]],
         progress: Callable[[], conditions_pb2.ListConditionsResponse] = conditions_pb2.ListConditionsResponse,
         counters: NodeCounters | None = None,
+        *,
+        access: Callable[[], conditions_pb2.AccessReport] | None = None,
     ) -> None:
         self._node_id = node_id
         self._view = view
@@ -55,15 +62,19 @@ class NodeConditionsService(conditions_pb2_grpc.ConditionsServiceServicer):
         """Returns the stalls that this node has found (see the module `progress`)."""
         self._counters = counters or NodeCounters()
         self._channel_to = channel_to
+        self._access = access
         self.restores = RestoreActivityTracker(monotonic_ms())
         """Tracks when each restore last sent records to this node. `sights` reports that."""
 
     async def ListConditions(  # noqa: N802
         self, request: conditions_pb2.ListConditionsRequest, context: Context
     ) -> conditions_pb2.ListConditionsResponse:
-        """Return this node's conditions."""
+        """Return this node's conditions, and the state of its access control."""
         del request, context
-        return self.own()
+        response = self.own()
+        if self._access is not None:
+            response.access.append(self._access())
+        return response
 
     def own(self) -> conditions_pb2.ListConditionsResponse:
         """Return this node's conditions."""
@@ -72,7 +83,9 @@ class NodeConditionsService(conditions_pb2_grpc.ConditionsServiceServicer):
             about = {"node_id": str(self._node_id), "file": condition.file, "limit": condition.limit}
             names = {key: name for key, name in (*about.items(), ("queue", condition.queue), *condition.about) if name}
             section = response.problems if condition.is_problem else response.warnings
-            section.add(reason=condition.reason, message=condition.message, metadata=names, age_ms=now_ms - since_ms)
+            added = section.add(reason=condition.reason, message=condition.message, age_ms=now_ms - since_ms)
+            added.metadata.update(names)
+            added.details.update(condition.details)
         response.MergeFrom(self.progress())
         response.warnings.extend(failed_coordinators(self._node_id, self._counters, now_ms))
         response.restores.extend(self.restores.sights(self._view.image, now_ms))
@@ -110,24 +123,17 @@ class NodeConditionsService(conditions_pb2_grpc.ConditionsServiceServicer):
 
 def silent(node_id: int, asked_by: int) -> pb.HealthProblem:
     """Return the problem for a node that does not answer: a node in an unknown state does not count as healthy."""
-    text = (
-        f"broker {node_id} does not answer broker {asked_by}, "
-        "so nothing is known of its partitions, disk, load and certificates"
-    )
-    return pb.HealthProblem(reason="BROKER_SILENT", message=text, metadata={"node_id": str(node_id)})
+    return node_problem("BROKER_SILENT", node_id, asked_by=asked_by)
 
 
 def failed_coordinators(node_id: int, counters: NodeCounters, now_ms: int) -> Iterator[pb.HealthProblem]:
     """Yield a warning for each coordinator that a bug has ended recently. Another one takes over each time."""
     for (topic, partition), times_ms in sorted(counters.faults.items()):
         if count := sum(at_ms > now_ms - RECENT_MS for at_ms in times_ms):
-            message = (
-                f"the coordinator of partition {partition} of {topic!r} has failed "
-                f"{'once' if count == 1 else f'{count} times'} on broker {node_id} "
-                "in the last 10 minutes, because of an unexpected error"
-            )
-            names = {"node_id": str(node_id), "topic": topic, "partition": str(partition)}
-            yield pb.HealthProblem(reason="COORDINATOR_FAILED", message=message, metadata=names)
+            coordinated, times = f"partition {partition} of {topic!r}", "once" if count == 1 else f"{count} times"
+            warning = node_problem("COORDINATOR_FAILED", node_id, coordinated=coordinated, times=times)
+            warning.metadata.update(topic=topic, partition=str(partition))
+            yield warning
 
 
 Finder = Callable[[], Awaitable[list[pb.HealthProblem]]]
@@ -150,6 +156,7 @@ class ClusterHealthSources:
     tier_location: str
     trusted_ms: Callable[[], int | None]
     """Returns the wall time, or None while the clock is not trusted."""
+    access: AccessHealthMonitor
 
 
 class ClusterHealthReporter:
@@ -162,7 +169,9 @@ class ClusterHealthReporter:
         self._lasting = LastingProblemLog()
         self._location = LocationHealthMonitor(dependencies.tier_unsaved_ms)
         self._backups = BackupServiceMonitor(dependencies.tier_location, dependencies.trusted_ms)
-        self._due_ms = 0
+        self._due_ms = self._access_due_ms = 0
+        self._of_access: list[pb.HealthProblem] = []
+        """For the log: the warnings about access control when the nodes were last asked."""
 
     def tick(self, now_ms: int, *, has_served: bool) -> None:
         """Note the problems that have begun, and log those that last. `has_served`: the metadata was current once."""
@@ -180,14 +189,29 @@ class ClusterHealthReporter:
         shared = self._with_links(self._problem_ages.summary)
         found = [*shared, *flapping, *stalls.problems, *stalls.warnings]
         if self._is_controller():
-            found += [*location.problems, *location.warnings]
+            found += [*location.problems, *location.warnings, *self._of_access]
         self._lasting.observe(found, now_ms)
+
+    def is_access_due(self, now_ms: int) -> bool:
+        """Return True on the controller once in ACCESS_MS. The caller then runs `ask_for_access`."""
+        if now_ms < self._access_due_ms or not self._is_controller():
+            return False
+        self._access_due_ms = now_ms + ACCESS_MS
+        return True
+
+    async def ask_for_access(self) -> None:
+        """Learn which nodes require a login, and which tokens they have seen."""
+        parts = self._parts
+        of_others = await parts.conditions.of_all(without={parts.node_id})
+        parts.access.hear(of_others.access, parts.view.image)
+        self._of_access = parts.access.warnings(parts.view.image)
 
     async def report(self) -> pb.GetHealthResponse:
         """Ask the other nodes, and return everything."""
         parts = self._parts
         cut_off = {link.callee for link in parts.links.broken(monotonic_ms()) if link.caller == parts.node_id}
         of_nodes, stuck_transactions = await asyncio.gather(parts.conditions.of_all(cut_off), parts.other_problems())
+        parts.access.hear(of_nodes.access, parts.view.image)
         report = self._of_metadata()
         for warning in report.warnings:
             if warning.reason == "RESTORE_UNFINISHED":
@@ -218,6 +242,10 @@ class ClusterHealthReporter:
         """For metrics: return the reports of all locations of backups, on the controller."""
         return [*self._parts.view.image.backup_reports.values()] if is_serving and self._is_controller() else []
 
+    def tokens_here(self, *, is_serving: bool) -> list[UsedToken]:
+        """For metrics: return the tokens in use that end first, on the controller."""
+        return self._parts.access.tokens(self._parts.view.image) if is_serving and self._is_controller() else []
+
     def _is_controller(self) -> bool:
         return self._parts.controller() == self._parts.node_id
 
@@ -233,7 +261,7 @@ class ClusterHealthReporter:
         all_problems, all_warnings = problems(image, controller), [*warnings(image), *unfinished(image)]
         self._problem_ages.date([*all_problems, *all_warnings], now_ms)
         all_problems = [*self._with_links(all_problems), *self._flapping.problems(now_ms)]
-        all_warnings += self._flapping.warnings(now_ms)
+        all_warnings += [*self._flapping.warnings(now_ms), *self._parts.access.warnings(image)]
         report = pb.GetHealthResponse(problems=all_problems, warnings=all_warnings, metadata_version=image.version)
         report.MergeFrom(self._of_locations(image, now_ms))
         return report

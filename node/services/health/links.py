@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 
 from penstock.node.cluster.links.table import LinkTable
+from penstock.node.services.health.wording import node_problem
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1.cluster_service_pb2 import HealthProblem
 
@@ -40,7 +41,8 @@ def with_links(
     for one in of_metadata:
         node_id = one.metadata.get("node_id", "")
         if one.reason == "BROKER_FENCED" and node_id in named and silences_ms[int(node_id)] <= one.age_ms:
-            text = f"broker {node_id} runs, but is fenced"
-            yield HealthProblem(reason="BROKER_CUT_OFF", message=text, metadata=one.metadata, age_ms=one.age_ms)
+            cut_off = node_problem("BROKER_CUT_OFF", int(node_id))
+            cut_off.age_ms = one.age_ms
+            yield cut_off
         else:
             yield one

@@ -12,7 +12,13 @@ _log = logging.getLogger("penstock.node.services.health.problem_log")
 LASTING_MS = 60_000
 PAUSE_MS = 15_000
 """A problem has ended once it is absent for this long. After it is logged, it must be absent for LASTING_MS."""
-_SUBJECTS = {"node_id": "broker", "group": "group", "transactional_id": "transactional id", "location": "location"}
+_SUBJECTS = {
+    "node_id": "broker",
+    "group": "group",
+    "transactional_id": "transactional id",
+    "location": "location",
+    "token_id": "token",
+}
 
 
 @dataclass(slots=True)

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from penstock.node.cluster.controller.internal_replicas import with_too_few_replicas
 from penstock.node.cluster.downtime_checks import has_no_spare_replica
 from penstock.node.services.health import spread
+from penstock.node.services.health.wording import cluster_problem, node_problem
 from penstock.node.settings.config import listener_key
 from penstock.protocol.versions import NodeVersion
 from penstock.raft.metadata.image import EMPTY_IMAGE, NO_LEADER, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
@@ -58,8 +59,7 @@ def _no_spare(image: MetadataImage) -> Iterator[pb.HealthProblem]:
     )
     if names:
         more = f" and {len(names) - NAMED} more" if len(names) > NAMED else ""
-        message = f"min_insync_replicas is the number of replicas in: {', '.join(names[:NAMED])}{more}"
-        yield pb.HealthProblem(reason="NO_SPARE_REPLICA", message=message, metadata={"first_topic": names[0]})
+        yield cluster_problem("NO_SPARE_REPLICA", {"first_topic": names[0]}, topics=f"{', '.join(names[:NAMED])}{more}")
 
 
 def _voters(image: MetadataImage) -> list[int]:
@@ -70,32 +70,25 @@ def _two_voters(image: MetadataImage) -> Iterator[pb.HealthProblem]:
     """Warn of two voters. One would be better: then only the failure of that one stops the cluster."""
     voters = _voters(image)
     if image.voter_change is None and len(voters) == 2:
-        message = f"there are two voters, {voters}: the whole cluster stops if one of them does"
-        yield pb.HealthProblem(reason="TWO_VOTERS", message=message)
+        yield cluster_problem("TWO_VOTERS", voters=voters)
 
 
 def _even_voters(image: MetadataImage) -> Iterator[pb.HealthProblem]:
     """Warn of an even number of voters. Four survive one failure, just as three do."""
     voters = _voters(image)
     if image.voter_change is None and len(voters) % 2 == 0 and len(voters) > 2:
-        message = f"there are {len(voters)} voters, {voters}, which are no safer than {len(voters) - 1} voters"
-        yield pb.HealthProblem(reason="EVEN_VOTERS", message=message)
+        yield cluster_problem("EVEN_VOTERS", voters=voters, count=len(voters), fewer=len(voters) - 1)
 
 
 def _too_few_replicas(image: MetadataImage) -> Iterator[pb.HealthProblem]:
     for name, count, needed in with_too_few_replicas(image):
-        message = f"the internal topic {name!r} needs {needed} replicas to be as safe as the voters, and has {count}"
         metadata = {"internal_topic": name, "replication_factor": str(needed)}
-        yield pb.HealthProblem(reason="TOO_FEW_REPLICAS", message=message, metadata=metadata)
+        yield cluster_problem("TOO_FEW_REPLICAS", metadata, name=name, needed=needed, count=count)
 
 
 def _open_listeners(image: MetadataImage) -> list[pb.HealthProblem]:
     return [
-        pb.HealthProblem(
-            reason="OPEN_LISTENER",
-            message=f"other machines can reach broker {node.node_id}, and {', '.join(node.open_listeners)}",
-            metadata={"node_id": str(node.node_id)},
-        )
+        node_problem("OPEN_LISTENER", node.node_id, listeners=", ".join(node.open_listeners))
         for _, node in sorted(image.nodes.items())
         if node.open_listeners and not node.fenced
     ]
@@ -108,8 +101,8 @@ def _missing_listeners(image: MetadataImage) -> Iterator[pb.HealthProblem]:
         for protocol in ("client", "kafka"):
             lacking_nodes = [node.node_id for node in live if getattr(node.listener(name), protocol) is None]
             if 0 < len(lacking_nodes) < len(live):
-                message = f"brokers {lacking_nodes} lack {listener_key(name, protocol)}, which others have"
-                yield pb.HealthProblem(reason="LISTENER_MISSING", message=message, metadata={"listener": name})
+                key = listener_key(name, protocol)
+                yield cluster_problem("LISTENER_MISSING", {"listener": name}, lacking=lacking_nodes, key=key)
 
 
 def _versions(image: MetadataImage) -> Iterator[pb.HealthProblem]:
@@ -118,30 +111,23 @@ def _versions(image: MetadataImage) -> Iterator[pb.HealthProblem]:
     for node_id, node in sorted(image.nodes.items()):
         versions.setdefault(NodeVersion.of(node.version).version or "an unknown one", []).append(node_id)
     if len(versions) > 1:
-        message = ", ".join(f"{version} on {nodes}" for version, nodes in versions.items())
-        yield pb.HealthProblem(reason="MIXED_VERSIONS", message=f"the brokers run different versions: {message}")
+        yield cluster_problem(
+            "MIXED_VERSIONS", versions=", ".join(f"{one} on {nodes}" for one, nodes in versions.items())
+        )
 
 
 def _node_problems(image: MetadataImage, controller: int | None) -> Iterator[pb.HealthProblem]:
     if controller is None:
-        yield pb.HealthProblem(
-            reason="NO_CONTROLLER",
-            message="this node knows no controller: none is elected, or this node is cut off",
-        )
-    for node in sorted(image.nodes.values(), key=lambda node: node.node_id):
+        yield cluster_problem("NO_CONTROLLER")
+    for node_id, node in sorted(image.nodes.items()):
         if node.fenced:
-            message = f"broker {node.node_id} at {node.client_address} is fenced: it has stopped or does not respond"
-            yield pb.HealthProblem(reason="BROKER_FENCED", message=message, metadata={"node_id": str(node.node_id)})
-        elif (problem := _store_problem(node)) is not None:
-            yield problem
+            yield node_problem("BROKER_FENCED", node_id, address=node.client_address)
+        elif node.store_state == common.STORE_STATE_FULL:
+            yield node_problem("STORE_FULL", node_id)
+        elif node.store_state == common.STORE_STATE_NEARLY_FULL:
+            yield node_problem("STORE_NEARLY_FULL", node_id)
         if node.voter and not node.may_vote:
-            message = (
-                f"broker {node.node_id} came back with a new disk and does not vote yet; "
-                "until it does, no other broker's disk may be lost"
-            )
-            yield pb.HealthProblem(
-                reason="VOTER_NOT_ADMITTED", message=message, metadata={"node_id": str(node.node_id)}
-            )
+            yield node_problem("VOTER_NOT_ADMITTED", node_id)
 
 
 def _kafka_problem(image: MetadataImage) -> Iterator[pb.HealthProblem]:
@@ -149,22 +135,7 @@ def _kafka_problem(image: MetadataImage) -> Iterator[pb.HealthProblem]:
     live = [node for _, node in sorted(image.nodes.items()) if not node.fenced]
     lacking_nodes = [node.node_id for node in live if node.kafka_address is None]
     if lacking_nodes and len(lacking_nodes) < len(live):
-        message = (
-            f"brokers {lacking_nodes} have no listener for Kafka's clients, others have one: set listen.kafka on all"
-        )
-        yield pb.HealthProblem(reason="NO_KAFKA_LISTENER", message=message)
-
-
-def _store_problem(node: NodeInfo) -> pb.HealthProblem | None:
-    if node.store_state == common.STORE_STATE_FULL:
-        reason = "STORE_FULL"
-        text = "is full, refuses writes and leads only if no other broker can: delete or trim topics, or add space"
-    elif node.store_state == common.STORE_STATE_NEARLY_FULL:
-        reason, text = "STORE_NEARLY_FULL", "is nearly full: delete or trim topics, or add space"
-    else:
-        return None
-    message = f"the store of broker {node.node_id} {text}"
-    return pb.HealthProblem(reason=reason, message=message, metadata={"node_id": str(node.node_id)})
+        yield cluster_problem("NO_KAFKA_LISTENER", lacking=lacking_nodes)
 
 
 def partition_problem(topic: TopicInfo, info: PartitionInfo) -> str | None:
@@ -244,8 +215,7 @@ def _restores(image: MetadataImage) -> Iterator[pb.HealthProblem]:
 def _drains(image: MetadataImage) -> Iterator[pb.HealthProblem]:
     for node_id, node in sorted(image.nodes.items()):
         if node.draining and not node.fenced:
-            message = f"broker {node_id} is draining, until it is undrained or started again"
-            yield pb.HealthProblem(reason="BROKER_DRAINING", message=message, metadata={"node_id": str(node_id)})
+            yield node_problem("BROKER_DRAINING", node_id)
 
 
 def _moves(image: MetadataImage) -> Iterator[pb.HealthProblem]:
@@ -257,15 +227,13 @@ def _moves(image: MetadataImage) -> Iterator[pb.HealthProblem]:
         if not is_live(image.nodes, node_id) and node_id not in info.isr
     )
     for node_id, count in sorted(waiting.items()):
-        message = f"{count} partition{'s' * (count != 1)} cannot move to broker {node_id}: it is down"
-        yield pb.HealthProblem(reason="MOVES_WAIT", message=message, metadata={"node_id": str(node_id)})
+        yield node_problem("MOVES_WAIT", node_id, partitions=f"{count} partition{'s' * (count != 1)}")
 
 
 def _voter_change(image: MetadataImage) -> Iterator[pb.HealthProblem]:
     change = image.voter_change
     if change is not None and change.voter and not is_live(image.nodes, change.node_id):
-        message = f"broker {change.node_id} cannot become a voter: it is down"
-        yield pb.HealthProblem(reason="VOTER_CHANGE_WAITS", message=message, metadata={"node_id": str(change.node_id)})
+        yield node_problem("VOTER_CHANGE_WAITS", change.node_id)
 
 
 # ---- The age of problems

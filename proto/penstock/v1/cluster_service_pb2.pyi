@@ -500,11 +500,32 @@ class HealthProblem(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class DetailsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     REASON_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
     METADATA_FIELD_NUMBER: _builtins.int
     AGE_MS_FIELD_NUMBER: _builtins.int
     IS_OLDER_FIELD_NUMBER: _builtins.int
+    DETAILS_FIELD_NUMBER: _builtins.int
     reason: _builtins.str
     """such as OFFLINE_PARTITION. docs/operations/monitoring.md lists all"""
     message: _builtins.str
@@ -514,6 +535,12 @@ class HealthProblem(_message.Message):
     """it existed before this node began to watch, so may be older than age_ms"""
     @_builtins.property
     def metadata(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    @_builtins.property
+    def details(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The values from which the message was made, for display. Their names may change between versions, unlike those of
+        `metadata`. Empty for some reasons, and from nodes before 0.20.
+        """
+
     def __init__(
         self,
         *,
@@ -522,10 +549,11 @@ class HealthProblem(_message.Message):
         metadata: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         age_ms: _builtins.int | None = ...,
         is_older: _builtins.bool = ...,
+        details: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "is_older", b"is_older", "message", b"message", "metadata", b"metadata", "reason", b"reason"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "details", b"details", "is_older", b"is_older", "message", b"message", "metadata", b"metadata", "reason", b"reason"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__age_ms: _TypeAlias = _typing.Literal["age_ms"]  # noqa: Y015
     _WhichOneofArgType__age_ms: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms"]  # noqa: Y015
@@ -958,6 +986,7 @@ class DamagedRange(_message.Message):
     FILE_FIELD_NUMBER: _builtins.int
     WHY_UNREPAIRED_FIELD_NUMBER: _builtins.int
     LOST_FIELD_NUMBER: _builtins.int
+    ONLY_OUTDATED_COPY_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
     topic: _builtins.str
     partition: _builtins.int
@@ -970,6 +999,10 @@ class DamagedRange(_message.Message):
     """empty until a repair has failed"""
     lost: _builtins.bool
     """all replicas have answered, and some of the records are intact on none"""
+    only_outdated_copy: _builtins.bool
+    """All replicas have answered, and those that have the records are too outdated for a repair. Giving up with `force`
+    takes the records from them.
+    """
     def __init__(
         self,
         *,
@@ -981,10 +1014,11 @@ class DamagedRange(_message.Message):
         file: _builtins.str = ...,
         why_unrepaired: _builtins.str = ...,
         lost: _builtins.bool = ...,
+        only_outdated_copy: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "file", b"file", "lost", b"lost", "partition", b"partition", "start_offset", b"start_offset", "topic", b"topic", "topic_id", b"topic_id", "why_unrepaired", b"why_unrepaired"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "file", b"file", "lost", b"lost", "only_outdated_copy", b"only_outdated_copy", "partition", b"partition", "start_offset", b"start_offset", "topic", b"topic", "topic_id", b"topic_id", "why_unrepaired", b"why_unrepaired"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,12 +1,15 @@
 """A replica that must be copied anew, and has the last intact copy of records. On real nodes."""
 
+import json
 import os
 import random
+import re
 
 from penstock.client import Admin, NewRecord, Producer, TopicPartition
 from penstock.node.settings.config import load
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import healthy
+from tests.cluster.storage.test_compact_store import penstock
 from tests.waiting import poll_until
 
 RECORDS = 60
@@ -53,6 +56,16 @@ async def test_rule_75_a_replica_keeps_its_log_until_its_leader_can_read_all_of_
 
             await poll_until(is_reported, timeout_s=60, every_s=0.3)
 
+        async def follow_advice():
+            async def remedy():
+                problems = json.loads((await penstock(cluster, "cluster", "health", "--format", "json"))[1])["problems"]
+                return [one["remedy"] for one in problems if "too outdated" in one["message"]]
+
+            await poll_until(remedy)
+            (command,) = re.findall("`penstock (.+?)`", (await remedy())[0])
+            code, out, err = await penstock(cluster, *command.split(), "--yes")
+            assert (code, "replicas had them all" in out) == (0, True), out + err
+
         await admin.create_topic("t", assignments=[[1, 3]], config=COMPACTED)
         for offset in range(RECORDS):
             await producer.append("t", 0, [NewRecord(b"<record %d>" % offset + BODY, key=b"%d" % offset)])
@@ -67,6 +80,7 @@ async def test_rule_75_a_replica_keeps_its_log_until_its_leader_can_read_all_of_
         damage(cluster, 10)
         assert not await admin.give_up_records("t", 0, force=True)
         await waits_for(10)
-        assert not await admin.give_up_records("t", 0, force=True)
+        await follow_advice()
         await poll_until(has_moved)
+        await healthy(cluster)
         assert await counts() == {1: RECORDS + 2, 3: RECORDS + 2}

@@ -255,6 +255,9 @@ class SimPlatform(HostPlatform):
     def scrub_file(self, config: NodeConfig) -> None:
         """None: a store in memory has no blocks to check."""
 
+    def token_uses_file(self, config: NodeConfig) -> None:
+        """None: a simulated node writes no real file."""
+
     def compaction_planner(self, config: NodeConfig) -> cleaning.Planner:
         return cleaning.Planner(self.rng)
 

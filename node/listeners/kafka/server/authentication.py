@@ -113,6 +113,7 @@ class ConnectionAuthenticator:
             raise DisconnectError(f"the login of {connection.identity.user!r} has expired")
         if access.authorizer.enforces and access.authorizer.is_revoked(connection.identity):
             raise DisconnectError(f"the token or password of {connection.identity.user!r} was revoked")
+        access.token_uses.note(connection.identity.token_id)  # a connection logs in once, and may last for months
         return connection.identity
 
     def _without_login(self, connection: ConnectionState) -> CallerIdentity:

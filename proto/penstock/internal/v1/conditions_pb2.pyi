@@ -41,6 +41,7 @@ class ListConditionsResponse(_message.Message):
     PROBLEMS_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     RESTORES_FIELD_NUMBER: _builtins.int
+    ACCESS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def problems(self) -> _containers.RepeatedCompositeFieldContainer[_cluster_service_pb2.HealthProblem]: ...
     @_builtins.property
@@ -49,20 +50,85 @@ class ListConditionsResponse(_message.Message):
     def restores(self) -> _containers.RepeatedCompositeFieldContainer[Global___RestoreSight]:
         """one for each restore that the node's metadata shows"""
 
+    @_builtins.property
+    def access(self) -> _containers.RepeatedCompositeFieldContainer[Global___AccessReport]:
+        """one for each node whose answer is merged here. None from nodes before 0.20"""
+
     def __init__(
         self,
         *,
         problems: _abc.Iterable[_cluster_service_pb2.HealthProblem] | None = ...,
         warnings: _abc.Iterable[_cluster_service_pb2.HealthProblem] | None = ...,
         restores: _abc.Iterable[Global___RestoreSight] | None = ...,
+        access: _abc.Iterable[Global___AccessReport] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["problems", b"problems", "restores", b"restores", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "problems", b"problems", "restores", b"restores", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ListConditionsResponse: _TypeAlias = ListConditionsResponse  # noqa: Y015
+
+@_typing.final
+class AccessReport(_message.Message):
+    """The state of a node's access control."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    REQUIRES_LOGIN_FIELD_NUMBER: _builtins.int
+    TOKEN_USES_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
+    requires_login: _builtins.bool
+    """it refuses callers without a login"""
+    @_builtins.property
+    def token_uses(self) -> _containers.RepeatedCompositeFieldContainer[Global___TokenUse]: ...
+    def __init__(
+        self,
+        *,
+        node_id: _builtins.int = ...,
+        requires_login: _builtins.bool = ...,
+        token_uses: _abc.Iterable[Global___TokenUse] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_id", b"node_id", "requires_login", b"requires_login", "token_uses", b"token_uses"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AccessReport: _TypeAlias = AccessReport  # noqa: Y015
+
+@_typing.final
+class TokenUse(_message.Message):
+    """When one of the cluster's own tokens was used, in Unix time."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOKEN_ID_FIELD_NUMBER: _builtins.int
+    FIRST_MS_FIELD_NUMBER: _builtins.int
+    LAST_MS_FIELD_NUMBER: _builtins.int
+    LONGEST_PAUSE_MS_FIELD_NUMBER: _builtins.int
+    token_id: _builtins.str
+    first_ms: _builtins.int
+    last_ms: _builtins.int
+    longest_pause_ms: _builtins.int
+    """between two uses"""
+    def __init__(
+        self,
+        *,
+        token_id: _builtins.str = ...,
+        first_ms: _builtins.int = ...,
+        last_ms: _builtins.int = ...,
+        longest_pause_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_ms", b"first_ms", "last_ms", b"last_ms", "longest_pause_ms", b"longest_pause_ms", "token_id", b"token_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TokenUse: _TypeAlias = TokenUse  # noqa: Y015
 
 @_typing.final
 class RestoreSight(_message.Message):

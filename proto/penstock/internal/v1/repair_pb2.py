@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from penstock.internal.v1 import data_pb2 as penstock_dot_internal_dot_v1_dot_data__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!penstock/internal/v1/repair.proto\x12\x14penstock.internal.v1\x1a\x1fpenstock/internal/v1/data.proto\"\x90\x01\n\x10ReadRangeRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x14\n\x0cstart_offset\x18\x03 \x01(\x03\x12\x12\n\nend_offset\x18\x04 \x01(\x03\x12\x13\n\x0bonly_checks\x18\x05 \x01(\x08\x12\x18\n\x10tombstones_below\x18\x06 \x01(\x03\"\xdd\x01\n\x11ReadRangeResponse\x12\x31\n\x07\x62\x61tches\x18\x01 \x03(\x0b\x32 .penstock.internal.v1.RangeBatch\x12\x10\n\x08read_end\x18\x02 \x01(\x03\x12\x12\n\nresumes_at\x18\x03 \x01(\x03\x12\x16\n\x0ehigh_watermark\x18\x04 \x01(\x03\x12\x16\n\x0e\x63leaned_offset\x18\x05 \x01(\x03\x12\x18\n\x10tombstones_below\x18\x06 \x01(\x03\x12\x12\n\nis_deleted\x18\x07 \x01(\x08\x12\x11\n\tis_denied\x18\x08 \x01(\x08\"i\n\nRangeBatch\x12\x30\n\x05\x62\x61tch\x18\x01 \x01(\x0b\x32!.penstock.internal.v1.StoredBatch\x12\x0c\n\x04undo\x18\x02 \x01(\x0c\x12\x1b\n\x13tombstones_since_ms\x18\x03 \x01(\x03\x32m\n\rRepairService\x12\\\n\tReadRange\x12&.penstock.internal.v1.ReadRangeRequest\x1a\'.penstock.internal.v1.ReadRangeResponseBM\n\x18\x64\x65v.penstock.internal.v1P\x01Z/penstock.dev/go/penstock/internal/v1;internalv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!penstock/internal/v1/repair.proto\x12\x14penstock.internal.v1\x1a\x1fpenstock/internal/v1/data.proto\"\x90\x01\n\x10ReadRangeRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x14\n\x0cstart_offset\x18\x03 \x01(\x03\x12\x12\n\nend_offset\x18\x04 \x01(\x03\x12\x13\n\x0bonly_checks\x18\x05 \x01(\x08\x12\x18\n\x10tombstones_below\x18\x06 \x01(\x03\"\xf2\x01\n\x11ReadRangeResponse\x12\x31\n\x07\x62\x61tches\x18\x01 \x03(\x0b\x32 .penstock.internal.v1.RangeBatch\x12\x10\n\x08read_end\x18\x02 \x01(\x03\x12\x12\n\nresumes_at\x18\x03 \x01(\x03\x12\x16\n\x0ehigh_watermark\x18\x04 \x01(\x03\x12\x16\n\x0e\x63leaned_offset\x18\x05 \x01(\x03\x12\x18\n\x10tombstones_below\x18\x06 \x01(\x03\x12\x12\n\nis_deleted\x18\x07 \x01(\x08\x12\x11\n\tis_denied\x18\x08 \x01(\x08\x12\x13\n\x0b\x61waits_seed\x18\t \x01(\x08\"i\n\nRangeBatch\x12\x30\n\x05\x62\x61tch\x18\x01 \x01(\x0b\x32!.penstock.internal.v1.StoredBatch\x12\x0c\n\x04undo\x18\x02 \x01(\x0c\x12\x1b\n\x13tombstones_since_ms\x18\x03 \x01(\x03\x32m\n\rRepairService\x12\\\n\tReadRange\x12&.penstock.internal.v1.ReadRangeRequest\x1a\'.penstock.internal.v1.ReadRangeResponseBM\n\x18\x64\x65v.penstock.internal.v1P\x01Z/penstock.dev/go/penstock/internal/v1;internalv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,9 +36,9 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_READRANGEREQUEST']._serialized_start=93
   _globals['_READRANGEREQUEST']._serialized_end=237
   _globals['_READRANGERESPONSE']._serialized_start=240
-  _globals['_READRANGERESPONSE']._serialized_end=461
-  _globals['_RANGEBATCH']._serialized_start=463
-  _globals['_RANGEBATCH']._serialized_end=568
-  _globals['_REPAIRSERVICE']._serialized_start=570
-  _globals['_REPAIRSERVICE']._serialized_end=679
+  _globals['_READRANGERESPONSE']._serialized_end=482
+  _globals['_RANGEBATCH']._serialized_start=484
+  _globals['_RANGEBATCH']._serialized_end=589
+  _globals['_REPAIRSERVICE']._serialized_start=591
+  _globals['_REPAIRSERVICE']._serialized_end=700
 # @@protoc_insertion_point(module_scope)

@@ -67,6 +67,7 @@ class ReadRangeResponse(_message.Message):
     TOMBSTONES_BELOW_FIELD_NUMBER: _builtins.int
     IS_DELETED_FIELD_NUMBER: _builtins.int
     IS_DENIED_FIELD_NUMBER: _builtins.int
+    AWAITS_SEED_FIELD_NUMBER: _builtins.int
     read_end: _builtins.int
     """where they end; 0 without batches"""
     resumes_at: _builtins.int
@@ -79,6 +80,8 @@ class ReadRangeResponse(_message.Message):
     """the log begins after start_offset"""
     is_denied: _builtins.bool
     """the node may not read the file, which may well be intact"""
+    awaits_seed: _builtins.bool
+    """the replica copies nothing more until it can drop this log for a seed (rule 75)"""
     @_builtins.property
     def batches(self) -> _containers.RepeatedCompositeFieldContainer[Global___RangeBatch]:
         """from the one that contains start_offset on; not always up to end_offset"""
@@ -94,10 +97,11 @@ class ReadRangeResponse(_message.Message):
         tombstones_below: _builtins.int = ...,
         is_deleted: _builtins.bool = ...,
         is_denied: _builtins.bool = ...,
+        awaits_seed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batches", b"batches", "cleaned_offset", b"cleaned_offset", "high_watermark", b"high_watermark", "is_deleted", b"is_deleted", "is_denied", b"is_denied", "read_end", b"read_end", "resumes_at", b"resumes_at", "tombstones_below", b"tombstones_below"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaits_seed", b"awaits_seed", "batches", b"batches", "cleaned_offset", b"cleaned_offset", "high_watermark", b"high_watermark", "is_deleted", b"is_deleted", "is_denied", b"is_denied", "read_end", b"read_end", "resumes_at", b"resumes_at", "tombstones_below", b"tombstones_below"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -9,6 +9,7 @@ import typer
 from penstock.client import HealthProblem
 from penstock.client.cli import app
 from penstock.client.cli.nodes.health import ADVICE, advice_for, advice_lines
+from penstock.protocol.health_advice import CONDITIONS
 from tests.docs.repository import ROOT
 
 SERVICES = (
@@ -23,6 +24,7 @@ SERVICES = (
     "health/progress.py",
     "health/flapping.py",
     "health/links.py",
+    "health/access_health.py",
     "coordination/transaction_service.py",
 )
 SERVER = "".join(
@@ -49,7 +51,8 @@ def test_the_manual_names_every_problem() -> None:
 
 def test_the_commands_exist() -> None:
     root = typer.main.get_command(app)
-    named = re.findall(r"`penstock (\w+) ([\w-]+)", " ".join(advice.remedy for advice in ADVICE.values()))
+    rows = [one for row in CONDITIONS.values() for one in (row, *row.cases.values())]
+    named = re.findall(r"`penstock (\w+) ([\w-]+)", " ".join(row.remedy for row in rows))
     assert named
     assert not [(noun, verb) for noun, verb in named if verb not in root.commands[noun].commands]
 

@@ -90,7 +90,8 @@ class Replica:
 
     def _open(self, store: Store) -> None:
         self.store, self.log = store, new_log(store)
-        self.service = RepairService(store, lambda _: setattr(self, "is_wanted", True))
+        self.awaits_seed = False
+        self.service = RepairService(store, lambda _: setattr(self, "is_wanted", True), lambda _: self.awaits_seed)
         self.writes = AwaitedWrites(self._submit)
 
     def reopen(self) -> None:

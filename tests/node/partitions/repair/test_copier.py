@@ -343,6 +343,26 @@ async def test_a_log_that_has_compacted_less_takes_over_what_comes_before_only_o
     assert copying.copied_bytes < 3 * other.log.state.size_bytes
 
 
+async def test_a_copy_is_outdated_only_if_no_waiting_makes_any_usable(make: Make) -> None:
+    history = History(random.Random(3), 200, transactions=False)
+    own, old, whole = make(history.batches), make(history.batches[:150]), make(history.batches)
+    for now_ms in (0, 1_000):
+        own.compact(now_ms)
+    own.flip(own.blocks()[0], in_heads=True)
+
+    async def is_outdated(*others: Replica) -> bool:
+        (failure,) = await own.repair(others)
+        assert not failure.is_lost
+        return failure.only_outdated_copy
+
+    assert not await is_outdated(old)  # it may catch up
+    old.awaits_seed = whole.awaits_seed = True
+    assert await is_outdated(old)
+    assert not await is_outdated(old, whole)  # that one has the tombstones, and is compacted
+    whole.is_down = True
+    assert not await is_outdated(old, whole)
+
+
 def ignoring(ignored: Mismatch) -> Callable[..., Mismatch | None]:
     mismatch = RepairedLog.mismatch
     return lambda *arguments: None if (found := mismatch(*arguments)) is ignored else found

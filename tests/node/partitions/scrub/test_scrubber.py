@@ -9,7 +9,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from penstock import _system
+from penstock import _system, client
+from penstock.client.cli.nodes.health import advice_lines
 from penstock.node.cluster.vitals.conditions import HOUR_MS, of_damage, of_wear
 from penstock.node.partitions.repair.repairer import Damage, RepairCounts
 from penstock.node.partitions.scrub import findings, scrubber
@@ -181,6 +182,18 @@ def test_health_names_some_partitions_and_lost_ones_first() -> None:
     assert (lost.reason, lost.is_problem, "one of 31 such" in lost.message) == ("RECORDS_LOST", True, True)
     advice = advice_for(HealthProblem(reason=lost.reason, metadata=dict(lost.about)))
     assert "`penstock topic give-up --topic -b --partition 4`" in advice.remedy
+
+
+def test_the_advice_for_an_outdated_copy_is_told_beside_that_for_other_damage() -> None:
+    ranges = [DamagedRange(topic="a", partition=0, why_unrepaired="node 2 is down")]
+    ranges += [DamagedRange(topic="a", partition=1, why_unrepaired="-", only_outdated_copy=True)]
+    found = [
+        client.HealthProblem(one.reason, one.message, dict(one.about), details=one.details)
+        for one in of_damage(1, ranges)
+    ]
+    waits, forces = (line for line in advice_lines(found) if "what helps" in line)
+    assert "give-up" not in waits
+    assert "`penstock topic give-up --topic a --partition 1 --force`" in forces
 
 
 def test_a_repair_that_lasts_is_a_problem() -> None:

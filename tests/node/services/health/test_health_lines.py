@@ -4,6 +4,7 @@ import datetime as dt
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from pathlib import Path
+from string import Formatter
 from types import SimpleNamespace
 from typing import Any
 
@@ -16,6 +17,7 @@ from penstock.node.process.counters import NodeCounters
 from penstock.node.services.health import cluster_health
 from penstock.node.services.health.cluster_health import silent
 from penstock.node.services.health.problems import problems, unfinished, warnings
+from penstock.protocol.health_advice import CONDITIONS
 from penstock.protocol.health_lines import health_lines
 from penstock.v1 import common_pb2 as common
 from tests.raft.metadata.metadata_world import World
@@ -74,7 +76,8 @@ def clock(ahead_ms: int) -> Any:
 
 
 def told(node_ids: Iterable[int], of: Callable[[int], Iterable[Any]]) -> list[HealthProblem]:
-    return [HealthProblem(one.reason, one.message, {"node_id": str(node)}) for node in node_ids for one in of(node)]
+    found = [(str(node), one) for node in node_ids for one in of(node)]
+    return [HealthProblem(one.reason, one.message, {"node_id": node}, details=dict(one.details)) for node, one in found]
 
 
 FAULTY = NodeCounters()
@@ -124,6 +127,9 @@ def test_what_nodes_know_of_themselves_is_one_line(of: Callable[[int], Iterable[
     assert text.startswith(line)
     (alone,) = told((1,), of)
     assert texts([alone]) == [alone.message]
+    first, second = told((1, 2), of)
+    assert texts([replace(first, message="other words"), second]) == [text]
+    assert texts([replace(first, details={}), second]) == [text]  # an older node sends no details
 
 
 def test_the_figures_of_many_nodes_are_cut_short() -> None:
@@ -131,7 +137,23 @@ def test_the_figures_of_many_nodes_are_cut_short() -> None:
     assert text.endswith("(broker 1: 901 of 1024; broker 2: 902 of 1024; broker 3: 903 of 1024; and 2 more)")
 
 
-def test_other_words_of_a_newer_node_keep_their_lines() -> None:
+@pytest.mark.parametrize("details", [{"speed": "low"}, {"figures": "low", "case": "of a later version"}])
+def test_other_details_of_a_newer_node_keep_their_lines(details: dict[str, str]) -> None:
+    found = [HealthProblem("DISK_SLOW", f"{node} is slow", {"node_id": str(node)}, details=details) for node in (1, 2)]
+    assert texts(found) == ["1 is slow", "2 is slow"]
+    assert "`penstock broker drain 1`" in advice_lines(found)[-1]
+
+
+def test_a_shared_line_says_only_what_the_message_does() -> None:
+    def names(text: str) -> set[str]:
+        return {name for _, name, _, _ in Formatter().parse(text) if name}
+
+    for reason, row in CONDITIONS.items():
+        assert names(row.each) <= names(row.one), reason
+        assert names(row.many) == ({"nodes"} if row.many else set()), reason
+
+
+def test_other_words_of_an_older_node_keep_their_lines() -> None:
     found = [HealthProblem("STORE_FULL", f"node {node} has no room", {"node_id": str(node)}) for node in (1, 2)]
     assert texts(found) == ["node 1 has no room", "node 2 has no room"]
 

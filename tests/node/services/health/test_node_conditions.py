@@ -11,7 +11,7 @@ from penstock.node.services.health.cluster_health import NodeConditionsService
 from penstock.raft.metadata.view import MetadataCache
 from tests.node.cluster.test_metadata_propagation import image
 
-ENDED = HealthCondition("CERTIFICATE_ENDED", "it has ended", "node.pem", is_problem=True)
+ENDED = HealthCondition("CERTIFICATE_ENDED", "it has ended", "node.pem", is_problem=True, details={"day": "today"})
 
 
 @pytest.mark.parametrize(
@@ -42,4 +42,5 @@ async def test_the_other_node_is_asked(
     assert [one.reason for one in found.problems] == problems
     assert [one.reason for one in found.warnings] == warnings
     assert all(one.metadata["node_id"] == "2" for one in (*found.problems, *found.warnings))
+    assert all(one.details == {"day": "today"} for one in found.problems if one.age_ms)
     assert all((one.age_ms, one.metadata["file"]) == (7_000, "node.pem") for one in found.problems if one.age_ms)
