@@ -5,6 +5,7 @@ import re
 import time
 from collections.abc import Iterator
 from contextlib import closing
+from dataclasses import replace
 from http.client import HTTPSConnection
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.v1 import access_service_pb2 as pb
 from tests.access.test_logins_required import caller, tls, typed, warnings
+from tests.kafka.access.raw_client import RawClient
 from tests.nodes import formatted, running
 from tests.waiting import wait_until
 
@@ -26,8 +28,9 @@ LIFE_S = 100
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[DevCluster]:
-    ports = free_ports(9)
-    plan = make_plan(ports[:6], secure=True, security={"require_login": True}).with_metrics(ports[6:])
+    ports = free_ports(10)
+    plan = make_plan(ports[:6], secure=True, security={"require_login": True}).with_metrics(ports[6:9])
+    plan = replace(plan, nodes=(replace(plan.nodes[0], kafka_port=ports[9]), *plan.nodes[1:]))
     with running(formatted(tmp_path, plan)) as made:
         yield made
 
@@ -77,6 +80,17 @@ def test_a_token_that_was_used_once_for_metrics_is_announced_after_a_restart_unl
     for command in re.findall("`penstock (.+?)`", warning["remedy"]):
         assert typed(cluster, command + " --yes" * ("revoke" in command)) == 0
     assert warnings(cluster, "TOKEN_EXPIRING") == []
+
+
+def test_a_token_stays_in_use_while_a_kafka_connection_that_logged_in_with_it_does(cluster: DevCluster) -> None:
+    assert typed(cluster, "acl add shop --describe cluster") == 0
+    old, new = (create_token(cluster, "shop", life_s) for life_s in (LIFE_S, 86_400))
+    series = f'token_id="{old.created.token_id}"'
+    wait_until(lambda: scraped(cluster, 1, old.token))
+    with RawClient(cluster.plan.nodes[0].kafka_port, "shop", old.token, tls(cluster, "admin")) as client:
+        wait_until(lambda: exported(cluster, series), every_s=0.5)
+        wait_until(lambda: scraped(cluster, 2, new.token) and not exported(cluster, series), every_s=0.5)
+        wait_until(lambda: client.call("Metadata", topics=None) and exported(cluster, series), every_s=0.5)
 
 
 def test_a_node_without_require_login_is_named_until_it_has_it(cluster: DevCluster) -> None:

@@ -13,7 +13,7 @@ from penstock.protocol.printable import command_line, shell_word
 ATTACHING, SKIPPING = " --attach", " --skip-damaged"
 """These suffixes follow the backup's name in a topic's setting `restoring`, if the restore began with these options."""
 _PLACEHOLDERS = re.compile(
-    r"(?P<command>penstock \w+ [\w-]+) \{(?P<argument>\w+)\} ?(?P<options>[^`{]*)|\{(?P<word>\w+)\}"
+    r"(?P<command>penstock \w+ (?:token )?[\w-]+) \{(?P<argument>\w+)\} ?(?P<options>[^`{]*)|\{(?P<word>\w+)\}"
 )
 """Matches a placeholder for a name in a remedy, as the argument of a command or elsewhere."""
 
@@ -410,8 +410,8 @@ CONDITIONS: Mapping[str, ConditionText] = {
             "outdated": ConditionText(
                 "readers of these offsets wait, and the outdated replica cannot catch up",
                 "waiting does not help: only an outdated replica has these records, so do not remove it. "
-                "`penstock topic give-up --topic {topic} --partition {partition} --force` takes them from it. Keys that were "
-                "deleted since may reappear: delete them again (docs/operations/damage.md)",
+                "`penstock topic give-up --topic {topic} --partition {partition} --force` takes them from it. Keys "
+                "that were deleted since may reappear: delete them again (docs/operations/damage.md)",
                 one=_UNREPAIRED,
             ),
         },

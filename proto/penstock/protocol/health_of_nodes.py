@@ -24,7 +24,7 @@ def detail_of(problem: Problem) -> str | None:
 
 def _of_older_node(wording: str, message: str) -> Mapping[str, str]:
     """Return the details in the message of a node before 0.20, which sends none. Empty if it has other words."""
-    parts = (re.escape(text) + (f"(?P<{name}>.+)" if name else "") for text, name, _, _ in Formatter().parse(wording))
+    parts = (re.escape(text) + (f"(?P<{name}>.+?)" if name else "") for text, name, _, _ in Formatter().parse(wording))
     found = re.fullmatch("".join(parts), message)
     return {} if found is None else found.groupdict()
 

@@ -79,13 +79,13 @@ def test_an_interrupted_restore_goes_on_with_the_same_backup_and_option() -> Non
 NAMES = ["x --yes", "--help", "-", "a'; echo b #", "a` then `echo b", "$(echo b)\n\x1b'\\ü", "{topic}"]
 
 
-def _arguments(reason: str, **names: str) -> list[str]:
-    """Return what bash makes of the last command of an advice."""
+def _arguments(reason: str, at: int = -2, **names: str) -> list[str]:
+    """Return what bash makes of the command at this place between the backquotes of an advice: by default the last."""
     advice = advice_for(HealthProblem(reason, "", names))
     assert advice is not None
     assert advice.remedy.isprintable()
     assert advice.remedy.count("`") == ADVICE[reason].remedy.count("`")
-    script = "penstock() { printf '%s\\0' \"$@\"; }; " + advice.remedy.split("`")[-2]
+    script = "penstock() { printf '%s\\0' \"$@\"; }; " + advice.remedy.split("`")[at]
     return subprocess.run(["bash", "-c", script], capture_output=True, check=True).stdout.decode().split("\0")[:-1]
 
 
@@ -99,6 +99,13 @@ def test_a_name_is_the_argument_of_the_command_and_no_option(name: str) -> None:
     noun, verb, *rest = _arguments("TRANSACTION_STUCK", transactional_id=name)
     command = typer.main.get_command(app).commands[noun].commands[verb]
     assert command.make_context(verb, rest).params["names"] == [name]
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_the_owner_of_a_token_is_the_argument_of_the_command(name: str) -> None:
+    _, _, verb, *rest = _arguments("TOKEN_EXPIRING", at=1, user=name)
+    command = typer.main.get_command(app).commands["user"].commands["token"].commands[verb]
+    assert name in command.make_context(verb, rest).params.values()
 
 
 def test_options_come_before_a_topic_that_looks_like_one() -> None:
