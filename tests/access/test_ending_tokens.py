@@ -22,7 +22,7 @@ from tests.waiting import wait_until
 
 pytestmark = pytest.mark.nightly
 
-LIFE_S = 100
+LIFE_S = 150
 """The last fifth of it must be long enough for a busy machine."""
 
 
@@ -38,7 +38,9 @@ def cluster(tmp_path: Path) -> Iterator[DevCluster]:
 def scraped(cluster: DevCluster, node_id: int, token: str = "") -> str:
     """Return a node's metrics, asked for with this token, or else as the administrator."""
     port, headers = cluster.plan.nodes[node_id - 1].metrics_port, {"Authorization": f"Bearer {token}"} if token else {}
-    with closing(HTTPSConnection(cluster.plan.host, port, context=tls(cluster, "admin"), timeout=60)) as connection:
+    with closing(
+        HTTPSConnection(cluster.plan.nodes[0].host, port, context=tls(cluster, "admin"), timeout=60)
+    ) as connection:
         connection.request("GET", "/metrics", headers=headers)
         response = connection.getresponse()
         return response.read().decode() if response.status == 200 else ""

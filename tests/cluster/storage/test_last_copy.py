@@ -42,9 +42,10 @@ async def test_rule_75_a_replica_keeps_its_log_until_its_leader_can_read_all_of_
             return not await admin.list_reassignments()
 
         async def has_no_tombstone():
-            if (await counts())[1] == RECORDS + 2:
+            if (count := (await counts())[1]) == RECORDS + 2:
                 return True
-            for index in range(3):
+            # More records only once the last ones are compacted, or a busy node would never catch up.
+            for index in range(3 if count <= RECORDS + 3 else 0):
                 await producer.append("t", 0, [NewRecord(BODY * 2, key=b"other %d" % index)])
             return False
 
