@@ -1,21 +1,27 @@
 """An operator who follows passages of the manual, and types their commands at a terminal."""
 
 import functools
+import json
 import os
 import pty
+import re
 import shlex
+import shutil
 import subprocess
-import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from penstock.client import blocking
-from penstock.client.local.cluster import DevCluster
+from penstock.client.local.cluster import PENSTOCKD, DevCluster
+from tests import forks
 from tests.cluster.remedies.pages import Passage, passage
+from tests.nodes import running
 from tests.waiting import wait_until
 
 PATIENCE_S = 120
+MODULES = {"penstock": "penstock", "penstockd": PENSTOCKD[-1]}
 LIMITS = {
     "session_timeout_ms": 10_000,
     "replica_lag_max_ms": 10_000,
@@ -24,8 +30,11 @@ LIMITS = {
     "transactions_topic_partitions": 2,
 }
 """A busy machine fences no node, and yet the faults show soon."""
-RUNS: dict[Callable[..., None], tuple[str, ...]] = {}
-"""The functions that follow passages, in the order of their files, with the beginnings of these passages."""
+UNHEALTHY = 10
+"""The exit code of `penstock cluster health`, and of a `restart-check` that says no."""
+KEPT = ["one", "two"]
+FOLLOWED: set[str] = set()
+"""The beginnings of the passages that the imported tests follow."""
 
 
 class Operator:
@@ -35,6 +44,9 @@ class Operator:
         self.cluster = cluster
         self.reading: list[Passage] = []
         self.typed: set[str] = set()
+        self.kept: list[str] = []
+        self.exit_code = 0
+        """That of the last command."""
 
     def type(self, beginning: str, *more: object, fill: dict[str, object] | None = None, **how: Any) -> str:
         """Type the first command that begins so, from the passages or else from the sections that they link to.
@@ -50,7 +62,9 @@ class Operator:
         self.typed.add(command)
         return self.run(shlex.join(str(word) for word in (*(fill.get(word, word) for word in words), *more)), **how)
 
-    def run(self, line: str, *, code: int | None = 0, answer: str = "y", on: int | None = None, **variables: str) -> str:
+    def run(
+        self, line: str, *, code: int | None = 0, answer: str = "y", on: int | None = None, **variables: str
+    ) -> str:
         """Run a command, `on` a node in the folder of its `node.toml`. Return all that it prints."""
         program, *arguments = shlex.split(line)
         environment = {name: value for name, value in os.environ.items() if not name.startswith("PENSTOCK_")}
@@ -59,7 +73,7 @@ class Operator:
         try:
             os.write(keyboard, f"{answer}\n".encode())
             done = subprocess.run(
-                [Path(sys.executable).with_name(program), *arguments],
+                [*forks.program(MODULES[program]), *arguments],
                 cwd=self.cluster.home if on is None else self.cluster.node_dir(on),
                 env=environment | self.cluster.client_environment | variables,
                 stdin=terminal,
@@ -73,6 +87,7 @@ class Operator:
             os.close(keyboard)
             os.close(terminal)
         print(f"$ {line}\n{done.stdout[-3_000:]}[{done.returncode}]")  # for the report of a failure
+        self.exit_code = done.returncode
         assert code in {None, done.returncode}, f"{line}\n{done.stdout[-3_000:]}"
         return done.stdout
 
@@ -80,10 +95,16 @@ class Operator:
         """Check that the passages have these words, which the test relies on."""
         assert not [phrase for phrase in phrases if not any(phrase in one.text for one in self.reading)]
 
-    def health_says(self, *phrases: str, options: str = "") -> str:
-        """Ask for the cluster's health until it has all these words."""
-        ask = functools.partial(self.run, f"penstock cluster health {options}", code=None)
-        return str(wait_until(ask, lambda text: all(one in text for one in phrases), timeout_s=PATIENCE_S))
+    def health_says(self, *phrases: str, options: str = "", code: int | None = None) -> str:
+        """Ask for the cluster's health until it has all these words, and this exit code if one is given."""
+
+        def ask() -> tuple[str, int]:
+            return self.run(f"penstock cluster health {options}", code=None), self.exit_code
+
+        def is_expected(answer: tuple[str, int]) -> bool:
+            return all(one in answer[0] for one in phrases) and code in {None, answer[1]}
+
+        return str(wait_until(ask, is_expected, timeout_s=PATIENCE_S, every_s=0.5)[0])
 
     def wait_healthy(self) -> None:
         """Wait until each node that runs says so, for one may be behind."""
@@ -112,9 +133,70 @@ class Operator:
         """Return the values of a topic, which have no spaces."""
         return self.run(f"penstock consume {topic} --from-beginning --exit-at-end {options}").split()
 
+    def keep(self, topic: str, replicas: list[int]) -> None:
+        """Create a topic with acknowledged records. `follows` looks for them after the remedy."""
+        self.create(topic, replicas)
+        self.write(topic, *map(str.encode, KEPT))
+        self.kept.append(topic)
+
+    def check_mended(self) -> None:
+        """Check that the cluster becomes healthy and says so, and that it has the records of `keep`."""
+        self.wait_healthy()
+        self.health_says("healthy", code=0)
+        assert {topic: self.read(topic) for topic in self.kept} == dict.fromkeys(self.kept, KEPT)
+
+    def create(self, topic: str, *assignments: list[int], **config: int) -> None:
+        """Create a topic with these replicas for each partition."""
+        with blocking.Admin(self.cluster.bootstrap) as admin:
+            admin.create_topic(topic, assignments=assignments, config=config)
+
+    def wait_for(self, topic: str, field: str, value: object) -> None:
+        """Wait until a field of partition 0 has this value."""
+        with blocking.Admin(self.cluster.bootstrap) as admin:
+            wait_until(lambda: getattr(admin.describe_topic(topic).partitions[0], field), lambda now: now == value)
+
+    def holds(self, node_id: int, topic: str) -> int:
+        """Return the end of the node's own log of a topic with one partition."""
+        logs = json.loads(self.run(f"penstock broker logs {node_id} --format json"))["logs"]
+        return sum(log["log_end_offset"] for log in logs if log["topic"] == topic)
+
+    def format_to_join(self, node_id: int) -> None:
+        """Format a node's empty disk, with the cluster id that the cluster tells."""
+        cluster_id = re.search(r"dev-\w+", self.type("penstock cluster describe"))
+        assert cluster_id is not None
+        names = {"DIR": self.cluster.data_dir(node_id), "ID": node_id, "CLUSTER": cluster_id[0]}
+        self.type("penstockd format --join", fill=names)
+
+    @contextmanager
+    def misconfigured(self, node_id: int, old: str, new: str) -> Iterator[None]:
+        """Restart a node with another text in its file. In the end, restart it with the former text."""
+        file = self.config(node_id)
+        right = file.read_text()
+        assert old in right
+        self.cluster.stop([node_id], PATIENCE_S)
+        file.write_text(right.replace(old, new))
+        self.cluster.start([node_id])
+        yield
+        self.cluster.stop([node_id], PATIENCE_S)
+        file.write_text(right)
+        self.start(node_id)
+
+
+@contextmanager
+def operating(cluster: DevCluster, *node_ids: int) -> Iterator[Operator]:
+    """Run these nodes (default: all). At the end, remove their data, and leave their logs."""
+    with running(cluster, *node_ids):
+        yield Operator(cluster)
+    for node_id in cluster.node_ids:
+        shutil.rmtree(cluster.data_dir(node_id), ignore_errors=True)
+
 
 def follows(*beginnings: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
-    """Give the function's `operator` these passages. It fails unless it types each of their commands."""
+    """Give the test's `operator` these passages.
+
+    The test fails unless it types each of their commands. If the operator keeps topics, it must leave them whole, in a
+    healthy cluster.
+    """
 
     def decorate(function: Callable[..., None]) -> Callable[..., None]:
         @functools.wraps(function)
@@ -123,8 +205,10 @@ def follows(*beginnings: str) -> Callable[[Callable[..., None]], Callable[..., N
             function(operator, **others)
             left = [command for one in operator.reading for command in one.commands if command not in operator.typed]
             assert not left, f"these commands of the page were not typed: {left}"
+            if operator.kept:
+                operator.check_mended()
 
-        RUNS[run] = beginnings
         return run
 
+    FOLLOWED.update(beginnings)
     return decorate

@@ -1,6 +1,5 @@
 """What clients and their operators run into while all nodes work. The cluster has TLS and access control."""
 
-import json
 import os
 import re
 import time
@@ -56,7 +55,7 @@ def test_a_topic_is_missing_or_hidden(operator: Operator) -> None:
     read = "penstock consume orders --exit-at-end"
     operator.run(read, code=1, **billing)
     assert operator.type("penstock whoami", **billing).startswith("billing")
-    advice = operator.type("penstock acl check", code=1, **billing).partition("to allow it: ")[2]
+    advice = operator.type("penstock acl check", code=1).partition("to allow it: ")[2]
     logs = [operator.cluster.data_dir(node_id) / "audit.log" for node_id in operator.cluster.node_ids]
     wait_until(lambda: [log for log in logs if log.exists() and re.search('denied.*"billing"', log.read_text())])
     operator.run(advice)
@@ -69,7 +68,7 @@ def test_a_record_is_too_large(operator: Operator) -> None:
     (operator.cluster.home / "film").write_bytes(film := os.urandom(31 * MIB))
     operator.run("penstock topic create films --partitions 1")
     send = "penstock produce films --whole-file film"
-    assert "max_batch_bytes" in operator.run(send, code=1)
+    assert "RECORD_TOO_LARGE" in operator.run(send, code=1)
     operator.run(f"penstock topic alter films --config max_batch_bytes={32 * MIB}")
     operator.run(send)
     with blocking.Consumer(operator.cluster.bootstrap, topics=["films"], start="earliest") as consumer:
@@ -115,12 +114,14 @@ def test_a_transaction_stays_open(operator: Operator) -> None:
 
 @follows("a group lags", "a group keeps rebalancing")
 def test_a_member_of_a_group_hangs(operator: Operator) -> None:
-    member = partial(blocking.Consumer, operator.cluster.bootstrap, group="billing", topics=["orders"], start="earliest")
+    member = partial(
+        blocking.Consumer, operator.cluster.bootstrap, group="billing", topics=["orders"], start="earliest"
+    )
     with member(client_id="stuck", max_poll_interval_ms=20_000) as stuck:
         operator.write("orders", b"first")
         wait_until(partial(stuck.poll, timeout=1))
         operator.write("orders", b"second")
-        assert "stuck" in operator.type("penstock group describe")
+        assert "stuck" in operator.type("penstock group describe", fill={"GROUP": "billing"})
         history = partial(operator.type, "penstock group history", fill={"GROUP": "billing"})
         wait_until(history, lambda text: "did not poll" in text)
     assert "second" in operator.read("orders", "--group billing")

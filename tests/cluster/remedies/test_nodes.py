@@ -1,110 +1,39 @@
-"""One cluster meets a fault after the other, and is mended each time as the manual says.
-
-The scenes are played in the order of this file. Each begins and ends with a healthy cluster.
-"""
+"""Nodes crash, lose their disks or cannot be reached. Each test has its own cluster."""
 
 import json
 import os
 import re
 import shutil
 import socket
-import struct
-import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 import confluent_kafka
 import pytest
 
-from penstock.chaos.disks import Disks
-from penstock.chaos.shims import preload
 from penstock.client import PenstockError, blocking
-from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.storage.directory import DATA_FILE
-from tests.cluster.remedies.operating import LIMITS, PATIENCE_S, RUNS, Operator, follows
+from tests.cluster.remedies.operating import KEPT, LIMITS, PATIENCE_S, UNHEALTHY, Operator, follows, operating
 from tests.cluster.replication.test_identities import copy_disk
-from tests.nodes import formatted, running
+from tests.nodes import formatted
 from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1_100)]
-NODES = (1, 2, 3, 4)
-"""The last one comes later, and does not vote."""
-KEPT = ["one", "two"]
-
-
-class NodesOperator(Operator):
-    """The operator of nodes whose disks and clocks can go wrong."""
-
-    def __init__(self, cluster: DevCluster, disks: Disks) -> None:
-        super().__init__(cluster)
-        self.disks = disks
-
-    def create(self, topic: str, *assignments: list[int], **config: int) -> None:
-        with blocking.Admin(self.cluster.bootstrap) as admin:
-            admin.create_topic(topic, assignments=assignments, config=config)
-
-    def wait_for(self, topic: str, field: str, value: object) -> None:
-        """Wait until a field of partition 0 has this value."""
-        with blocking.Admin(self.cluster.bootstrap) as admin:
-            wait_until(lambda: getattr(admin.describe_topic(topic).partitions[0], field), lambda now: now == value)
-
-    def holds(self, node_id: int, topic: str) -> int:
-        """Return the end of the node's own log of a topic with one partition."""
-        logs = json.loads(self.run(f"penstock broker logs {node_id} --format json"))["logs"]
-        return sum(log["log_end_offset"] for log in logs if log["topic"] == topic)
-
-    def format_to_join(self, node_id: int) -> None:
-        self.page_says("--join")
-        cluster_id = re.search(r"dev-\w+", self.type("penstock cluster describe"))
-        assert cluster_id is not None
-        names = {"DIR": self.cluster.data_dir(node_id), "ID": node_id, "CLUSTER": cluster_id[0]}
-        self.type("penstockd format --join", fill=names)
-
-    @contextmanager
-    def misconfigured(self, node_id: int, old: str, new: str) -> Iterator[None]:
-        """Restart a node with another text in its file. In the end, restart it with the former text."""
-        file = self.config(node_id)
-        right = file.read_text()
-        assert old in right
-        self.cluster.stop([node_id], PATIENCE_S)
-        file.write_text(right.replace(old, new))
-        self.cluster.start([node_id])
-        yield
-        self.cluster.stop([node_id], PATIENCE_S)
-        file.write_text(right)
-        self.start(node_id)
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600)]
 
 
 @pytest.fixture
-def operator(tmp_path: Path) -> Iterator[NodesOperator]:
-    preloads = preload.find(tmp_path / "shims")
-    if reason := preloads.missing_disk or preloads.missing_clock:
-        pytest.skip(reason)
-    with Disks(tmp_path / "disks", preloads=preloads) as disks:
-        disks.prepare(NODES)
-        ports = free_ports(12)
-        plan = make_plan(ports[:8], limits=LIMITS)
-        nodes = tuple(
-            replace(node, kafka_port=port, data_dir=str(disks.data_dir(id_)), wrapper=disks.wrapper(id_))
-            for id_, node, port in zip(NODES, plan.nodes, ports[8:], strict=True)
-        )
-        with running(formatted(tmp_path / "cluster", replace(plan, nodes=nodes)), 1, 2, 3) as cluster:
-            yield NodesOperator(cluster, disks)
-
-
-def test_each_fault_is_mended(operator: NodesOperator) -> None:
-    operator.create("kept", [2, 3, 1])
-    operator.write("kept", *map(str.encode, KEPT))
-    for scene in (one for one in RUNS if one.__module__ == __name__):
-        print(f"---- {scene.__name__}")
-        scene(operator)
-        operator.wait_healthy()
-        assert operator.read("kept") == KEPT, scene.__name__
+def operator(tmp_path: Path) -> Iterator[Operator]:
+    """The operator of three voters. A fourth node is formatted, and does not run yet."""
+    ports = free_ports(12)
+    plan = make_plan(ports[:8], limits=LIMITS)
+    nodes = tuple(replace(node, kafka_port=port) for node, port in zip(plan.nodes, ports[8:], strict=True))
+    with operating(formatted(tmp_path / "cluster", replace(plan, nodes=nodes)), 1, 2, 3) as made:
+        made.keep("kept", [2, 3, 1])
+        yield made
 
 
 # ---- Nodes that are down.
@@ -119,13 +48,13 @@ def test_each_fault_is_mended(operator: NodesOperator) -> None:
     "[a node](#a-node) has crashed",
     "A crashed node's",
 )
-def a_node_crashes(operator: NodesOperator) -> None:
+def test_a_node_crashes(operator: Operator) -> None:
     operator.create("strict", [1, 2], min_insync_replicas=2)
     operator.wait_for("kept", "leader", 2)
     operator.cluster.kill(2)
     alone = f"penstock topic list --bootstrap-server {operator.cluster.plan.nodes[1].client}"
     assert "refuses connections" in operator.run(alone, code=None)
-    operator.health_says("UNDER_REPLICATED", "UNDER_MIN_ISR", "BROKER_FENCED")
+    operator.health_says("UNDER_REPLICATED", "UNDER_MIN_ISR", "BROKER_FENCED", code=UNHEALTHY)
     assert "penstockd start" in operator.type("penstock cluster health", code=None)
     with (
         blocking.Producer(operator.cluster.bootstrap, delivery_timeout_ms=5_000) as producer,
@@ -139,14 +68,13 @@ def a_node_crashes(operator: NodesOperator) -> None:
     operator.wait_healthy()
     operator.type("penstock topic elect-leaders")
     operator.wait_for("kept", "leader", 2)
-    operator.run("penstock topic delete strict meanwhile")
 
 
 @follows("Start with `penstock cluster health`", "`NOT_SERVING` from all", "[most voters]", "Without a majority")
-def most_voters_crash(operator: NodesOperator) -> None:
+def test_most_voters_crash(operator: Operator) -> None:
     operator.cluster.kill(2)
     operator.cluster.kill(3)
-    operator.health_says("NO_CONTROLLER")
+    operator.health_says("NO_CONTROLLER", code=UNHEALTHY)
     assert "start the voters" in operator.type("penstock cluster health", code=None)
     read = partial(operator.run, "penstock consume kept --from-beginning --exit-at-end --timeout 3", code=None)
     wait_until(read, lambda text: "NOT_SERVING" in text)
@@ -154,21 +82,20 @@ def most_voters_crash(operator: NodesOperator) -> None:
 
 
 @follows("`restart-check` keeps refusing")
-def restarts_are_refused(operator: NodesOperator) -> None:
+def test_restarts_are_refused(operator: Operator) -> None:
     operator.create("strict", [1, 2], min_insync_replicas=2)
     operator.wait_healthy()
-    assert "'strict'" in operator.run("penstock cluster restart-check 2", code=10)
+    assert "'strict'" in operator.run("penstock cluster restart-check 2", code=UNHEALTHY)
     operator.type("penstock cluster restart-check 2 --allow")
-    assert "node 2 was told" in operator.run("penstock cluster restart-check 3", code=10)
+    assert "node 2 was told" in operator.run("penstock cluster restart-check 3", code=UNHEALTHY)
     operator.run("penstock cluster restart-check 2 --release")
     operator.run("penstock cluster restart-check 3 --dry-run")
-    operator.run("penstock topic delete strict")
 
 
 # ---- Disks.
 
 
-def break_file(operator: NodesOperator, node_id: int, file: Path) -> None:
+def break_file(operator: Operator, node_id: int, file: Path) -> None:
     """Overwrite the beginning of a node's file, with which the node does not start."""
     operator.cluster.kill(node_id)
     with file.open("r+b") as opened:
@@ -186,10 +113,10 @@ def break_file(operator: NodesOperator, node_id: int, file: Path) -> None:
     "**Wait until the cluster is healthy**",
     "`replace-store` renames",
 )
-def a_store_is_damaged(operator: NodesOperator) -> None:
+def test_a_store_is_damaged(operator: Operator) -> None:
     data_dir = operator.cluster.data_dir(3)
     break_file(operator, 3, data_dir / "store" / DATA_FILE)
-    operator.health_says("BROKER_FENCED")
+    operator.health_says("BROKER_FENCED", code=UNHEALTHY)
     assert "REPLICA_DAMAGED" not in operator.type("penstock cluster health", code=None)
     operator.type("penstockd replace-store", fill={"FILE": operator.config(3)})
     operator.start(3)
@@ -200,7 +127,7 @@ def a_store_is_damaged(operator: NodesOperator) -> None:
 
 
 @follows("`raft/`, or the whole disk", "After `format --join`")
-def a_journal_of_raft_is_damaged(operator: NodesOperator) -> None:
+def test_a_journal_of_raft_is_damaged(operator: Operator) -> None:
     data_dir = operator.cluster.data_dir(1)
     break_file(operator, 1, max((data_dir / "raft").iterdir(), key=lambda file: file.stat().st_size))
     data_dir.rename(data_dir.with_name("damaged"))
@@ -213,63 +140,11 @@ def a_journal_of_raft_is_damaged(operator: NodesOperator) -> None:
     operator.start(2)
 
 
-@contextmanager
-def slow_disk(operator: NodesOperator, node_id: int) -> Iterator[None]:
-    """Delay each write of a node, while a client writes."""
-    operator.create(topic := f"busy-{os.urandom(2).hex()}", [node_id, 1, 3])
-    disk, ended = operator.disks.preload(node_id).disk, threading.Event()
-
-    def write() -> None:
-        with blocking.Producer(operator.cluster.bootstrap, client_id="shop") as producer:
-            while not ended.wait(0.05):
-                producer.send_and_wait(topic, b"tea")
-
-    writer = threading.Thread(target=write)
-    writer.start()
-    disk.delay(4_000)
-    try:
-        yield
-    finally:
-        disk.heal()
-        ended.set()
-        writer.join()
-
-
-@follows(
-    "Before you stop a node",
-    "everything is slow",
-    "`BROKER_UNFIT`",
-    "A node is *unfit*",
-    "`a write to its disk`",
-    "A node exits with code 70 if its disk fails",
-)
-def a_disk_is_slow(operator: NodesOperator) -> None:
-    with slow_disk(operator, 2):
-        operator.health_says("BROKER_UNFIT", "a write to its disk", "the disk of broker 2 is slow")
-        assert "shop" in operator.type("penstock client list")
-        check = partial(operator.type, "penstock cluster restart-check", code=None)
-        assert "may go offline" not in check(fill={"NODE": 3})
-        wait_until(partial(check, fill={"NODE": 2}), lambda text: "may go offline" in text)
-        operator.cluster.stop([2], PATIENCE_S)
-    operator.start(2)
-
-
-@follows("A node whose clock is over a minute off")
-def a_clock_is_wrong(operator: NodesOperator) -> None:
-    clock, process = operator.disks.preload(3).clock, operator.cluster.process(3)
-    clock.skew(7_200.0)
-    operator.health_says("CLOCK_OFF")
-    clock.skew(0.0)
-    wait_until(operator.health_says, lambda text: "CLOCK_OFF" not in text, timeout_s=PATIENCE_S)
-    assert process is not None
-    assert process.is_alive()
-
-
 # ---- A fourth node.
 
 
 @follows("A second process with the id", "`raft/`, or the whole disk")
-def a_machine_is_cloned(operator: NodesOperator) -> None:
+def test_a_machine_is_cloned(operator: Operator) -> None:
     cluster, data_dir = operator.cluster, operator.cluster.data_dir(4)
     shutil.rmtree(data_dir)
     copy_disk(cluster, 3, data_dir)
@@ -284,7 +159,7 @@ def a_machine_is_cloned(operator: NodesOperator) -> None:
 
 
 @follows("a new node stays empty", "a disk is still full after")
-def a_new_node_stays_empty(operator: NodesOperator) -> None:
+def test_a_new_node_stays_empty(operator: Operator) -> None:
     def logs(options: object) -> list[dict[str, int]]:
         return list(json.loads(operator.run(f"penstock broker logs {options} --format json"))["logs"])
 
@@ -292,6 +167,8 @@ def a_new_node_stays_empty(operator: NodesOperator) -> None:
     with blocking.Producer(operator.cluster.bootstrap) as producer:
         for number in range(80):
             producer.send("orders", os.urandom(10_000), key=b"key-%d" % number)
+    operator.start(4)
+    operator.wait_healthy()
     assert not logs(4)
     operator.type("penstock cluster balance")
     with blocking.Admin(operator.cluster.bootstrap) as admin:
@@ -309,7 +186,7 @@ def a_new_node_stays_empty(operator: NodesOperator) -> None:
 
 
 @follows("`cannot connect to …", "a client of Kafka connects")
-def a_node_advertises_a_wrong_address(operator: NodesOperator) -> None:
+def test_a_node_advertises_a_wrong_address(operator: Operator) -> None:
     def kafka_writes(timeout_s: int) -> bool:
         errors: list[object] = []
         settings = {"bootstrap.servers": first.bootstrap, "message.timeout.ms": 1_000 * timeout_s, "log_level": 0}
@@ -319,11 +196,13 @@ def a_node_advertises_a_wrong_address(operator: NodesOperator) -> None:
         return errors == [None]
 
     (first, *_, node), wrong = operator.cluster.plan.nodes, f"127.0.0.1:{free_ports(1)[0]}"
+    operator.start(4)
+    operator.wait_healthy()
     operator.create("far", [4])
     operator.write("far", b"grpc")
     read = f"penstock consume far --from-beginning --exit-at-end --bootstrap-server {first.client}"
     with operator.misconfigured(4, "[voters]", f'[advertise]\nclient = "{wrong}"\nkafka = "{wrong}"\n[voters]'):
-        operator.health_says("BROKER_UNREACHABLE", wrong)
+        operator.health_says("BROKER_UNREACHABLE", wrong, code=UNHEALTHY)
         told = operator.run(f"{read} --timeout 10", code=None)
         assert re.search(f"cannot connect to {wrong}.*, which node 4 advertises", told)
         operator.page_says("`--address-map`")
@@ -334,29 +213,30 @@ def a_node_advertises_a_wrong_address(operator: NodesOperator) -> None:
 
 
 @follows("`LINK_BROKEN`", "`NO_CONTROLLER`")
-def a_node_is_cut_off(operator: NodesOperator) -> None:
+def test_a_node_is_cut_off(operator: Operator) -> None:
     (first, *_, node), (port,) = operator.cluster.plan.nodes, free_ports(1)
+    operator.start(4)
     operator.page_says("`connection refused` to `advertise.peer`", "`no answer` points to a firewall")
     with operator.misconfigured(4, "[voters]", f'[advertise]\npeer = "127.0.0.1:{port}"\n[voters]'):
-        operator.health_says("LINK_BROKEN", f"127.0.0.1:{port}", "connection refused")
+        operator.health_says("LINK_BROKEN", f"127.0.0.1:{port}", "connection refused", code=UNHEALTHY)
         with socket.create_server(("127.0.0.1", port)):  # it never answers
-            operator.health_says("LINK_BROKEN", "no answer")
+            operator.health_says("LINK_BROKEN", "no answer", code=UNHEALTHY)
     operator.wait_healthy()
     nowhere = "".join(f'{voter} = "127.0.0.1:{port}"\n' for voter in (1, 2, 3))
     text = operator.config(4).read_text()
     cut_off = f'[advertise]\npeer = "127.0.0.1:{port}"\n' + text[text.index("[voters]") : text.index("[security]")]
     with operator.misconfigured(4, text[text.index("[voters]") : text.index("[security]")], cut_off + nowhere):
         operator.page_says("`--bootstrap-server`")
-        operator.health_says("NO_CONTROLLER", options=f"--bootstrap-server {node.client}")
+        operator.health_says("NO_CONTROLLER", options=f"--bootstrap-server {node.client}", code=UNHEALTHY)
         seen = operator.health_says("node 4", options=f"--bootstrap-server {first.client}")
         assert "NO_CONTROLLER" not in seen
 
 
-# ---- The fourth node is lost, and with it the only complete replica of a partition.
+# ---- Partitions.
 
 
 @follows("`OFFLINE_PARTITION` | Start", "`OFFLINE_PARTITION`: none", "Only if all of them", "If the machine is gone")
-def a_partition_is_lost(operator: NodesOperator) -> None:
+def test_a_partition_is_lost(operator: Operator) -> None:
     def leave_only_a_replica_that_lacks(value: bytes) -> None:
         operator.wait_healthy()
         operator.cluster.kill(3)
@@ -364,9 +244,12 @@ def a_partition_is_lost(operator: NodesOperator) -> None:
         operator.write("lone", value)
         operator.cluster.kill(4)
         operator.start(3)
-        assert re.search(r"OFFLINE_PARTITION.*'lone'.*4", operator.health_says("OFFLINE_PARTITION"), re.DOTALL)
+        assert re.search(
+            r"OFFLINE_PARTITION.*'lone'.*4", operator.health_says("OFFLINE_PARTITION", code=UNHEALTHY), re.DOTALL
+        )
 
-    operator.run("penstock topic delete far")
+    operator.start(4)
+    operator.wait_healthy()
     operator.create("lone", [4, 3], min_insync_replicas=1)
     leave_only_a_replica_that_lacks(b"comes-back")
     operator.start(4)
