@@ -25,7 +25,7 @@ SUBJECTS = {
     "floods": r"^floods/",
     "client": r"^(client/(?!cli/|mirror/|backup/)|testing/)",
     "cli": r"^client/cli/",
-    "operations": r"^(cluster/operations/|console/|node/listeners/(console|metrics)/)|/health/",
+    "operations": r"^(cluster/(operations|remedies)/|console/|node/listeners/(console|metrics)/)|/health/",
     "process": r"^(systems/|node/(parts/|process/|settings/|test_))",
     "docs": r"^docs/",
     "deploy": r"^deploy/",

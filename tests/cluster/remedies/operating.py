@@ -51,13 +51,14 @@ class Operator:
     def type(self, beginning: str, *more: object, fill: dict[str, object] | None = None, **how: Any) -> str:
         """Type the first command that begins so, from the passages or else from the sections that they link to.
 
+        A `$` at the end of `beginning` stands for the end of the command. A redirection is left out.
         `fill` has the values of placeholders, and `more` the words that the text around the command asks for.
         """
         shown = [command for one in self.reading for command in one.commands]
         linked = [command for one in self.reading for command in one.linked_commands]
-        command = next((one for one in (*shown, *linked) if one.startswith(beginning)), None)
+        command = next((one for one in (*shown, *linked) if f"{one}$".startswith(beginning)), None)
         assert command is not None, f"the page shows no {beginning!r}, only {shown + linked}"
-        words, fill = shlex.split(command), fill or {}
+        words, fill = shlex.split(command.partition(" > ")[0]), fill or {}
         assert set(fill) <= set(words), f"{command!r} lacks some of {list(fill)}"
         self.typed.add(command)
         return self.run(shlex.join(str(word) for word in (*(fill.get(word, word) for word in words), *more)), **how)

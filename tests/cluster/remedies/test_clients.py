@@ -4,6 +4,7 @@ import os
 import re
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from functools import partial
 
@@ -57,7 +58,7 @@ def test_a_topic_is_missing_or_hidden(operator: Operator) -> None:
     assert operator.type("penstock whoami", **billing).startswith("billing")
     advice = operator.type("penstock acl check", code=1).partition("to allow it: ")[2]
     logs = [operator.cluster.data_dir(node_id) / "audit.log" for node_id in operator.cluster.node_ids]
-    wait_until(lambda: [log for log in logs if log.exists() and re.search('denied.*"billing"', log.read_text())])
+    wait_until(lambda: [log for log in logs if log.exists() and re.search('refusal.*"billing"', log.read_text())])
     operator.run(advice)
     wait_until(partial(operator.run, read, code=None, **billing), lambda text: "penstock:" not in text)
 
@@ -152,3 +153,78 @@ def test_old_records_stay(operator: Operator) -> None:
     wait_until(partial(operator.read, "events"), lambda values: values == ["future", "behind", "new"])
     operator.type("penstock topic trim", "events", "--before", 2)
     wait_until(partial(operator.read, "events"), lambda values: values == ["new"])
+
+
+@follows("a token has expired", "all administrators' tokens")
+def test_the_token_of_an_administrator_has_expired(operator: Operator) -> None:
+    """The certificate is that of a user without rights, so that only tokens make an administrator."""
+    home = operator.cluster.home
+
+    def save(file: str, printed: str) -> dict[str, str]:
+        (token,) = re.findall(r"(?m)^\S{30,}$", printed)
+        (home / file).write_text(token)
+        return guest | {"PENSTOCK_TOKEN_FILE": str(home / file)}
+
+    operator.run("penstock certificates create tls --user guest")
+    guest = {"PENSTOCK_TLS_CERTIFICATE": f"{home}/tls/guest.pem", "PENSTOCK_TLS_KEY": f"{home}/tls/guest-key.pem"}
+    ended = save("ended.token", operator.run("penstock user token create admin --expires 2s"))
+    wait_until(partial(operator.run, "penstock whoami", code=None, **ended), lambda text: "expired" in text)
+    assert "expired" in operator.run("penstock cluster health", code=1, **ended)
+    operator.type("penstock user token create", fill={"USER": "admin"}, code=1, **ended)
+
+    rescue = save("rescue.token", operator.type("penstockd add-administrator", on=2, **ended))
+    renewed = save("admin.token", operator.type("penstock user token create", fill={"USER": "admin"}, **rescue))
+    wait_until(partial(operator.run, "penstock whoami", code=None, **renewed), lambda text: text.startswith("admin"))
+    operator.run("penstock user list", **renewed)
+
+
+@follows("an offset is out of range")
+def test_a_group_is_behind_the_start_of_its_topic(operator: Operator) -> None:
+    operator.run("penstock topic create clicks --partitions 1")
+    operator.write("clicks", b"read")
+    read = "penstock consume clicks --group counting --exit-at-end"
+    assert operator.read("clicks", "--group counting") == ["read"]
+    operator.write("clicks", b"deleted", b"left")
+    operator.run("penstock topic trim clicks --before 2")
+    assert "OFFSET_BELOW_START" in operator.run(read, code=1)
+    operator.type("penstock group seek billing --to earliest", fill={"billing": "counting", "--dry-run": "--yes"})
+    assert operator.run(read).split() == ["left"]
+
+
+@follows("a job fails again and again")
+def test_jobs_always_fail(operator: Operator, caplog: pytest.LogCaptureFixture) -> None:
+    def fail(_: object) -> None:
+        raise ValueError("no such picture")
+
+    for topic in ("pictures", "pictures-dead"):
+        operator.run(f"penstock topic create {topic} --partitions 1")
+    operator.run("penstock queue create scaling --topic pictures --max-deliveries 1")
+    operator.write("pictures", b"dropped", b"dead")
+    with blocking.Consumer(operator.cluster.bootstrap, queue="scaling") as worker, ThreadPoolExecutor() as threads:
+        working = threads.submit(worker.process, fail)
+        try:
+            wait_until(lambda: "not given up" in caplog.text)
+            operator.type("penstock queue job drop", fill={"QUEUE": "scaling", "JOB": "pictures:0:0"})
+            operator.type("penstock queue alter", fill={"QUEUE": "scaling", "TOPIC": "pictures-dead"})
+            wait_until(partial(operator.read, "pictures-dead"), lambda values: "dead" in values, every_s=0.5)
+        finally:
+            worker.stop()
+        working.result()
+    assert operator.read("pictures-dead") == ["dead"]
+
+
+@follows("a topic, by mistake")
+def test_a_topic_is_deleted_by_mistake(operator: Operator) -> None:
+    backups = operator.cluster.home / "backups"
+    operator.run("penstock topic create bills --partitions 1")
+    operator.write("bills", b"paid")
+    assert operator.read("bills", "--group accounting") == ["paid"]
+    operator.write("bills", b"open")
+    operator.run(f"penstock backup create {backups} --topics bills")
+    operator.run("penstock topic delete bills --yes")
+    names = {"/backups/main": backups, "orders": "bills"}
+    operator.type("penstock backup restore /backups/main --topics orders --dry-run", fill=names)
+    assert "does not exist" in operator.run("penstock consume bills --exit-at-end", code=1)
+    operator.type("penstock backup restore /backups/main --topics orders$", fill=names)
+    assert operator.read("bills") == ["paid", "open"]
+    assert operator.read("bills", "--group accounting") == ["open"]

@@ -11,9 +11,9 @@ import pytest
 from penstock.client import blocking
 from penstock.client.local.plan import ClusterPlan, NodePlan, make_plan
 from penstock.client.local.ports import free_ports
-from tests.cluster.remedies.operating import LIMITS, Operator, follows
+from tests.cluster.remedies.operating import LIMITS, Operator, follows, operating
 from tests.cluster.replication.test_identities import copy_disk
-from tests.nodes import formatted, running
+from tests.nodes import formatted
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]
@@ -35,8 +35,8 @@ def operator(tmp_path: Path) -> Iterator[Operator]:
     cluster = formatted(tmp_path / "cluster", plan)
     for node_id in (4, 5):
         shutil.rmtree(cluster.data_dir(node_id))
-    with running(cluster, 1, 2, 3):
-        yield Operator(cluster)
+    with operating(cluster, 1, 2, 3) as made:
+        yield made
 
 
 def name_voters(operator: Operator, node_id: int, *voters: int) -> None:
@@ -111,10 +111,11 @@ def test_one_snapshot_becomes_a_whole_cluster_again(operator: Operator) -> None:
         operator.type("penstock cluster add-voter", fill={"ID": node_id})
     for node_id in (1, 4, 5):
         name_voters(operator, node_id, 1, 4, 5)
-    operator.type("penstock backup create", fill={"LOCATION": location})
+    taken = operator.type("penstock backup create", fill={"LOCATION": location}, code=10)
+    assert "topic gone, partition 0, offsets 0 to 1" in taken
     operator.wait_healthy()
     operator.type("penstock cluster health")
-    names = {"LOCATION": location, "NAME": backup, "OLD": "gone", "OLD=NEW": "gone=found"}
+    names = {"LOCATION": location, "NAME": backup, "OLD=NEW": "gone=found"}
     operator.type("penstock backup restore", fill=names)
 
     # The new nodes have it all, and go on without the survivor.

@@ -56,7 +56,7 @@ def slow_disk(operator: Operator, disks: Disks, node_id: int) -> Iterator[None]:
 
     writer = threading.Thread(target=write)
     writer.start()
-    disk.delay(4_000)
+    disk.delay(LIMITS["session_timeout_ms"] * 6 // 10)  # a wait is long from half a session on
     try:
         yield
     finally:
