@@ -124,7 +124,7 @@ def test_a_member_of_a_group_hangs(operator: Operator) -> None:
         operator.write("orders", b"second")
         assert "stuck" in operator.type("penstock group describe", fill={"GROUP": "billing"})
         history = partial(operator.type, "penstock group history", fill={"GROUP": "billing"})
-        wait_until(history, lambda text: "did not poll" in text)
+        wait_until(history, lambda text: "max_poll_interval_ms" in text, every_s=0.5)
     assert "second" in operator.read("orders", "--group billing")
 
 
@@ -200,7 +200,8 @@ def test_jobs_always_fail(operator: Operator, caplog: pytest.LogCaptureFixture) 
         operator.run(f"penstock topic create {topic} --partitions 1")
     operator.run("penstock queue create scaling --topic pictures --max-deliveries 1")
     operator.write("pictures", b"dropped", b"dead")
-    with blocking.Consumer(operator.cluster.bootstrap, queue="scaling") as worker, ThreadPoolExecutor() as threads:
+    worker = blocking.Consumer(operator.cluster.bootstrap, queue="scaling", topics=["pictures"])
+    with worker, ThreadPoolExecutor() as threads:
         working = threads.submit(worker.process, fail)
         try:
             wait_until(lambda: "not given up" in caplog.text)

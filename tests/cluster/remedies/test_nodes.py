@@ -75,7 +75,7 @@ def test_most_voters_crash(operator: Operator) -> None:
     operator.cluster.kill(2)
     operator.cluster.kill(3)
     operator.health_says("NO_CONTROLLER", code=UNHEALTHY)
-    assert "start the voters" in operator.type("penstock cluster health", code=None)
+    assert "start node 2 or 3 again" in operator.type("penstock cluster health", code=None)
     read = partial(operator.run, "penstock consume kept --from-beginning --exit-at-end --timeout 3", code=None)
     wait_until(read, lambda text: "NOT_SERVING" in text)
     operator.start(2, 3)
@@ -100,7 +100,7 @@ def break_file(operator: Operator, node_id: int, file: Path) -> None:
     operator.cluster.kill(node_id)
     with file.open("r+b") as opened:
         opened.write(b"\xa5" * 65_536)
-    assert "damaged" in operator.run("penstockd start --config node.toml", on=node_id, code=None)
+    assert "damaged" in operator.run("penstockd start --config node.toml", on=node_id, code=1)
 
 
 @follows(
@@ -174,7 +174,7 @@ def test_a_new_node_stays_empty(operator: Operator) -> None:
     with blocking.Admin(operator.cluster.bootstrap) as admin:
         wait_until(admin.list_reassignments, lambda moves: not moves)
     assert logs(4)
-    assert "80 records" in operator.type("penstock topic keys")
+    assert "80 records" in operator.type("penstock topic keys orders")
     for node_id in {log["node_id"] for log in logs("--strays")}:
         operator.wait_healthy()
         operator.cluster.stop([node_id], PATIENCE_S)
@@ -193,7 +193,7 @@ def test_a_node_advertises_a_wrong_address(operator: Operator) -> None:
         producer = confluent_kafka.Producer(settings)
         producer.produce("far", b"kafka", on_delivery=lambda error, _: errors.append(error))
         producer.flush()
-        return errors == [None]
+        return errors[0] is None
 
     (first, *_, node), wrong = operator.cluster.plan.nodes, f"127.0.0.1:{free_ports(1)[0]}"
     operator.start(4)
@@ -216,11 +216,11 @@ def test_a_node_advertises_a_wrong_address(operator: Operator) -> None:
 def test_a_node_is_cut_off(operator: Operator) -> None:
     (first, *_, node), (port,) = operator.cluster.plan.nodes, free_ports(1)
     operator.start(4)
-    operator.page_says("`connection refused` to `advertise.peer`", "`no answer` points to a firewall")
+    operator.page_says("`connection refused` to `advertise.peer`", "`handshake timeout` to")
     with operator.misconfigured(4, "[voters]", f'[advertise]\npeer = "127.0.0.1:{port}"\n[voters]'):
         operator.health_says("LINK_BROKEN", f"127.0.0.1:{port}", "connection refused", code=UNHEALTHY)
         with socket.create_server(("127.0.0.1", port)):  # it never answers
-            operator.health_says("LINK_BROKEN", "no answer", code=UNHEALTHY)
+            operator.health_says("LINK_BROKEN", "handshake timeout", code=UNHEALTHY)
     operator.wait_healthy()
     nowhere = "".join(f'{voter} = "127.0.0.1:{port}"\n' for voter in (1, 2, 3))
     text = operator.config(4).read_text()
