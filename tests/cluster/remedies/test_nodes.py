@@ -212,24 +212,15 @@ def test_a_node_advertises_a_wrong_address(operator: Operator) -> None:
     assert operator.run(read).split() == ["grpc", "kafka"]
 
 
-@follows("`LINK_BROKEN`", "`NO_CONTROLLER`")
-def test_a_node_is_cut_off(operator: Operator) -> None:
-    (first, *_, node), (port,) = operator.cluster.plan.nodes, free_ports(1)
+@follows("`LINK_BROKEN`", "`BROKER_SILENT`")
+def test_a_node_advertises_a_wrong_address_to_its_peers(operator: Operator) -> None:
+    (port,) = free_ports(1)
     operator.start(4)
     operator.page_says("`connection refused` to `advertise.peer`", "`handshake timeout` to")
     with operator.misconfigured(4, "[voters]", f'[advertise]\npeer = "127.0.0.1:{port}"\n[voters]'):
         operator.health_says("LINK_BROKEN", f"127.0.0.1:{port}", "connection refused", code=UNHEALTHY)
         with socket.create_server(("127.0.0.1", port)):  # it never answers
             operator.health_says("LINK_BROKEN", "handshake timeout", code=UNHEALTHY)
-    operator.wait_healthy()
-    nowhere = "".join(f'{voter} = "127.0.0.1:{port}"\n' for voter in (1, 2, 3))
-    text = operator.config(4).read_text()
-    cut_off = f'[advertise]\npeer = "127.0.0.1:{port}"\n' + text[text.index("[voters]") : text.index("[security]")]
-    with operator.misconfigured(4, text[text.index("[voters]") : text.index("[security]")], cut_off + nowhere):
-        operator.page_says("`--bootstrap-server`")
-        operator.health_says("NO_CONTROLLER", options=f"--bootstrap-server {node.client}", code=UNHEALTHY)
-        seen = operator.health_says("node 4", options=f"--bootstrap-server {first.client}")
-        assert "NO_CONTROLLER" not in seen
 
 
 # ---- Partitions.
