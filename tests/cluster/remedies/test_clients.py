@@ -17,8 +17,8 @@ from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.cluster.conftest import CALM
-from tests.cluster.remedies.operating import LIMITS, Operator, follows
-from tests.nodes import formatted, running
+from tests.cluster.remedies.operating import LIMITS, Operator, follows, operating
+from tests.nodes import formatted
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.nightly
@@ -28,19 +28,21 @@ MIB = 1024 * 1024
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevCluster]:
     made = formatted(tmp_path_factory.mktemp("remedies"), make_plan(free_ports(6), secure=True, limits=LIMITS | CALM))
-    with running(made), pytest.MonkeyPatch.context() as patched:
+    with operating(made) as operator, pytest.MonkeyPatch.context() as patched:
         for name, value in made.client_environment.items():
             patched.setenv(name, value)
         (made.home / "tls").symlink_to(security.FOLDER)
-        operator = Operator(made)
         operator.wait_healthy()
         operator.run("penstock topic create orders --partitions 1")
+        operator.keep("kept", [1, 2, 3])
         yield made
 
 
 @pytest.fixture
 def operator(cluster: DevCluster) -> Operator:
-    return Operator(cluster)
+    made = Operator(cluster)
+    made.kept.append("kept")
+    return made
 
 
 @follows("a topic does not exist", "a login is refused")
