@@ -1,1 +1,1 @@
-"""The remedies of troubleshooting.md and disasters.md, each typed on real nodes in the state that it is for."""
+"""The remedies of docs/troubleshooting.md and docs/operations/disasters.md, typed on real nodes in their states."""

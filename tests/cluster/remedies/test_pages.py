@@ -38,7 +38,7 @@ def test_a_page_is_cut_into_rows_items_and_paragraphs() -> None:
         "# Title\n\nAsk `penstock whoami`.\n\n| a | b |\n| --- | --- |\n| slow | wait |\n\n"
         "1. Run this:\n\n   ```\n   penstockd check-store  # first\n   ```\n"
     )
-    found = [(one.text.partition("\n")[0], one.commands) for one in cut(Path("page.md"), text)]
+    found = [(one.text.partition("\n")[0], one.commands) for one in cut(Path("page"), text)]
     assert found == [
         ("Ask `penstock whoami`.", ["penstock whoami"]),
         ("slow | wait |", []),
