@@ -72,6 +72,7 @@ from penstock.client.admin.move_plans import (
     MovePlan,
     PartitionPlacement,
     balanced,
+    full_racks_of,
     hindrances,
     placed_partitions,
     racks_of,
@@ -584,7 +585,8 @@ class Admin:
         """Return all partitions with their sizes, and the nodes that can take replicas."""
         described = await self.describe_cluster()
         partitions = placed_partitions(described, await self.list_logs())
-        return partitions, BrokerLoads.of(racks_of(described), partitions, ClusterTopology.of(described.brokers))
+        topology = ClusterTopology.of(described.brokers)
+        return partitions, BrokerLoads.of(racks_of(described), partitions, topology, full_racks_of(described))
 
     # -- consumer groups
 

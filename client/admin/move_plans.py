@@ -74,13 +74,20 @@ class BrokerLoads:
     topology: ClusterTopology = field(default_factory=ClusterTopology)
     """The topology of all nodes, including those that cannot take replicas."""
     voters: frozenset[int] = frozenset()
+    full: Mapping[int, str] = field(default_factory=dict)
+    """The racks of the full nodes. In a balance, these give replicas away, but take none."""
 
     @classmethod
     def of(
-        cls, racks: Mapping[int, str], partitions: Iterable[PartitionPlacement], topology: ClusterTopology | None = None
+        cls,
+        racks: Mapping[int, str],
+        partitions: Iterable[PartitionPlacement],
+        topology: ClusterTopology | None = None,
+        full: Mapping[int, str] | None = None,
     ) -> "BrokerLoads":
         """Add up the load that the partitions put on each node."""
-        load = cls(racks, topology=topology or ClusterTopology(racks))
+        full = full or {}
+        load = cls(racks, topology=topology or ClusterTopology({**racks, **full}), full=full)
         for partition in partitions:
             load.count(partition, partition.replicas)
         return load
@@ -134,6 +141,15 @@ def racks_of(cluster: ClusterDescription, without: Iterable[int] = ()) -> dict[i
         broker.node_id: broker.rack
         for broker in cluster.brokers
         if not (broker.fenced or broker.draining or broker.store_state == "full" or broker.node_id in set(without))
+    }
+
+
+def full_racks_of(cluster: ClusterDescription) -> dict[int, str]:
+    """Return the nodes that could take replicas if they were not full, with their racks."""
+    return {
+        broker.node_id: broker.rack
+        for broker in cluster.brokers
+        if broker.store_state == "full" and not (broker.fenced or broker.draining)
     }
 
 
@@ -277,8 +293,9 @@ def _largest_first(partitions: Iterable[PartitionPlacement]) -> list[PartitionPl
 # from fuller to emptier nodes, without reducing any partition's machines or racks. If any must move, three plans
 # compete, in this order of preference: one that first evens out the topics, one that first moves the large replicas,
 # and one that regards only the nodes' totals. Nodes that are already even swap nothing, because a node keeps the data
-# that it gives away until it restarts. Third, preferred leaders change within their partitions, which copies nothing.
-# Each step runs until it has nothing left to do, so planning again afterwards gives an empty plan.
+# that it gives away for a while. Third, preferred leaders change within their partitions, which copies nothing.
+# Each step runs until it has nothing left to do, so planning again afterwards gives an empty plan. A full node counts
+# like any other, except that it gets no replica.
 
 TOLERANCE = 0.1
 """Nodes whose loads differ by less than this share of the average are balanced."""
@@ -299,14 +316,14 @@ def balanced(
     """Return the new replicas of the partitions that change. `load` changes with the plan.
 
     Each partition first gets as many machines and racks as it can if the nodes have machine names, or with
-    `mend_spread`. Otherwise only the racks of `load.racks` count. With `swap`, large topics are evened out further,
-    however much the nodes must hold meanwhile.
+    `mend_spread`. Otherwise only the racks of `load.racks` and `load.full` count. With `swap`, large topics are evened
+    out further, however much the nodes must hold meanwhile.
     """
     placed = list(partitions)
     if mend_spread or load.topology.machines:
         _mend_spread(placed, load)
     else:
-        load.topology = ClusterTopology(load.racks)
+        load.topology = ClusterTopology({**load.racks, **load.full})
     if load.racks:
         # The plan that regards only the totals. The two others replace it if they are about as good.
         best = _Balance(placed, load, tolerance)
@@ -360,7 +377,10 @@ class _Balance:
         self.placed = list(placed)
         self._former = [one.replicas for one in placed]
         self._tolerance = tolerance
-        self._load = BrokerLoads.of(load.racks, placed, load.topology)
+        self._given = load
+        # In `_load` and `_topics`, `racks` has all nodes that are evened out, also the full ones.
+        racks = {**load.racks, **load.full}
+        self._load = BrokerLoads.of(racks, placed, load.topology)
         self._initial_weights = self._load.weights.copy()
         # The weight of the replicas that each node has to copy under this plan.
         self.received: Counter[int] = Counter()
@@ -369,7 +389,7 @@ class _Balance:
         for index, one in enumerate(placed):
             self._indexes.setdefault(one.name.topic, []).append(index)
         self._topics = {
-            topic: BrokerLoads.of(load.racks, (placed[index] for index in indexes), load.topology)
+            topic: BrokerLoads.of(racks, (placed[index] for index in indexes), load.topology)
             for topic, indexes in self._indexes.items()
         }
 
@@ -382,8 +402,8 @@ class _Balance:
         weights, margin = self._load.weights, self._tolerance * self._load.average()
         heavy = [index for index, one in enumerate(self.placed) if one.weight > margin]
         for _ in range(MAX_MOVES):
-            target, *sources = sorted(self._load.racks, key=weights.__getitem__)
-            for source in reversed(sources):
+            target = min(self._given.racks, key=weights.__getitem__)
+            for source in sorted(self._load.racks, key=weights.__getitem__)[::-1]:
                 gap = weights[source] - weights[target]
                 if helpful := self._helpful(self._movable(heavy, source)[target], gap):
                     self._move(self._closest(helpful, gap), source, target)
@@ -399,7 +419,7 @@ class _Balance:
 
     def swapped(self) -> "_Balance | None":
         """Return a placement with clearly more even large topics and as even nodes, if one is found."""
-        other = _Balance(self.placed, self._load, self._tolerance)
+        other = _Balance(self.placed, self._given, self._tolerance)
         other.even_out_topics(may_fill_disks=True)
         other.even_out_nodes()
         is_better = other.misplaced() < (1 - TOLERANCE) * self.misplaced()
@@ -438,7 +458,7 @@ class _Balance:
             is_changed = self._pass_leaders(range(len(self.placed)), self._load, self._leads_fewer)
 
     def peak(self, node: int) -> int:
-        """Return what the node's disk holds after the moves. The logs that it gives away stay until it restarts."""
+        """Return what the node's disk holds after the moves. The logs that it gives away stay for a while."""
         return self._initial_weights[node] + self.received[node]
 
     def deviation(self) -> float:
@@ -495,13 +515,19 @@ class _Balance:
         return has_moved
 
     def _movable(self, indexes: Sequence[int], source: int) -> dict[int, list[int]]:
-        """Return, by node, the partitions that can move there from `source` without losing spread, largest first."""
+        """Return, by node, the partitions that can move there from `source` without losing spread, largest first.
+
+        But a full node first gives those in which it is out of sync. Their moves never wait for another full node.
+        """
         topology, by_target = self._load.topology, defaultdict(list)
         held = [index for index in indexes if source in self.placed[index].replicas]
-        for index in sorted(held, key=lambda index: -self.placed[index].size_bytes):
+        held.sort(key=lambda index: -self.placed[index].size_bytes)
+        if source in self._given.full:
+            held.sort(key=lambda index: source in self.placed[index].isr)
+        for index in held:
             kept = [node for node in self.placed[index].replicas if node != source]
             in_rack = Counter(topology.racks[node] for node in kept if node in topology.racks)
-            for target in topology.on_other_machines(self._load.racks, kept):
+            for target in topology.on_other_machines(self._given.racks, kept):
                 if in_rack[topology.racks[target]] <= in_rack[topology.racks[source]]:
                     by_target[target].append(index)
         return by_target

@@ -226,6 +226,17 @@ class ReplicaManager:
         accounted_for = self._partitions.keys() | self._to_create.keys() | self._deleting | self._undropped.keys()
         return [log.key for log in self._store.logs() if log.key not in accounted_for]
 
+    def moved_logs(self, image: MetadataImage) -> list[Log]:
+        """Return the logs of partitions that only other nodes have now. The next registration deletes them."""
+        moved = []
+        for key in self.strays():
+            info, log = image.partition(key.topic_id, key.partition), self._store.log(key)
+            if info is None or log is None or self.node_id in info.replicas:
+                continue
+            if log.state.acted_epoch <= info.leader_epoch:  # else the metadata is older than the log
+                moved.append(log)
+        return moved
+
     def handler(self) -> grpc.GenericRpcHandler:
         """The replication service, for the peer listener."""
         return self.source.handler()
@@ -365,15 +376,10 @@ class ReplicaManager:
         What this node reported about such a log no longer counts, since that was in another registration (rule 7).
         Should the partition come back, it is as if the disk had been new.
         """
-        moved = 0
-        for key in self.strays():
-            info, log = image.partition(key.topic_id, key.partition), self._store.log(key)
-            if info is None or log is None or self.node_id in info.replicas:
-                continue
-            if log.state.acted_epoch <= info.leader_epoch:  # else the metadata is older than the log
-                self._drop(key)
-                moved += 1
-        if moved:
+        logs = self.moved_logs(image)
+        for log in logs:
+            self._drop(log.key)
+        if moved := len(logs):
             LOG.info("deleting the logs of %d partition%s that moved to other nodes", moved, "s" * (moved != 1))
 
     def _drop(self, key: PartitionKey) -> None:

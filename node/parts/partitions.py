@@ -41,6 +41,8 @@ _log = logging.getLogger("penstock.node.broker")
 EXPIRY_INTERVAL_S = 1.0
 LAST_APPENDS_S = 1.0
 """Appends have this time to be acknowledged after the session has ended."""
+RECLAIM_INTERVAL_MS = 5_000
+"""A node that is short of space looks for logs that have moved away at most this often."""
 
 
 class PartitionSubsystem(Subsystem):
@@ -56,6 +58,7 @@ class PartitionSubsystem(Subsystem):
     ) -> None:
         self._node, self._storage, self._view, self._session = node, storage, cluster.view, membership.session
         config, store = node.config, storage.store
+        self._reclaim_due_ms = 0
         self.tiers = self._new_tiers(membership)
         self.replicas = self._new_replicas(cluster, membership, registrar)
         cleaner = partial(RetentionCleaner, self._partitions, self._image, node.wall, membership.is_serving)
@@ -159,6 +162,24 @@ class PartitionSubsystem(Subsystem):
         states = (STORE_STATES[room.state], not self._node.clock_trust.trusted)
         return StoreUsage(*room.figures, *states, self.scrubber.checked_ms)
 
+    def _reclaim(self, now_ms: int) -> None:
+        """If space is short, register again, which deletes the logs of partitions that have moved away (rule 28).
+
+        That pauses the partitions which this node leads, so a node that still takes appends waits for its last move.
+        It would also end a drain, so a draining node keeps the logs.
+        """
+        state = self._storage.store.room.state
+        if state is DiskSpaceState.OK or now_ms < self._reclaim_due_ms or not self._session.serving:
+            return
+        self._reclaim_due_ms = now_ms + RECLAIM_INTERVAL_MS
+        image, node_id = self._view.image, self._node.config.node_id
+        if image.nodes[node_id].draining or not any(log.state.size_bytes for log in self.replicas.moved_logs(image)):
+            return
+        partitions = (info for topic in image.topics.values() for info in topic.partitions)
+        if state is DiskSpaceState.FULL or not any(node_id in info.removing for info in partitions):
+            _log.info("the store is short of space: registering again, to delete the logs that moved to other nodes")
+            self._session.register_again()
+
     def add_services(self, services: ServiceRegistry) -> None:
         """See Subsystem."""
         repairs = RepairService(self._storage.store, self.compactor.wanted.add)
@@ -172,6 +193,7 @@ class PartitionSubsystem(Subsystem):
             "repair damaged blocks": self.repairer.tick,
             "delete old records": self._cleaner.tick,
             "delete what the tiers have": self._local_cleaner.tick,
+            "delete what has moved away": self._reclaim,
             "watch the tiers": self.tiers.tick,
             "watch the tiers' health": self.tier_health.tick,
         }

@@ -14,6 +14,7 @@ ISR, since they would only block appends.
 
 A live leader is replaced if it cannot lead (rule 70): it is a suspect, or its partition is "stalled", that is, stays
 below the minimum ISR though enough replicas live. Electing an ELR member for a stalled partition is a "rescue".
+A move may need full replicas in the ISR. Electing one from the ELR, with the ISR kept, is a "recall" (rule 122).
 A "relapse" is a node's failure soon after it got its leaderships back; each one doubles its wait for the next time.
 A "slow" suspect is one whose work as a leader waits longer than that of others. It may look well once it leads nothing.
 Rule numbers refer to docs/replication-rules.md.
@@ -128,6 +129,38 @@ def rescuer(
     return min(eligible, key=lambda node: suspects.get(node, 0))
 
 
+def recalled(
+    info: PartitionInfo, elr: Collection[int], minimum: int, nodes: Mapping[int, NodeInfo], suspects: Suspects
+) -> int | None:
+    """Return a full member of the ELR without which a move cannot end: too few of its target have room (rule 122).
+
+    A full node enters the ISR only as its leader. It must do so before an added replica does, which empties the ELR.
+    """
+    if info.copies(_with_room(info.target, nodes)) >= minimum:
+        return None
+    full = (node for node in info.target if node in elr and is_full(nodes, node))
+    return next((node for node in full if _is_steady(node, nodes, suspects)), None)
+
+
+def leads_until_moved(info: PartitionInfo, minimum: int, nodes: Mapping[int, NodeInfo], suspects: Suspects) -> bool:
+    """Return whether a full leader stays while its partition moves (rule 122).
+
+    A successor with room could not take appends either, and would start without the full members that the move needs.
+    """
+    if not info.target or not is_full(nodes, info.leader) or not _is_steady(info.leader, nodes, suspects):
+        return False
+    return info.copies(_with_room(info.isr, nodes)) < minimum
+
+
+def _with_room(node_ids: Iterable[int], nodes: Mapping[int, NodeInfo]) -> list[int]:
+    return [node for node in node_ids if not is_full(nodes, node)]
+
+
+def _is_steady(node: int, nodes: Mapping[int, NodeInfo], suspects: Suspects) -> bool:
+    """Return whether the node is live, and neither about to stop nor a suspect."""
+    return is_live(nodes, node) and not nodes[node].draining and not suspects.get(node, 0)
+
+
 # ---- Finds the partitions that need another leader, and creates their elections.
 #
 # Only partitions that changed, or that have a replica on a node that changed, are checked again. They are compared by
@@ -170,6 +203,8 @@ class PendingElectionTracker:
         """Partitions with a live leader and a better one in sync: since when, and which one."""
         self._stalled: dict[Key, tuple[int, int, int]] = {}
         """Partitions that have a `rescuer`: since when, in which leader epoch, and which one."""
+        self._recalls: dict[Key, int] = {}
+        """Moving partitions that have a `recalled` replica, and which one."""
         self._rescues: dict[Key, int] = {}
         """How many leaders a partition has tried without success since it last had its minimum ISR."""
         self._short_since: dict[Key, int] = {}
@@ -209,7 +244,7 @@ class PendingElectionTracker:
 
     def rest_ms(self, now_ms: int) -> int | None:
         """Return the time until an election is due, unless the image changes. None means that none is pending."""
-        if self._leaderless:
+        if self._leaderless or self._recalls:
             return 0
         due = [*map(self._move_due_ms, self._movable), *map(self._rescue_due_ms, self._stalled)]
         return max(0, min(due) - now_ms) if due else None
@@ -224,7 +259,8 @@ class PendingElectionTracker:
         moves = sorted(key for key in self._movable if self._gives_way(key)) + self._returning(now_ms)
         elections = [self._elect(key) for key in sorted(self._leaderless)]
         elections += [self._rescue(key, now_ms) for key in sorted(rescued)]
-        elections += [self._move(key) for key in moves if key not in rescued]
+        elections += [self._recall(key) for key in sorted(self._recalls.keys() - rescued)]
+        elections += [self._move(key) for key in moves if key not in rescued and key not in self._recalls]
         return [election for election in elections if election is not None]
 
     def _with_formerly_slow(self, suspects: Suspects, now_ms: int) -> Suspects:
@@ -262,7 +298,7 @@ class PendingElectionTracker:
         for info in topic.partitions:
             key = (topic.topic_id, info.partition)
             self._leaderless.discard(key)
-            for pending in (self._movable, self._stalled, self._rescues, self._short_since):
+            for pending in (self._movable, self._stalled, self._recalls, self._rescues, self._short_since):
                 pending.pop(key, None)
 
     def _look_at(self, key: Key, info: PartitionInfo, now_ms: int) -> None:
@@ -272,7 +308,7 @@ class PendingElectionTracker:
             self._leaderless.add(key)
         else:
             self._leaderless.discard(key)
-        if not needs_nothing and (better := better_leader(info, self._image.nodes, self._suspects)) is not None:
+        if not needs_nothing and (better := self._better_leader(key, info)) is not None:
             # A suspect leader may not have checked the log of a node that has restarted. So among equally good
             # successors, prefer the one whose process has run longest.
             if self._started and self._is_outranked(key, better):
@@ -287,13 +323,19 @@ class PendingElectionTracker:
         if info.elr or self._short_since:
             self._look_for_stall(key, info, now_ms)
 
+    def _better_leader(self, key: Key, info: PartitionInfo) -> int | None:
+        nodes, minimum = self._image.nodes, self._image.topics[key[0]].config.min_insync_replicas
+        stays = leads_until_moved(info, minimum, nodes, self._suspects)
+        return None if stays else better_leader(info, nodes, self._suspects)
+
     def _look_for_stall(self, key: Key, info: PartitionInfo, now_ms: int) -> None:
-        """Check whether a partition is stalled. Only a partition below its minimum ISR has an ELR.
+        """Check whether a partition is stalled, or needs a recall. Only one below its minimum ISR has an ELR.
 
         An ELR member that has restarted since the ISR shrank may run on an old copy of its disk, which would make it
         slow to catch up. So it replaces only a leader that is known to be in a worse state.
         """
         since_ms, epoch, _ = self._stalled.pop(key, (now_ms, info.leader_epoch, 0))
+        self._recalls.pop(key, None)
         if not info.elr:
             self._rescues.pop(key, None)
             self._short_since.pop(key, None)
@@ -302,9 +344,12 @@ class PendingElectionTracker:
         # A node_epoch is the metadata version of a registration, so it can be compared with `version`.
         trusted = tuple(one for one in info.elr if self._started.get(one, 0) < version or self._is_outranked(key, one))
         minimum = image.topics[key[0]].config.min_insync_replicas
-        node = None if key in self._leaderless else rescuer(info, trusted, minimum, image.nodes, self._suspects)
-        if node is not None:
+        if key in self._leaderless:
+            return
+        if (node := rescuer(info, trusted, minimum, image.nodes, self._suspects)) is not None:
             self._stalled[key] = (since_ms if epoch == info.leader_epoch else now_ms, info.leader_epoch, node)
+        if (node := recalled(info, trusted, minimum, image.nodes, self._suspects)) is not None:
+            self._recalls[key] = node
 
     def _info(self, key: Key) -> PartitionInfo:
         return self._image.topics[key[0]].partitions[key[1]]
@@ -348,6 +393,10 @@ class PendingElectionTracker:
     def _move(self, key: Key) -> pb.Election:
         info, nodes, leader = self._info(key), self._image.nodes, self._movable[key][1]
         return election(key[0], info, LeaderChoice(leader, initial_isr(leader, info.isr, nodes)), nodes)
+
+    def _recall(self, key: Key) -> pb.Election:
+        info, leader = self._info(key), self._recalls[key]
+        return election(key[0], info, LeaderChoice(leader, tuple(sorted((*info.isr, leader)))), self._image.nodes)
 
     def _rescue(self, key: Key, now_ms: int) -> pb.Election:
         """Elect an ELR member as the only ISR member. The former ISR enters the ELR, as if it were fenced (rule 9)."""

@@ -417,7 +417,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "the target is the ISR, caught up or not",
         MANY,
         (
-            (reassignments, "is_complete", lambda _, info: bool(info.target)),
+            (reassignments, "is_complete", lambda _, info, full: bool(info.target)),
             (apply_partitions, "_complete", metadata.complete_with_the_target),
         ),
     ),

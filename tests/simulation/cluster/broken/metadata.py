@@ -54,7 +54,7 @@ def same_producer_ids(draft: MetadataImageBuilder, command: pb.AllocateProducerI
     return pb.MetadataResult(first_producer_id=draft.next_producer_id)
 
 
-def complete_early(topic: TopicInfo, info: PartitionInfo) -> bool:
+def complete_early(topic: TopicInfo, info: PartitionInfo, full: object) -> bool:
     """A reassignment ends as soon as enough of the target is in sync."""
     left = set(info.isr).intersection(info.target)
     return bool(info.target) and info.leader != NO_LEADER and len(left) >= topic.config.min_insync_replicas
