@@ -14,7 +14,7 @@ ISR, since they would only block appends.
 
 A live leader is replaced if it cannot lead (rule 70): it is a suspect, or its partition is "stalled", that is, stays
 below the minimum ISR though enough replicas live. Electing an ELR member for a stalled partition is a "rescue".
-A move may need full replicas in the ISR. Electing one from the ELR, with the ISR kept, is a "recall" (rule 122).
+If a move needs a full replica in the ISR, that one is elected from the ELR, and the ISR stays (rule 122).
 A "relapse" is a node's failure soon after it got its leaderships back; each one doubles its wait for the next time.
 A "slow" suspect is one whose work as a leader waits longer than that of others. It may look well once it leads nothing.
 Rule numbers refer to docs/replication-rules.md.
@@ -129,7 +129,7 @@ def rescuer(
     return min(eligible, key=lambda node: suspects.get(node, 0))
 
 
-def recalled(
+def full_leader_for_move(
     info: PartitionInfo, elr: Collection[int], minimum: int, nodes: Mapping[int, NodeInfo], suspects: Suspects
 ) -> int | None:
     """Return a full member of the ELR without which a move cannot end: too few of its target have room (rule 122).
@@ -203,8 +203,8 @@ class PendingElectionTracker:
         """Partitions with a live leader and a better one in sync: since when, and which one."""
         self._stalled: dict[Key, tuple[int, int, int]] = {}
         """Partitions that have a `rescuer`: since when, in which leader epoch, and which one."""
-        self._recalls: dict[Key, int] = {}
-        """Moving partitions that have a `recalled` replica, and which one."""
+        self._for_moves: dict[Key, int] = {}
+        """Moving partitions that have a `full_leader_for_move`, and which one."""
         self._rescues: dict[Key, int] = {}
         """How many leaders a partition has tried without success since it last had its minimum ISR."""
         self._short_since: dict[Key, int] = {}
@@ -244,7 +244,7 @@ class PendingElectionTracker:
 
     def rest_ms(self, now_ms: int) -> int | None:
         """Return the time until an election is due, unless the image changes. None means that none is pending."""
-        if self._leaderless or self._recalls:
+        if self._leaderless or self._for_moves:
             return 0
         due = [*map(self._move_due_ms, self._movable), *map(self._rescue_due_ms, self._stalled)]
         return max(0, min(due) - now_ms) if due else None
@@ -259,8 +259,8 @@ class PendingElectionTracker:
         moves = sorted(key for key in self._movable if self._gives_way(key)) + self._returning(now_ms)
         elections = [self._elect(key) for key in sorted(self._leaderless)]
         elections += [self._rescue(key, now_ms) for key in sorted(rescued)]
-        elections += [self._recall(key) for key in sorted(self._recalls.keys() - rescued)]
-        elections += [self._move(key) for key in moves if key not in rescued and key not in self._recalls]
+        elections += [self._elect_for_move(key) for key in sorted(self._for_moves.keys() - rescued)]
+        elections += [self._move(key) for key in moves if key not in rescued and key not in self._for_moves]
         return [election for election in elections if election is not None]
 
     def _with_formerly_slow(self, suspects: Suspects, now_ms: int) -> Suspects:
@@ -298,7 +298,7 @@ class PendingElectionTracker:
         for info in topic.partitions:
             key = (topic.topic_id, info.partition)
             self._leaderless.discard(key)
-            for pending in (self._movable, self._stalled, self._recalls, self._rescues, self._short_since):
+            for pending in (self._movable, self._stalled, self._for_moves, self._rescues, self._short_since):
                 pending.pop(key, None)
 
     def _look_at(self, key: Key, info: PartitionInfo, now_ms: int) -> None:
@@ -329,13 +329,13 @@ class PendingElectionTracker:
         return None if stays else better_leader(info, nodes, self._suspects)
 
     def _look_for_stall(self, key: Key, info: PartitionInfo, now_ms: int) -> None:
-        """Check whether a partition is stalled, or needs a recall. Only one below its minimum ISR has an ELR.
+        """Check whether a partition is stalled, or its move needs a full leader. Only one below its minimum ISR has an ELR.
 
         An ELR member that has restarted since the ISR shrank may run on an old copy of its disk, which would make it
         slow to catch up. So it replaces only a leader that is known to be in a worse state.
         """
         since_ms, epoch, _ = self._stalled.pop(key, (now_ms, info.leader_epoch, 0))
-        self._recalls.pop(key, None)
+        self._for_moves.pop(key, None)
         if not info.elr:
             self._rescues.pop(key, None)
             self._short_since.pop(key, None)
@@ -348,8 +348,8 @@ class PendingElectionTracker:
             return
         if (node := rescuer(info, trusted, minimum, image.nodes, self._suspects)) is not None:
             self._stalled[key] = (since_ms if epoch == info.leader_epoch else now_ms, info.leader_epoch, node)
-        if (node := recalled(info, trusted, minimum, image.nodes, self._suspects)) is not None:
-            self._recalls[key] = node
+        if (node := full_leader_for_move(info, trusted, minimum, image.nodes, self._suspects)) is not None:
+            self._for_moves[key] = node
 
     def _info(self, key: Key) -> PartitionInfo:
         return self._image.topics[key[0]].partitions[key[1]]
@@ -394,8 +394,8 @@ class PendingElectionTracker:
         info, nodes, leader = self._info(key), self._image.nodes, self._movable[key][1]
         return election(key[0], info, LeaderChoice(leader, initial_isr(leader, info.isr, nodes)), nodes)
 
-    def _recall(self, key: Key) -> pb.Election:
-        info, leader = self._info(key), self._recalls[key]
+    def _elect_for_move(self, key: Key) -> pb.Election:
+        info, leader = self._info(key), self._for_moves[key]
         return election(key[0], info, LeaderChoice(leader, tuple(sorted((*info.isr, leader)))), self._image.nodes)
 
     def _rescue(self, key: Key, now_ms: int) -> pb.Election:

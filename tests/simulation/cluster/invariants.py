@@ -419,9 +419,17 @@ class DataGoesWithItsTopic(Invariant):
 
 
 class ReassignmentCostsNoCopy(Invariant):
-    """A reassignment ends when all of its target is in sync, unless it was turned back (ADR 11)."""
+    """A reassignment ends when all of its target is in sync, unless it was turned back (ADR 11).
+
+    Only a replica that stays on a node that was full may lack, if a new one is in sync for each that leaves (rule 122).
+    """
+
+    def __init__(self, checks: Any) -> None:
+        super().__init__(checks)
+        self._were_full: set[int] = set()
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
+        self._were_full.update(node_id for node_id in new.nodes if is_full(new.nodes, node_id))
         for topic_id, topic in new.topics.items():
             if old.topics.get(topic_id) is topic:
                 continue
@@ -430,7 +438,11 @@ class ReassignmentCostsNoCopy(Invariant):
                 if known is None or not known.target or info.target or known.target == known.original:
                     continue
                 is_next = info.partition_epoch == known.partition_epoch + 1 and info.replicas == known.target
-                if is_next and not set(info.replicas) <= set(info.isr):
+                if not is_next or not (lacking := set(info.replicas).difference(info.isr)):
+                    continue
+                self.checks.count("moves that ended without a full replica")
+                left, came = set(known.original).difference(info.replicas), set(info.isr).difference(known.original)
+                if len(came) < len(left) or not lacking <= self._were_full.intersection(known.original):
                     self.breach(f"{topic.name}-{info.partition}: ended with {info}, was {known}")
 
 

@@ -26,7 +26,7 @@ from penstock.client.consumer.fetcher import ConsumerFetcher
 from penstock.client.producer import sequencing
 from penstock.client.producer.sequencing import InFlightBatchWindow
 from penstock.node.cluster import node_admin
-from penstock.node.cluster.controller import reassignments, registrations
+from penstock.node.cluster.controller import election, reassignments, registrations
 from penstock.node.cluster.controller.core import ControllerCore
 from penstock.node.cluster.session.core import BrokerLifecycleCore
 from penstock.node.partitions import Partition
@@ -37,16 +37,18 @@ from penstock.node.partitions.replication import epochs, source
 from penstock.node.partitions.replication.fetcher import ReplicaFetcherManager
 from penstock.node.partitions.replication.replica import ReplicaCore
 from penstock.node.partitions.replication.shell import ReplicaShell
+from penstock.node.parts.partitions import PartitionSubsystem
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.raft.metadata import apply_nodes, apply_partitions, state
 from penstock.raft.metadata import isr as members
 from penstock.storage import producers
 from penstock.storage.compaction import BatchRewriter, CompactionRun
-from tests.mutation import Mutant, Patch
+from tests.mutation import Edit, Mutant, Patch
 from tests.node.partitions.replication import broken as cores
 from tests.simulation.cluster import scripted
 from tests.simulation.cluster.broken import cleanup, clients, metadata, nodes
+from tests.simulation.cluster.filling import with_full_nodes
 from tests.simulation.cluster.late_calls import has_late_calls
 from tests.simulation.cluster.plan import options_of
 from tests.simulation.cluster.world import World
@@ -420,6 +422,46 @@ MUTANTS: tuple[Mutant, ...] = (
             (reassignments, "is_complete", lambda _, info, full: bool(info.target)),
             (apply_partitions, "_complete", metadata.complete_with_the_target),
         ),
+    ),
+    _mutant(
+        "122 a full new replica is not awaited",
+        "122",
+        "a move to a full node ends, and the partition has a copy less",
+        FEW,
+        (Edit(reassignments, "_awaited", " and node not in info.adding", ""),),
+        world_of=with_full_nodes,
+    ),
+    _mutant(
+        "122 fewer replicas, and a full one counts",
+        "122",
+        "a replica in sync leaves for none, while a full one lacks records",
+        FEW,
+        (Edit(reassignments, "_awaited", "is_each_replaced and ", ""),),
+        world_of=with_full_nodes,
+    ),
+    _mutant(
+        "122 full replicas are awaited",
+        "122",
+        "a move waits for the room that only its end can free",
+        FEW,
+        (Edit(reassignments, "_awaited", "node in full", "False"),),
+        world_of=with_full_nodes,
+    ),
+    _mutant(
+        "122 no full member of the ELR leads",
+        "122",
+        "the only full node in sync cannot give its replicas away",
+        FEW,
+        ((election, "full_leader_for_move", nodes.nothing),),
+        world_of=with_full_nodes,
+    ),
+    _mutant(
+        "28 a full node keeps what has moved",
+        "28",
+        "the space comes back only with a restart",
+        FEW,
+        ((PartitionSubsystem, "_reclaim", nodes.nothing),),
+        world_of=with_full_nodes,
     ),
     _mutant(
         "removed members join",
