@@ -733,6 +733,16 @@ _ALL: tuple[Scenario, ...] = (
         limits=SMALL_JOURNAL,
     ),
     _quick(
+        "quick-full",
+        "full nodes give replicas to an added one",
+        ["move-off-full"],
+        12.0,
+        workload=BULKY,
+        disk=DiskKind.EXT4,
+        limits=SMALL_JOURNAL,
+        spare=1,
+    ),
+    _quick(
         "quick-damage", "damaged and lost disks", ["bit-flips", "lost-disk"], 24.0, workload=BULKY, limits=SMALL_JOURNAL
     ),
     _quick("quick-clocks", "clocks that jump", ["clock-jump", "clock-strobe"], 16.0),

@@ -217,6 +217,7 @@ NIGHTLY = (
     "chaos/test_scenarios.py::test_valid[quick-damage]",
     "chaos/test_scenarios.py::test_valid[quick-disks]",
     "chaos/test_scenarios.py::test_valid[quick-dropping]",
+    "chaos/test_scenarios.py::test_valid[quick-full]",
     "chaos/test_scenarios.py::test_valid[quick-kills]",
     "chaos/test_scenarios.py::test_valid[quick-links]",
     "chaos/test_scenarios.py::test_valid[quick-membership]",

@@ -6,6 +6,7 @@
 import asyncio
 import random
 from abc import ABC, abstractmethod
+from collections.abc import Sequence
 from typing import ClassVar
 
 from penstock.chaos.cluster import Action
@@ -54,20 +55,25 @@ class _Full(ABC):
     async def inject(self, site: Site, params: Params) -> Injected:
         """As Fault. If only one node is full, the others continue: it gives up its leaderships and leaves the ISRs."""
         nodes, why = await self.choose(site, params)
-        disks, leave_bytes = disks_of(site), int(params["leave_bytes"])
-        detail = f"the disk of {named(nodes)} filled up to {leave_bytes} bytes: {why}"
-        full = _Filled(site, Effect(detail, tuple(nodes), await goes_on(site.cluster, nodes)))
-        try:
-            async with asyncio.TaskGroup() as group:
-                filling = [group.create_task(blocking(disks.fill, node_id, leave_bytes)) for node_id in nodes]
-        except BaseExceptionGroup as errors:
-            await full.heal()
-            raise FaultError(str(errors.exceptions[0])) from errors
-        except asyncio.CancelledError:
-            await full.heal()
-            raise
-        full.left = [task.result() for task in filling]
-        return full
+        return await fill_disks(site, nodes, int(params["leave_bytes"]), why)
+
+
+async def fill_disks(site: Site, nodes: Sequence[int], leave_bytes: int, why: str) -> Injected:
+    """Fill the disks of these nodes, until the result is healed. Raises FaultError."""
+    disks = disks_of(site)
+    detail = f"the disk of {named(nodes)} filled up to {leave_bytes} bytes: {why}"
+    full = _Filled(site, Effect(detail, tuple(nodes), await goes_on(site.cluster, nodes)))
+    try:
+        async with asyncio.TaskGroup() as group:
+            filling = [group.create_task(blocking(disks.fill, node_id, leave_bytes)) for node_id in nodes]
+    except BaseExceptionGroup as errors:
+        await full.heal()
+        raise FaultError(str(errors.exceptions[0])) from errors
+    except asyncio.CancelledError:
+        await full.heal()
+        raise
+    full.left = [task.result() for task in filling]
+    return full
 
 
 class _Filled:

@@ -115,7 +115,8 @@ class BrokerLoads:
                 text += f", on a machine without its replicas {list(kept)}: add a machine, or use fewer replicas"
                 raise InvalidRequestError(Reason.INVALID_REPLICATION_FACTOR, text)
             raise InvalidRequestError(Reason.INVALID_REPLICATION_FACTOR, f"{text}: only {sorted(self.racks)} are there")
-        replicas_per_rack = Counter(self.racks[node] for node in kept if node in self.racks)
+        racks = self.topology.racks  # also of the nodes that can take no replica
+        replicas_per_rack = Counter(racks[node] for node in kept if node in racks)
         return min(
             candidates,
             key=lambda node: (replicas_per_rack[self.racks[node]], leads * self.leaders[node], self.weights[node]),

@@ -218,3 +218,26 @@ def test_a_plan_for_several_topics_keeps_racks_and_machines_and_is_final(
         assert len(set(new.replicas)) == len(old.replicas)
         assert set(new.replicas) <= {*old.replicas, *racks}
         assert counted.spread(new.replicas) >= counted.spread(old.replicas)
+
+
+@pytest.mark.parametrize("full", [(1, 2, 3), (3,)])
+def test_full_nodes_give_their_share_to_a_new_node(full: tuple[int, ...]) -> None:
+    partitions = [partition(index, (1, 2, 3), 10) for index in range(12)]
+    racks = {node: "" for node in (1, 2, 3, 4) if node not in full}
+    load = BrokerLoads.of(racks, partitions, full=dict.fromkeys(full, ""))
+    balanced(partitions, load)
+    assert load.weights == dict.fromkeys((1, 2, 3, 4), 9 * 11 * MIB)
+
+
+def test_a_full_node_gets_nothing_however_little_it_has() -> None:
+    partitions = [partition(index, (1, 2), 10) for index in range(12)]
+    load = BrokerLoads.of({1: "", 2: "", 4: ""}, partitions, full={3: ""})
+    balanced(partitions, load)
+    assert load.weights[3] == 0
+    assert max(load.weights.values()) == 8 * 11 * MIB
+
+
+def test_a_new_replica_avoids_the_rack_of_one_that_stays_on_a_full_node() -> None:
+    one = partition(0, (1, 2), 10)
+    load = BrokerLoads.of({3: "a", 4: "b"}, [one], ClusterTopology({1: "a", 2: "b", 3: "a", 4: "b"}))
+    assert load.best(one, [1]) == 4

@@ -7,6 +7,7 @@ from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.controller import reassignments
 from penstock.node.cluster.controller.reassignments import reassignment
 from penstock.raft.metadata.image import PartitionInfo
+from penstock.v1 import common_pb2 as common
 from tests.node.cluster.controller.controller_run import PREFERRED_MS, SESSION_MS, ControllerRun
 from tests.raft.metadata.metadata_world import World, id16
 
@@ -196,3 +197,69 @@ def test_without_a_leader_there_is_no_end() -> None:
     rule.world.elect(None, [2, 3, 4])
     assert not reassignments.is_complete(rule.world.topic(), info(rule))
     assert rule.settle() == [ELECT, COMPLETE]
+
+
+# ---- Full nodes.
+
+
+def note_store(rule: ControllerRun, node_id: int, state: int = common.STORE_STATE_FULL) -> list[str]:
+    """A node reports its store's state. Return the commands that follow the controller's note of it."""
+    rule.stores[node_id] = state
+    rule.heartbeat(node_id)
+    return rule.settle()[1:]
+
+
+def with_full(*node_ids: int) -> ControllerRun:
+    """Return the cluster of `ruled` after these nodes have become full, one after the other."""
+    rule = ruled()
+    for node_id in node_ids:
+        note_store(rule, node_id)
+    return rule
+
+
+def test_rule_122_a_replica_that_stays_on_a_full_node_is_not_awaited() -> None:
+    rule = with_full(3)
+    rule.world.reassign([1, 3, 4])
+    assert rule.settle() == []
+    rule.world.alter_isr([1, 2, 4])
+    assert rule.settle() == [COMPLETE]
+    assert (info(rule).replicas, info(rule).isr) == ((1, 3, 4), (1, 4))
+
+
+def test_rule_122_a_move_that_waits_ends_when_the_awaited_node_becomes_full() -> None:
+    rule = ruled()
+    rule.world.reassign([1, 3, 4])
+    rule.world.alter_isr([1, 2, 4])
+    assert rule.settle() == []
+    assert note_store(rule, 3) == [COMPLETE]
+
+
+def test_rule_122_a_full_node_is_awaited_if_it_is_new_or_a_copy_would_go() -> None:
+    rule = with_full(4)
+    rule.world.reassign([1, 2, 4])
+    assert rule.settle() == []
+    rule = ruled((1, 2, 3, 4))
+    note_store(rule, 4)
+    rule.world.reassign([1, 2, 4])
+    assert rule.settle() == []
+
+
+def test_rule_122_the_last_full_node_in_sync_leaves_once_a_member_of_the_elr_has_led() -> None:
+    rule = with_full(3, 2, 1)
+    assert (info(rule).isr, info(rule).elr) == ((1,), (2,))
+    rule.world.reassign([2, 3, 4])
+    assert rule.settle() == [ELECT]
+    assert (info(rule).leader, info(rule).isr) == (2, (1, 2))
+    rule.world.alter_isr([1, 2, 4])
+    assert rule.settle() == [COMPLETE, ELECT]
+    assert (info(rule).replicas, info(rule).isr, info(rule).elr) == ((2, 3, 4), (4,), (2,))
+
+
+def test_rule_122_a_move_that_would_leave_too_few_in_sync_waits_for_room() -> None:
+    rule = with_full(3, 2, 1)
+    rule.world.reassign([2, 3, 4])
+    rule.world.alter_isr([1, 4])  # before the controller has elected node 2, which now leaves the ELR
+    assert rule.run(2 * PREFERRED_MS) == []
+    note_store(rule, 2, common.STORE_STATE_OK)
+    rule.world.alter_isr([1, 2, 4])
+    assert rule.settle() == [COMPLETE]
