@@ -329,7 +329,7 @@ class PendingElectionTracker:
         return None if stays else better_leader(info, nodes, self._suspects)
 
     def _look_for_stall(self, key: Key, info: PartitionInfo, now_ms: int) -> None:
-        """Check whether a partition is stalled, or its move needs a full leader. Only one below its minimum ISR has an ELR.
+        """Check for a stall, and for a move that needs a full leader. Only a partition below its minimum has an ELR.
 
         An ELR member that has restarted since the ISR shrank may run on an old copy of its disk, which would make it
         slow to catch up. So it replaces only a leader that is known to be in a worse state.

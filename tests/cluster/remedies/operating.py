@@ -50,9 +50,7 @@ class Operator:
         self.typed.add(command)
         return self.run(shlex.join(str(word) for word in (*(fill.get(word, word) for word in words), *more)), **how)
 
-    def run(
-        self, line: str, *, code: int | None = 0, answer: str = "y", on: int | None = None, **variables: str
-    ) -> str:
+    def run(self, line: str, *, code: int | None = 0, answer: str = "y", on: int | None = None, **variables: str) -> str:
         """Run a command, `on` a node in the folder of its `node.toml`. Return all that it prints."""
         program, *arguments = shlex.split(line)
         environment = {name: value for name, value in os.environ.items() if not name.startswith("PENSTOCK_")}

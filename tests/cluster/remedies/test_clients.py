@@ -115,9 +115,7 @@ def test_a_transaction_stays_open(operator: Operator) -> None:
 
 @follows("a group lags", "a group keeps rebalancing")
 def test_a_member_of_a_group_hangs(operator: Operator) -> None:
-    member = partial(
-        blocking.Consumer, operator.cluster.bootstrap, group="billing", topics=["orders"], start="earliest"
-    )
+    member = partial(blocking.Consumer, operator.cluster.bootstrap, group="billing", topics=["orders"], start="earliest")
     with member(client_id="stuck", max_poll_interval_ms=20_000) as stuck:
         operator.write("orders", b"first")
         wait_until(partial(stuck.poll, timeout=1))

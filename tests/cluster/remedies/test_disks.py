@@ -69,7 +69,8 @@ class DiskOperator(Operator):
     def restart(self, node_id: int, old: str = "", new: str = "") -> None:
         """Restart a node, with another text in its file."""
         self.cluster.stop([node_id], PATIENCE_S)
-        assert old in (text := self.config(node_id).read_text())
+        text = self.config(node_id).read_text()
+        assert old in text
         self.config(node_id).write_text(text.replace(old, new, 1))
         self.start(node_id)
 
@@ -202,9 +203,9 @@ def test_finished_jobs_are_trimmed(begin: Begin) -> None:
     operator.admin.create_topic("mails", 1, 3)
     operator.run("penstock queue create mailing --topic mails")
     operator.write("mails", *(os.urandom(400_000) for _ in range(finished)))
-    with blocking.Consumer(operator.cluster.bootstrap, topics="mails", queue="mailing") as worker:
-        for job in islice(worker, finished):
-            job.done()
+    with blocking.Consumer(operator.cluster.bootstrap, topics=["mails"], queue="mailing") as worker:
+        for job in islice(worker.jobs(), finished):
+            worker.done(job)
     operator.fill("mails", partitions=1)
     operator.type("penstock topic alter mails")
     said = f"No queue needs the records before offset {finished}"

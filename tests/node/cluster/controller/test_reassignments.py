@@ -262,4 +262,5 @@ def test_rule_122_a_move_that_would_leave_too_few_in_sync_waits_for_room() -> No
     assert rule.run(2 * PREFERRED_MS) == []
     note_store(rule, 2, common.STORE_STATE_OK)
     rule.world.alter_isr([1, 2, 4])
-    assert rule.settle() == [COMPLETE]
+    assert COMPLETE in rule.settle()
+    assert (info(rule).replicas, info(rule).isr) == ((2, 3, 4), (2, 4))
