@@ -268,7 +268,7 @@ class ControllerCore:
 
     def _changes(self, now_ms: int) -> list[pb.MetadataCommand]:
         """Return elections and completed reassignments, at most one for each partition: each raises its epoch."""
-        elections = self._leaders.due(now_ms)
+        elections = self._leaders.due(now_ms, self._reassignments.ready())
         completions = self._reassignments.due({(election.topic_id, election.partition) for election in elections})
         complete = [
             pb.MetadataCommand(complete_reassignments=pb.CompleteReassignments(completions=part))

@@ -253,14 +253,18 @@ class PendingElectionTracker:
         """Return how many partitions the node leads that another in-sync replica should lead."""
         return sum(self._info(key).leader == node_id for key in self._movable)
 
-    def due(self, now_ms: int) -> list[pb.Election]:
-        """Return the elections to hold now, at most one for a partition. Partitions without a candidate get none."""
+    def due(self, now_ms: int, moved: Collection[Key] = ()) -> list[pb.Election]:
+        """Return the elections to hold now, at most one for a partition. Partitions without a candidate get none.
+
+        The reassignments of `moved` can be completed. A full leader stays for that, as it may be needed in the ISR.
+        """
+        waiting = {key for key in moved if is_full(self._image.nodes, self._info(key).leader)} | self._for_moves.keys()
         rescued = {key for key in self._stalled if self._rescue_due_ms(key) <= now_ms}
         moves = sorted(key for key in self._movable if self._gives_way(key)) + self._returning(now_ms)
         elections = [self._elect(key) for key in sorted(self._leaderless)]
         elections += [self._rescue(key, now_ms) for key in sorted(rescued)]
         elections += [self._elect_for_move(key) for key in sorted(self._for_moves.keys() - rescued)]
-        elections += [self._move(key) for key in moves if key not in rescued and key not in self._for_moves]
+        elections += [self._move(key) for key in moves if key not in rescued and key not in waiting]
         return [election for election in elections if election is not None]
 
     def _with_formerly_slow(self, suspects: Suspects, now_ms: int) -> Suspects:

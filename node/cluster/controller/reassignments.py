@@ -67,6 +67,10 @@ class ReassignmentTracker:
             else:
                 self._ready.pop(topic_id, None)
 
+    def ready(self) -> set[Key]:
+        """Return the partitions whose reassignment can be completed."""
+        return {(topic_id, index) for topic_id, indexes in self._ready.items() for index in indexes}
+
     def due(self, busy: Collection[Key]) -> list[pb.ReassignmentCompletion]:
         """Return the completions to propose now, without those of `busy` partitions."""
         topics, nodes = self._image.topics, self._image.nodes

@@ -64,7 +64,7 @@ class FullNodes(Part):
         """In the order in which they fill."""
         if self.scene in {Scene.ONE_FULL, Scene.FEWER_REPLICAS, Scene.NEW_IS_FULL}:
             self._full = [NEW] if self.scene is Scene.NEW_IS_FULL else self._full[:1]
-        self._gets_room = self.scene is not Scene.DRAIN and rng.random() < 0.5
+        self._gets_room = self.scene not in {Scene.DRAIN, Scene.NEW_IS_FULL} and rng.random() < 0.5
 
     def draw_plan(self):
         rng = self._rng

@@ -264,3 +264,15 @@ def test_rule_122_a_move_that_would_leave_too_few_in_sync_waits_for_room() -> No
     rule.world.alter_isr([1, 2, 4])
     assert COMPLETE in rule.settle()
     assert (info(rule).replicas, info(rule).isr) == ((2, 3, 4), (2, 4))
+
+
+def test_rule_122_a_move_ends_before_the_full_leader_that_it_needs_gives_way() -> None:
+    world = World.with_nodes(4)
+    world.create("t", minimum=3)
+    rule = alive(ControllerRun(world))
+    note_store(rule, 3)
+    world.reassign([4, 2, 3])
+    assert rule.settle() == [ELECT]
+    world.alter_isr([1, 2, 3, 4])
+    assert rule.settle() == [COMPLETE, ELECT]
+    assert (info(rule).replicas, info(rule).isr, info(rule).elr) == ((4, 2, 3), (2, 4), (3,))
