@@ -8,7 +8,7 @@ import pytest
 
 from benchmarks.metadata.metadata_steps import large_image
 from penstock.node.cluster.controller import placement
-from penstock.node.cluster.controller.election import PendingElectionTracker, better_leader, needs_leader
+from penstock.node.cluster.controller.election import PendingElectionTracker, needs_leader
 from penstock.protocol.topology import ClusterTopology
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.raft.metadata.isr import is_full
@@ -23,12 +23,13 @@ class PlainTracker(PendingElectionTracker):
         infos = {(key, info.partition): info for key, topic in image.topics.items() for info in topic.partitions}
         self._leaderless = {key for key, info in infos.items() if needs_leader(info, nodes)}
         self._follow_nodes(old.nodes, nodes, now_ms)
-        movable = {key: better for key, info in infos.items() if (better := better_leader(info, nodes)) is not None}
+        movable = {key: one for key, info in infos.items() if (one := self._better_leader(key, info)) is not None}
         self._movable = {
             key: self._movable[key] if self._movable.get(key, (0, 0))[1] == better else (now_ms, better)
             for key, better in movable.items()
         }
         self._stalled = {key: stall for key, stall in self._stalled.items() if key in infos}
+        self._for_moves = {}
         for key, info in infos.items():
             self._look_for_stall(key, info, now_ms)
 
