@@ -25,6 +25,8 @@ from penstock.storage import StorageError
 
 PAUSE_MS, PAUSE_FOR_EACH_MS, TIMEOUT_S = 2_000, 20, 10.0
 """The pause between rounds is PAUSE_MS, plus PAUSE_FOR_EACH_MS for each queue and each log."""
+_OF_FULL_DISKS = frozenset({Reason.STORE_FULL, Reason.NOT_ENOUGH_REPLICAS})
+"""How a write fails if all its in-sync replicas are full, and if the full ones have left the ISR."""
 
 
 @dataclass(slots=True)
@@ -60,7 +62,7 @@ class FinishedRecordTrimmer:
         except (PenstockError, TimeoutError, RaftError, SubmitRefused, OutcomeUnknown) as error:
             for partition in starts or self._logs:
                 partition.kept_for = f"until the controller and all queues answer: {error!s:.300}"
-                if partition in starts and getattr(error, "reason", None) is Reason.STORE_FULL:  # only a trim helps
+                if partition in starts and getattr(error, "reason", None) in _OF_FULL_DISKS:  # only a trim helps
                     partition.kept_for += f". No queue needs the records before offset {starts[partition]}"
         finally:
             work = len(self._logs) + len(self.locator.image.queues)

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import os
-import re
 import shutil
 import subprocess
 import time
@@ -80,8 +79,12 @@ class DiskOperator(Operator):
 
     def check_writable(self, topic: str = "orders") -> None:
         """No node stays full, all replicas come into sync, and each partition takes a record."""
-        wait_until(self.full, lambda full: not full, timeout_s=PATIENCE_S, every_s=0.5)
-        self.wait_healthy()
+        wait_until(
+            self.admin.health,
+            lambda report: {one.reason for one in report.problems} <= {"STORE_NEARLY_FULL"},
+            timeout_s=PATIENCE_S,
+            every_s=0.5,
+        )
         with blocking.Producer(self.cluster.bootstrap) as producer:
             for one in self.admin.describe_topic(topic).partitions:
                 producer.send_and_wait(topic, b"again", partition=one.partition)
@@ -198,18 +201,23 @@ def test_deleting_makes_room(begin: Begin, command: str) -> None:
     wait_until(lambda: max(map(operator.used, OLD)), lambda used: used < STORE_BYTES / 4)
 
 
-def test_finished_jobs_are_trimmed(begin: Begin) -> None:
-    operator, finished = begin(), 20
+@pytest.mark.parametrize("small", [OLD, (2, 3)], ids=["all", "most"])
+def test_finished_jobs_are_trimmed(begin: Begin, small: tuple[int, ...]) -> None:
+    """A worker has asked for jobs since the disks are full, so the queue has something to write."""
+    operator, finished = begin(small), 20
     operator.admin.create_topic("mails", 1, 3)
     operator.run("penstock queue create mailing --topic mails")
     operator.write("mails", *(os.urandom(400_000) for _ in range(finished)))
-    with blocking.Consumer(operator.cluster.bootstrap, topics=["mails"], queue="mailing") as worker:
+    bootstrap = operator.cluster.bootstrap
+    with blocking.Consumer(bootstrap, topics=["mails"], queue="mailing") as worker:
         for job in islice(worker.jobs(), finished):
             worker.done(job)
     operator.fill("mails", partitions=1)
+    with suppress(PenstockError), blocking.Consumer(bootstrap, topics=["mails"], queue="mailing") as worker:
+        worker.poll_jobs(timeout=5.0)
     operator.type("penstock topic alter mails")
     said = f"No queue needs the records before offset {finished}"
-    wait_until(lambda: operator.type("penstock topic describe mails"), lambda text: said in text)
+    wait_until(lambda: operator.type("penstock topic describe mails"), lambda text: said in text, every_s=1.0)
     operator.type("penstock topic trim mails", fill={"650": finished})
     operator.check_writable("mails")
 
@@ -286,14 +294,16 @@ def test_segments_are_written_again_when_there_are_inodes(disks: Disks, begin: B
     operator.check_kept()
 
 
-def test_a_node_starts_when_space_was_freed_for_it(disks: Disks, begin: Begin) -> None:
+def test_space_is_freed_for_a_node_without_its_ballast(disks: Disks, begin: Begin) -> None:
     """Punching a hole into the unused end of the state store takes its ballast."""
     operator = begin((), disks)
     operator.admin.create_topic("orders", 1, 3)
     operator.cluster.stop([2], PATIENCE_S)
     subprocess.run(["fallocate", "--dig-holes", disks.data_dir(2) / "store/data.mdb"], check=True)
     disks.fill(2)
-    assert re.search(r"space|full", operator.run("penstockd start --config node.toml", on=2, code=None))
+    operator.cluster.start([2])
+    wait_until(lambda: 2 in operator.full() or not operator.cluster.is_running(2))
+    assert "cannot allocate the ballast" in operator.cluster.log_path(2).read_text()
     disks.unfill(2)
     operator.start(2)
     operator.check_writable()
