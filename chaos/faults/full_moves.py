@@ -69,8 +69,14 @@ async def _give_away(site: Site, description: ClusterDescription, receiver: int,
             leaving = rng.choice(placement.replicas)
             target = tuple(receiver if node_id == leaving else node_id for node_id in placement.replicas)
             requested.append(replace(placement, target=target))
-    moves = {(placement.key, placement.target) for placement in await reassign_some(site, requested)}
-    await _until(site, lambda now: moves <= {(one.key, one.replicas) for one in settled(now)}, "moves have not ended")
+    targets = {placement.key: placement.target for placement in await reassign_some(site, requested)}
+
+    def have_ended(now: ClusterDescription) -> bool:
+        """The workload may delete topics meanwhile."""
+        present = {(topic.topic_id, one.partition): one.replicas for topic in now.topics for one in topic.partitions}
+        return all(present.get(key, target) == target for key, target in targets.items())
+
+    await _until(site, have_ended, "moves have not ended")
 
 
 def _full_count(description: ClusterDescription) -> int:
