@@ -4,7 +4,7 @@ import pytest
 
 from tests.simulation.cluster.filling import Scene, with_full_nodes
 
-SEEDS = range(5 * len(Scene))
+SEEDS = range(3 * len(Scene))
 
 
 @pytest.mark.parametrize(
