@@ -488,6 +488,15 @@ class Admin:
         """
         return await reassignments.reassign_partitions(self._caller, replicas, validate_only=validate_only)
 
+    async def apply_plan(self, plan: MovePlan, *, validate_only: bool = False) -> list[ChangedPartition]:
+        """Begin the moves of a plan, like `reassign_partitions`, but only of partitions that are as it found them.
+
+        One that has got other replicas since has the error PARTITION_CHANGED, and one whose topic was deleted has
+        UNKNOWN_TOPIC, also if it was created again. The others move: plan again for the rest. Nodes of an older
+        version do not compare the replicas.
+        """
+        return await reassignments.apply_plan(self._caller, plan, validate_only=validate_only)
+
     async def list_reassignments(self) -> list[Reassignment]:
         """Return the reassignments in progress with what is copied so far, by topic and partition."""
         described = await self.describe_cluster()
@@ -495,7 +504,10 @@ class Admin:
         if not moving:
             return []
         nodes = {node for topic in moving.values() for one in topic.partitions if one.target for node in one.replicas}
-        return reassignments.reassignments_of(described, await self.list_logs(nodes, topics=moving))
+        # The names are looked up in the same description, because a topic may be deleted at any time.
+        selection = ListLogsFilter.of(described, nodes, moving, strays_only=False)
+        logs = await list_logs(self._caller.open_session(), selection, self._caller.timeout_ms)
+        return reassignments.reassignments_of(described, logs)
 
     async def elect_preferred_leaders(
         self, partitions: Iterable[TopicPartition] | None = None

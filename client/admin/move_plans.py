@@ -34,6 +34,7 @@ class PartitionPlacement:
     """Node ids. The first one is the preferred leader."""
     isr: tuple[int, ...]
     size_bytes: int
+    topic_id: bytes = b""
 
     @property
     def weight(self) -> int:
@@ -55,6 +56,7 @@ def placed_partitions(cluster: ClusterDescription, logs: Iterable[BrokerLogs]) -
             one.target or one.replicas,
             one.isr,
             sizes.get((topic.topic_id, one.partition), 0),
+            topic.topic_id,
         )
         for topic in cluster.topics
         for one in topic.partitions
@@ -137,7 +139,7 @@ def racks_of(cluster: ClusterDescription, without: Iterable[int] = ()) -> dict[i
     }
 
 
-# ---- What `Admin` plans, for `Admin.reassign_partitions`. Immutable.
+# ---- What `Admin` plans, for `Admin.apply_plan`. Immutable.
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,11 +153,13 @@ class PlannedMove:
     replicas: tuple[int, ...]
     copy_bytes: int
     """The total bytes that the new replicas have to copy."""
+    topic_id_hex: str = field(default="", compare=False)
+    """The id of the topic that the move was planned for. Empty means whichever topic has the name."""
 
 
 @dataclass(frozen=True, slots=True)
 class MovePlan:
-    """Partitions that should move. `await admin.reassign_partitions(plan.replicas)` begins all moves."""
+    """Partitions that should move. `await admin.apply_plan(plan)` begins all moves."""
 
     moves: tuple[PlannedMove, ...]
     """Sorted by topic and partition."""
@@ -181,7 +185,7 @@ class MovePlan:
 
 def _move(one: PartitionPlacement, replicas: tuple[int, ...]) -> PlannedMove:
     added = len(set(replicas).difference(one.replicas))
-    return PlannedMove(*one.name, one.replicas, replicas, added * one.size_bytes)
+    return PlannedMove(*one.name, one.replicas, replicas, added * one.size_bytes, one.topic_id.hex())
 
 
 # ---- Plans a new replication factor, and the moves that empty a node.

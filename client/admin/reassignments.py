@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from penstock.client.admin.calls import AdminCaller
 from penstock.client.admin.descriptions import BrokerLogs, ClusterDescription, PartitionDescription, TopicDescription
+from penstock.client.admin.move_plans import MovePlan
 from penstock.client.errors import error_of
 from penstock.client.records import TopicPartition
 from penstock.protocol.errors import PenstockError
@@ -13,7 +14,7 @@ from penstock.v1 import common_pb2, topic_service_pb2
 
 @dataclass(frozen=True, slots=True)
 class ChangedPartition:
-    """The result of `Admin.reassign_partitions` or `Admin.elect_preferred_leaders` for a partition."""
+    """A partition's result of `Admin.reassign_partitions`, `apply_plan` or `elect_preferred_leaders`."""
 
     topic: str
     partition: int
@@ -70,25 +71,45 @@ async def reassign_partitions(
 ) -> list[ChangedPartition]:
     """See `Admin.reassign_partitions`."""
     topic_ids = await caller.topic_ids(partition.topic for partition in replicas)
-    results: list[ChangedPartition] = []
-    for part in _parts(list(replicas)):
-        request = topic_service_pb2.ReassignPartitionsRequest(
-            partitions=[
-                topic_service_pb2.PartitionReassignment(
-                    topic_id=topic_ids[one.topic],
-                    partition=one.partition,
-                    replicas=replicas[one] or (),
-                    cancel=replicas[one] is None,
-                )
-                for one in part
-            ],
-            validate_only=validate_only,
+    messages = {
+        one: topic_service_pb2.PartitionReassignment(
+            topic_id=topic_ids[one.topic], partition=one.partition, replicas=target or (), cancel=target is None
         )
+        for one, target in replicas.items()
+    }
+    return await _reassign(caller, messages, validate_only=validate_only)
+
+
+async def apply_plan(caller: AdminCaller, plan: MovePlan, *, validate_only: bool) -> list[ChangedPartition]:
+    """See `Admin.apply_plan`."""
+    topic_ids = await caller.topic_ids(move.topic for move in plan.moves if not move.topic_id_hex)
+    messages = {
+        TopicPartition(move.topic, move.partition): topic_service_pb2.PartitionReassignment(
+            topic_id=bytes.fromhex(move.topic_id_hex) or topic_ids[move.topic],
+            partition=move.partition,
+            replicas=move.replicas,
+            expected_replicas=move.former,
+        )
+        for move in plan.moves
+    }
+    return await _reassign(caller, messages, validate_only=validate_only)
+
+
+async def _reassign(
+    caller: AdminCaller,
+    messages: Mapping[TopicPartition, topic_service_pb2.PartitionReassignment],
+    *,
+    validate_only: bool,
+) -> list[ChangedPartition]:
+    results: list[ChangedPartition] = []
+    for part in _parts(list(messages)):
         answer = await caller.change(
             lambda c: c.topics.ReassignPartitions,
-            request,
+            topic_service_pb2.ReassignPartitionsRequest(
+                partitions=[messages[one] for one in part], validate_only=validate_only
+            ),
             topic_service_pb2.ReassignPartitionsResponse,
-            repeatable=validate_only or None not in replicas.values(),
+            repeatable=validate_only or not any(one.cancel for one in messages.values()),
         )
         results += [_changed(one, result) for one, result in zip(part, answer.results, strict=True)]
     return results

@@ -321,6 +321,15 @@ class Admin(BlockingClient):
         """
         return self._run(self._inner.reassign_partitions(replicas, validate_only=validate_only))
 
+    def apply_plan(self, plan: MovePlan, *, validate_only: bool = False) -> list[ChangedPartition]:
+        """Begin the moves of a plan, like `reassign_partitions`, but only of partitions that are as it found them.
+
+        One that has got other replicas since has the error PARTITION_CHANGED, and one whose topic was deleted has
+        UNKNOWN_TOPIC, also if it was created again. The others move: plan again for the rest. Nodes of an older
+        version do not compare the replicas.
+        """
+        return self._run(self._inner.apply_plan(plan, validate_only=validate_only))
+
     def list_reassignments(self) -> list[Reassignment]:
         """Return the reassignments in progress with what is copied so far, by topic and partition."""
         return self._run(self._inner.list_reassignments())

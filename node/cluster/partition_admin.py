@@ -10,6 +10,7 @@ from typing import NamedTuple
 from penstock.internal.v1 import controller_pb2 as controller
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.controller import ControllerClient
+from penstock.node.cluster.controller.move_requests import outdated
 from penstock.node.cluster.controller.reassignments import reassignment
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -65,18 +66,37 @@ def problem(image: MetadataImage, asked: v1.PartitionReassignment) -> PenstockEr
 def targets(asked: Sequence[v1.PartitionReassignment]) -> list[controller.PartitionTarget]:
     """Return the requests as the controller takes them."""
     return [
-        controller.PartitionTarget(topic_id=one.topic_id, partition=one.partition, replicas=one.replicas)
+        controller.PartitionTarget(
+            topic_id=one.topic_id,
+            partition=one.partition,
+            replicas=one.replicas,
+            expected_replicas=one.expected_replicas,
+        )
         for one in asked
     ]
 
 
 def rehearse(image: MetadataImage, asked: Sequence[v1.PartitionReassignment]) -> list[pb.ChangeResult]:
     """Return the results that applying the requests would have, as a dry run."""
-    changes = [reassignment(image, one) for one in targets(asked)]
+    checked = [(one, outdated(image, one)) for one in targets(asked)]
+    changes = [reassignment(image, one) for one, refusal in checked if refusal is None]
     result = reassign_partitions(
         MetadataImageBuilder(image), pb.ReassignPartitions(reassignments=changes), image.version + 1
     )
-    return list(result.changes)
+    applied = iter(result.changes)
+    return [next(applied) if refusal is None else refusal for _, refusal in checked]
+
+
+def _move_errors(
+    asked: Sequence[v1.PartitionReassignment], results: Sequence[pb.ChangeResult]
+) -> list[PenstockError | None]:
+    """Return the error or None for each move. One that was planned from a stale state must be planned again."""
+    return [
+        PenstockError(Reason.PARTITION_CHANGED, result.detail)
+        if one.expected_replicas and result.refusal == pb.REFUSAL_STALE
+        else error_of(result)
+        for one, result in zip(asked, results, strict=True)
+    ]
 
 
 class PartitionChangeResults(NamedTuple):
@@ -104,14 +124,14 @@ async def reassign(
     valid = [one for one, error in zip(asked, errors, strict=True) if error is None]
     if validate_only:
         check_level(image, REASSIGNMENT_LEVEL)
-        return _merged(errors, [error_of(result) for result in rehearse(image, valid)], image.version)
+        return _merged(errors, _move_errors(valid, rehearse(image, valid)), image.version)
     if not valid:
         return PartitionChangeResults(errors, image.version)
     if image.feature_level < RULES_LEVEL and all_support(image, RULES_LEVEL) and _raises_a_minimum(image, valid):
         await client.require_level(RULES_LEVEL, timeout_s)
     request = controller.ReassignPartitionsRequest(targets=targets(valid))
     response = await client.reassign_partitions(request, timeout_s)
-    return _merged(errors, [error_of(result) for result in response.changes], response.metadata_version)
+    return _merged(errors, _move_errors(valid, response.changes), response.metadata_version)
 
 
 def _raises_a_minimum(image: MetadataImage, asked: Sequence[v1.PartitionReassignment]) -> bool:

@@ -6,6 +6,7 @@ The cluster carries out the moves, so they continue if the command is interrupte
 import asyncio
 import sys
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from typing import Annotated, Any
 
 import typer
@@ -14,6 +15,7 @@ from penstock.client import (
     Admin,
     BrokerDescription,
     ChangedPartition,
+    HealthProblem,
     MovePlan,
     PenstockError,
     Reassignment,
@@ -21,6 +23,7 @@ from penstock.client import (
     UnavailableError,
 )
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, OutputTable, error_document, say, show
+from penstock.client.cli.common.stalled_moves import MoveProgress, causes
 from penstock.client.cli.settings import Format, Settings
 
 POLL_S = 0.5
@@ -30,20 +33,42 @@ Wait = Annotated[bool, typer.Option("--wait", help="Wait until the moves are com
 
 
 async def until_moved(admin: Admin, partitions: Collection[TopicPartition]) -> None:
-    """Return when none of the partitions is moving. A cluster that does not answer for a while is asked again."""
-    last_text = ""
+    """Return when none of the partitions is moving. A cluster that does not answer for a while is asked again.
+
+    Progress is shown only on a terminal. What holds the moves up is also shown in a script's log, whenever it changes.
+    """
+    now_s = asyncio.get_running_loop().time
+    progress, last_text, last_stall = MoveProgress(now_s()), "", ""
     while True:
         try:
             moving = [one for one in await admin.list_reassignments() if (one.topic, one.partition) in partitions]
+            if not moving:
+                return
             text = progress_text(moving)
+            stall = await _stall_text(admin, moving) if progress.is_stalled(moving, now_s()) else last_stall
         except UnavailableError as error:
-            moving, text = None, str(error)
-        if moving == []:
-            return
+            text, stall = last_text, f"the cluster does not answer, and is asked again: {error}"
         if text != last_text and sys.stderr.isatty():
             say(text)
-        last_text = text
+        if stall != last_stall:
+            say(stall)
+        last_text, last_stall = text, stall
         await asyncio.sleep(POLL_S)
+
+
+async def _stall_text(admin: Admin, moving: Sequence[Reassignment]) -> str:
+    """Return why moves make no progress."""
+    cluster = await admin.describe_cluster()
+    problems: tuple[HealthProblem, ...] = ()
+    with suppress(PenstockError):  # the metadata has some of the causes too
+        report = await admin.health()
+        problems = report.problems + report.warnings
+    if found := [*hindered(moving, cluster.brokers), *causes(moving, cluster, problems)]:
+        found.append("`penstock cluster health` says what helps; `penstock topic reassign TOPIC --cancel` ends a move")
+    else:
+        slow = "no fault is known: records may be written as fast as they are copied; see `penstock cluster throttle`"
+        found = [slow, throttle_text(cluster.copy_bytes_per_second)]
+    return "\n  ".join(["the moves make no progress, and the command goes on waiting:", *found])
 
 
 def progress_text(moving: Sequence[Reassignment]) -> str:
@@ -74,8 +99,8 @@ def hindered(moving: Sequence[Reassignment], brokers: Sequence[BrokerDescription
 
 
 async def carry_out(settings: Settings, admin: Admin, plan: MovePlan, *, wait: bool) -> int:
-    """Begin the moves of a plan, show them, and wait if requested. With --dry-run, only show them."""
-    results = await admin.reassign_partitions(plan.replicas, validate_only=settings.dry_run) if plan.moves else []
+    """Begin the moves of one plan, show them, and wait if requested. With --dry-run, only show them."""
+    results = await admin.apply_plan(plan, validate_only=settings.dry_run)
     refused = [one for one in results if one.error is not None]
     if wait and not settings.dry_run:
         await until_moved(admin, plan.replicas.keys())
@@ -92,9 +117,9 @@ def finish(settings: Settings, refused: Sequence[ChangedPartition]) -> int:
 
 
 def show_plan(
-    settings: Settings, plan: MovePlan, refused: Sequence[ChangedPartition], *, complete: bool = False
+    settings: Settings, plan: MovePlan, refused: Sequence[ChangedPartition], *, complete: bool = False, moving: int = 0
 ) -> None:
-    """Show the moves: what could be done, what has begun, or what is complete."""
+    """Show the moves: what could be done, what has begun, or what is complete. `moving` counts those in progress."""
     rows = [(one.topic, one.partition, nodes(one.former), nodes(one.replicas), one.copy_bytes) for one in plan.moves]
     table = OutputTable(("topic", "partition", "from", "to", "copy_bytes"), rows)
     count = len(plan.moves) - len(refused)
@@ -102,6 +127,8 @@ def show_plan(
         "could move" if settings.dry_run else "moved" if complete else "moving; `penstock topic reassignments` shows it"
     )
     summary = f"{count} partition{'s' * (count != 1)} {outcome}" if plan.moves else "no partition has to move"
+    if moving and not plan.moves:
+        summary = f"{moving} partition{'s' * (moving != 1)} moving already; `penstock topic reassignments` shows it"
     document: dict[str, Any] = {
         "moves": [
             {
@@ -115,7 +142,7 @@ def show_plan(
         ],
         "copy_bytes": plan.copy_bytes,
         "dry_run": settings.dry_run,
-        "complete": complete or not plan.moves,
+        "complete": (complete or not plan.moves) and not moving and not refused,
         **refusals(refused),
     }
     show(settings, document, *([table] if settings.format is Format.TSV or plan.moves else []), summary)

@@ -23,9 +23,10 @@ from penstock.client import (
 )
 from penstock.client.admin.cluster import nodes_on_machine
 from penstock.client.cli.common.arguments import confirm, confirm_on_terminal
+from penstock.client.cli.common.move_goals import EmptyNodes, EvenNodes, GoalPursuit, node_or_machine_text, reach
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, Cell, OutputTable, ask, say, show
 from penstock.client.cli.common.partition_logs import show_logs
-from penstock.client.cli.common.reassignments import POLL_S, Wait, carry_out, finish, refusals, until_moved
+from penstock.client.cli.common.reassignments import POLL_S, Wait, carry_out, finish, refusals
 from penstock.client.cli.common.times import time_text
 from penstock.client.cli.nodes.cluster import (
     Machine,
@@ -290,7 +291,7 @@ def add(
             while not await _has_joined(admin, node):  # noqa: ASYNC110  it is another process's state
                 await asyncio.sleep(POLL_S)
             say(f"Node {node} has joined.")
-        return await carry_out(settings, admin, await admin.plan_balance(), wait=wait)
+        return await reach(settings, admin, EvenNodes(new_node=node), wait=wait)
 
     return ask(settings, once)
 
@@ -313,7 +314,8 @@ def drain(settings: Settings, node: OptionalNode = None, wait: Wait = False, mac
     """Move all partitions and leaderships of a node, or of a whole machine, to other nodes.
 
     It gets no new ones until `penstock broker undrain`, or until it is started again. The cluster goes on with the
-    moves when this command has ended.
+    moves when this command has ended. With --wait, it also moves what the node gets meanwhile, and succeeds only when
+    the node is empty.
 
     \b
     Example: penstock broker drain 4 --wait
@@ -321,27 +323,32 @@ def drain(settings: Settings, node: OptionalNode = None, wait: Wait = False, mac
     target = node_or_machine(node, machine)
 
     async def once(admin: Admin) -> int:
-        plan = await (
-            admin.plan_without_node(target) if isinstance(target, int) else admin.plan_without_machine(target)
-        )
-        _ask(settings, plan, target)
-        for node_id in await _node_ids(admin, target):
-            await admin.retire_broker(node_id, validate_only=settings.dry_run)
-        code = await carry_out(settings, admin, plan, wait=wait)
+        goal = EmptyNodes(target, await _node_ids(admin, target))
+        code = await _empty(settings, admin, goal, wait=wait)
         if settings.format not in {Format.JSON, Format.TSV} and not settings.dry_run:
             undo = f"penstock broker undrain {'--machine ' * isinstance(target, str)}{target}"
-            show(settings, {}, f"{_subject(target)} is draining until `{undo}` or its next start")
+            state = f"draining until `{undo}` or its next start"
+            if not goal.is_draining(await admin.describe_cluster()):
+                state = "no longer draining, so it may get new partitions"
+            show(settings, {}, f"{goal.subject} is {state}")
         return code
 
     return ask(settings, once)
 
 
+async def _empty(settings: Settings, admin: Admin, goal: EmptyNodes, *, wait: bool) -> int:
+    """Ask, mark the nodes as draining, and only then plan the moves. The plan before that shows that it can be done."""
+    preview = await goal.plan_at_once(admin)
+    _ask(settings, preview, goal)
+    for node_id in goal.node_ids:
+        await admin.retire_broker(node_id, validate_only=settings.dry_run)
+    if settings.dry_run:
+        return await carry_out(settings, admin, preview, wait=False)
+    return await reach(settings, admin, goal, wait=wait)
+
+
 async def _node_ids(admin: Admin, target: int | str) -> list[int]:
     return [target] if isinstance(target, int) else nodes_on_machine(await admin.describe_cluster(), target)
-
-
-def _subject(target: int | str) -> str:
-    return f"{'node' if isinstance(target, int) else 'machine'} {target}"
 
 
 async def _undrain_machine(admin: Admin, machine: str, *, validate_only: bool) -> bool:
@@ -373,7 +380,7 @@ def undrain(settings: Settings, node: OptionalNode = None, machine: Machine = No
             "could stop draining" if settings.dry_run else "is no longer draining; `penstock cluster balance` fills it"
         )
         document = {key: target, "was_draining": was_draining, "dry_run": settings.dry_run}
-        show(settings, document, f"{_subject(target)} {done if was_draining else 'is not draining'}")
+        show(settings, document, f"{node_or_machine_text(target)} {done if was_draining else 'is not draining'}")
         return EXIT_OK
 
     return ask(settings, once)
@@ -394,10 +401,7 @@ def replace(
     """
 
     async def once(admin: Admin) -> int:
-        plan = await admin.plan_without_node(node, successor)
-        _ask(settings, plan, node)
-        await admin.retire_broker(node, validate_only=settings.dry_run)
-        return await carry_out(settings, admin, plan, wait=wait)
+        return await _empty(settings, admin, EmptyNodes(node, [node], successor), wait=wait)
 
     return ask(settings, once)
 
@@ -413,26 +417,26 @@ def decommission(settings: Settings, node: Node) -> int:
     """
 
     async def once(admin: Admin) -> int:
-        plan = await _plan(admin, node)
+        goal = _Removal(node, [node])
+        await _check_no_voter(admin, node)
+        preview = await goal.plan_at_once(admin)
         if settings.dry_run:
-            return await carry_out(settings, admin, plan, wait=False)
-        _ask(settings, plan, node, "and remove it from the cluster for good")
+            return await carry_out(settings, admin, preview, wait=False)
+        _ask(settings, preview, goal, ", and remove it from the cluster for good")
         await admin.retire_broker(node)
         has_printed = False
         while True:
-            refused = [one for one in await admin.reassign_partitions(plan.replicas) if one.error is not None]
-            if refused:
-                show(settings, {"node_id": node, "removed": False, **refusals(refused)})
-                return finish(settings, refused)
-            await until_moved(admin, plan.replicas.keys())
-            plan = await _plan(admin, node)  # a topic may have been created meanwhile
-            if plan.moves:
-                continue
+            pursuit = GoalPursuit(admin, goal)
+            await pursuit.run(wait=True)
+            if pursuit.refused:
+                show(settings, {"node_id": node, "removed": False, **refusals(pursuit.refused)})
+                return finish(settings, pursuit.refused)
+            await _check_no_voter(admin, node)
             if (await _broker(admin, node)).fenced:
-                await admin.retire_broker(node, unregister=True)
-                show(settings, {"node_id": node, "removed": True}, f"node {node} is removed from the cluster")
-                return EXIT_OK
-            if not has_printed:
+                if await _unregister(admin, node):
+                    show(settings, {"node_id": node, "removed": True}, f"node {node} is removed from the cluster")
+                    return EXIT_OK
+            elif not has_printed:
                 say(f"node {node} has no partitions any more: stop it now")
                 has_printed = True
             await asyncio.sleep(POLL_S)
@@ -440,18 +444,37 @@ def decommission(settings: Settings, node: Node) -> int:
     return ask(settings, once)
 
 
-def _ask(settings: Settings, plan: MovePlan, target: int | str, then: str = "") -> None:
+class _Removal(EmptyNodes):
+    """No replica is on a node that is to leave for good."""
+
+    async def on_undrained(self, admin: Admin) -> None:
+        """Drain the node again: a restart does not end its removal."""
+        for node_id in self.node_ids:
+            await admin.retire_broker(node_id)
+
+
+async def _unregister(admin: Admin, node: int) -> bool:
+    """Make the cluster forget a node. Return False if it has just got a partition."""
+    try:
+        await admin.retire_broker(node, unregister=True)
+    except InvalidRequestError:
+        topics = (await admin.describe_cluster()).topics
+        if not any(node in one.replicas for topic in topics for one in topic.partitions):
+            raise
+        return False
+    return True
+
+
+def _ask(settings: Settings, preview: MovePlan, goal: EmptyNodes, then: str = "") -> None:
+    """Ask for the goal, and not for the plan: that is made again after the answer."""
     if not settings.dry_run:
-        confirm_on_terminal(
-            settings, f"Move {len(plan.moves)} partitions away from {_subject(target)} {then}".rstrip() + "?"
-        )
+        confirm_on_terminal(settings, f"Move all partitions away from {goal.subject} ({len(preview.moves)} now){then}?")
 
 
-async def _plan(admin: Admin, node: int) -> MovePlan:
+async def _check_no_voter(admin: Admin, node: int) -> None:
     if (await _broker(admin, node)).voter:
         text = f"node {node} is a voter: first use `penstock cluster remove-voter {node} --wait`"
         raise InvalidRequestError(Reason.INVALID_ARGUMENT, text)
-    return await admin.plan_without_node(node)
 
 
 async def _broker(admin: Admin, node: int) -> BrokerDescription:

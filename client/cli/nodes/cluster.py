@@ -16,12 +16,14 @@ from penstock.client import (
     HealthReport,
     PenstockError,
     RequestTimeoutError,
+    TopicDescription,
     UnavailableError,
     VoterChange,
 )
 from penstock.client.cli.common.arguments import bytes_option, confirm_on_terminal
+from penstock.client.cli.common.move_goals import EvenNodes, reach
 from penstock.client.cli.common.output import EXIT_OK, EXIT_UNHEALTHY, OutputTable, ask, say, show
-from penstock.client.cli.common.reassignments import POLL_S, Wait, carry_out, throttle_text
+from penstock.client.cli.common.reassignments import POLL_S, Wait, throttle_text
 from penstock.client.cli.common.times import time_text
 from penstock.client.cli.nodes.health import (
     advice_for,
@@ -260,7 +262,7 @@ def balance(
     """
 
     async def once(admin: Admin) -> int:
-        return await carry_out(settings, admin, await admin.plan_balance(swap=swap), wait=wait)
+        return await reach(settings, admin, EvenNodes(swap=swap), wait=wait)
 
     return ask(settings, once)
 
@@ -276,7 +278,7 @@ def rebalance(settings: Settings, wait: Wait = False) -> int:
     """
 
     async def once(admin: Admin) -> int:
-        return await carry_out(settings, admin, await admin.plan_balance(mend_spread=True), wait=wait)
+        return await reach(settings, admin, EvenNodes(mend_spread=True), wait=wait)
 
     return ask(settings, once)
 
@@ -488,10 +490,12 @@ def _cluster_document(cluster: ClusterDescription) -> dict[str, Any]:
 
 Node = Annotated[int, typer.Argument(metavar="NODE", min=1, help="Id of the node.", show_default=False)]
 WaitForVoters = Annotated[bool, typer.Option("--wait", help="Wait until the change is complete.")]
+NAMED_TOPICS = 3
+"""The most topics that are named as surviving less than the voters."""
 
 
 def voters(settings: Settings) -> int:
-    """Show the voters, which replicate the metadata, and how many of them may fail.
+    """Show the voters, which replicate the metadata, how many of them may fail, and which topics survive less.
 
     \b
     Example: penstock cluster voters
@@ -506,6 +510,8 @@ def voters(settings: Settings) -> int:
 
 def add_voter(settings: Settings, node: Node, wait: WaitForVoters = False) -> int:
     """Make a running node a voter. There are at most 5, and an odd number is best.
+
+    Your topics keep their replicas, so it names those that survive fewer failures than the voters.
 
     The cluster goes on with the change when this command has ended.
 
@@ -579,7 +585,8 @@ def _show(settings: Settings, cluster: ClusterDescription, requested: VoterChang
         for one in voter_nodes
     ]
     survives = (len(voter_nodes) - 1) // 2
-    lines = [f"{len(voter_nodes)} voter{'s' * (len(voter_nodes) != 1)}: the cluster survives the loss of {survives}"]
+    of_topics = {topic.name: _spare_replicas(topic) for topic in cluster.topics}
+    lines = _survival_lines(len(voter_nodes), survives, of_topics)
     if cluster.voter_change is not None and cluster.voter_change != requested:
         lines.append(f"{_text(cluster.voter_change)}; `penstock cluster voters` shows when it is done")
     result = [] if requested is None else [_result(cluster, requested, dry_run=settings.dry_run)]
@@ -590,6 +597,7 @@ def _show(settings: Settings, cluster: ClusterDescription, requested: VoterChang
         ],
         "controller": cluster.controller,
         "survives": survives,
+        "topics_survive": min(of_topics.values(), default=None),
         "changing": _document(cluster.voter_change),
         **({"dry_run": _document(dry_run_change)} if dry_run_change is not None else {}),
     }
@@ -600,6 +608,31 @@ def _show(settings: Settings, cluster: ClusterDescription, requested: VoterChang
         OutputTable(("node", "address", "state", "role", "version", "commit"), rows),
         *lines,
     )
+
+
+def _spare_replicas(topic: TopicDescription) -> int:
+    """Return how many nodes may fail before a partition of the topic refuses writes. Unfinished moves add nothing."""
+    replicas = min(
+        min(len(one.replicas) - len(one.adding), len(one.target or one.replicas)) for one in topic.partitions
+    )
+    return max(0, replicas - topic.config.min_insync_replicas)
+
+
+def _survival_lines(voter_count: int, survives: int, of_topics: Mapping[str, int]) -> list[str]:
+    """Return the loss of how many nodes the metadata survives, and which topics survive less."""
+    head = f"{voter_count} voter{'s' * (voter_count != 1)}"
+    weaker = sorted((spare, name.startswith("__"), name) for name, spare in of_topics.items() if spare < survives)
+    if not weaker:
+        return [f"{head}: the cluster survives the loss of {survives}"]
+    names = ", ".join(f"{name} ({spare})" for spare, _, name in weaker[:NAMED_TOPICS])
+    more = f" and {len(weaker) - NAMED_TOPICS} more" * (len(weaker) > NAMED_TOPICS)
+    lines = [f"{head}: the metadata survives the loss of {survives}, but these topics survive fewer: {names}{more}"]
+    if not all(is_internal for _, is_internal, _ in weaker):
+        lines.append(
+            f"for {survives}, use `penstock topic alter TOPIC --replication-factor {2 * survives + 1} --wait`, "
+            f"then `penstock topic alter TOPIC --config min_insync_replicas={survives + 1}`"
+        )
+    return lines
 
 
 def _result(cluster: ClusterDescription, requested: VoterChange, *, dry_run: bool) -> str:

@@ -8,10 +8,10 @@ import typer
 
 from penstock.client import Admin, InvalidRequestError, TopicPartition
 from penstock.client.cli.common.arguments import Name, Names, TopicOption, TopicsOption, one_topic
+from penstock.client.cli.common.move_goals import ChosenNodes, reach
 from penstock.client.cli.common.output import EXIT_OK, OutputTable, ask, show
 from penstock.client.cli.common.reassignments import (
     Wait,
-    carry_out,
     finish,
     hindered,
     nodes,
@@ -54,15 +54,12 @@ def reassign(  # noqa: PLR0913  the options of the command
     target = _node_ids(to or "")
 
     async def once(admin: Admin) -> int:
-        described = (await admin.describe_topic(topic_name)).partitions
-        chosen = sorted(set(partition)) if partition else range(len(described))
-        names = [TopicPartition(topic_name, index) for index in chosen]
-        if cancel:
-            moving = [TopicPartition(topic_name, one.partition) for one in described if one.target]
-            return await _cancel(settings, admin, names if partition else moving, wait=wait, named=bool(partition))
-        is_single = len(names) == 1
-        replicas = {one: target if is_single else _rotated(target, one.partition) for one in names}
-        return await carry_out(settings, admin, await admin.plan_replicas(replicas), wait=wait)
+        described, chosen = await admin.describe_topic(topic_name), sorted(set(partition or ()))
+        if not cancel:
+            return await reach(settings, admin, ChosenNodes(described, target, chosen), wait=wait)
+        indexes = chosen or [one.partition for one in described.partitions if one.target]
+        names = [TopicPartition(topic_name, index) for index in indexes]
+        return await _cancel(settings, admin, names, wait=wait, named=bool(chosen))
 
     return ask(settings, once)
 
@@ -72,11 +69,6 @@ def _node_ids(text: str) -> tuple[int, ...]:
         return tuple(int(node) for node in text.split(",") if text)
     except ValueError as error:
         raise typer.BadParameter(f"{text!r} is not like 1,2,4", param_hint="--to") from error
-
-
-def _rotated(target: tuple[int, ...], start: int) -> tuple[int, ...]:
-    at = start % len(target)
-    return target[at:] + target[:at]
 
 
 async def _cancel(settings: Settings, admin: Admin, names: Sequence[TopicPartition], *, wait: bool, named: bool) -> int:

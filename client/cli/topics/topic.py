@@ -32,9 +32,10 @@ from penstock.client.cli.common.arguments import (
     one_topic,
     with_errors,
 )
+from penstock.client.cli.common.move_goals import ReplicationFactor, reach
 from penstock.client.cli.common.output import EXIT_OK, OutputTable, ask, say, show
 from penstock.client.cli.common.partition_logs import PartitionLogSizes
-from penstock.client.cli.common.reassignments import Wait, carry_out
+from penstock.client.cli.common.reassignments import Wait
 from penstock.client.cli.common.terminal import terminal
 from penstock.client.cli.settings import Format, Settings, command
 from penstock.client.cli.topics.deletions import DeletionEstimate, DeletionWarning
@@ -313,8 +314,8 @@ def alter(  # noqa: PLR0913  the options of the command
 
     async def once(admin: Admin) -> int:
         if replication_factor is not None:
-            plan = await admin.plan_replication_factor(topic_name, replication_factor)
-            return await carry_out(settings, admin, plan, wait=wait)
+            goal = ReplicationFactor(await admin.describe_topic(topic_name), replication_factor)
+            return await reach(settings, admin, goal, wait=wait)
         changed = await admin.alter_topic(topic_name, values, reset=reset or (), validate_only=True)
         deleted = await _warn_of_deletions(settings, admin, changed)
         if not settings.dry_run:

@@ -22,6 +22,7 @@ from penstock.node.cluster.controller.core import ControllerCore, ControllerTime
 from penstock.node.cluster.controller.election import preferred_election, resignation
 from penstock.node.cluster.controller.event_log import EventLogLine, event_lines
 from penstock.node.cluster.controller.handover import follow_links
+from penstock.node.cluster.controller.move_requests import outdated
 from penstock.node.cluster.controller.placement import count_replicas
 from penstock.node.cluster.controller.reassignments import reassignment
 from penstock.node.cluster.controller.registrations import (
@@ -681,9 +682,15 @@ class Controller:
         waiting = list(range(len(request.targets)))
         results: dict[int, metadata.ChangeResult] = {}
         for _ in range(ATTEMPTS):
-            for lowering in internal_replicas.before_moves(self.view.image, request.targets):
+            fitting = [one for one in request.targets if outdated(self.view.image, one) is None]
+            for lowering in internal_replicas.before_moves(self.view.image, fitting):
                 await self.submit(lowering, timeout_s)
-            planned = [reassignment(self.view.image, request.targets[index]) for index in waiting]
+            image = self.view.image
+            refused = {at: refusal for at in waiting if (refusal := outdated(image, request.targets[at])) is not None}
+            results.update(refused)
+            waiting = [index for index in waiting if index not in refused]
+            # Even an empty command is submitted, so that a deposed controller refuses nothing from its stale image.
+            planned = [reassignment(image, request.targets[index]) for index in waiting]
             command = metadata.ReassignPartitions(reassignments=planned)
             outcome = await self.submit(metadata.MetadataCommand(reassign_partitions=command), timeout_s)
             raise_refusal(outcome)

@@ -114,6 +114,7 @@ CODES: dict[Reason, ErrorCode] = {
     Reason.UNKNOWN_TOPIC: _C.UNKNOWN_TOPIC_OR_PARTITION,
     Reason.UNKNOWN_PARTITION: _C.UNKNOWN_TOPIC_OR_PARTITION,
     Reason.TOPIC_EXISTS: _C.TOPIC_ALREADY_EXISTS,
+    Reason.PARTITION_CHANGED: _C.INVALID_REQUEST,  # Kafka's clients cannot set expected replicas
     Reason.EXPECTED_OFFSET_MISMATCH: _C.INVALID_REQUEST,  # Kafka's clients cannot set an expected offset
     Reason.OFFSET_BELOW_START: _C.OFFSET_OUT_OF_RANGE,
     Reason.OFFSET_ABOVE_END: _C.OFFSET_OUT_OF_RANGE,

@@ -68,6 +68,7 @@ class Reason(Enum):
     UNKNOWN_TOPIC = Meaning(_C.NOT_FOUND, _D, "no topic has this name or id")
     UNKNOWN_PARTITION = Meaning(_C.NOT_FOUND, _D, "the topic has no partition with this index")
     TOPIC_EXISTS = Meaning(_C.ALREADY_EXISTS, _D, "a topic with this name already exists")
+    PARTITION_CHANGED = Meaning(_C.FAILED_PRECONDITION, _D, "the partition has changed since its move was planned")
     EXPECTED_OFFSET_MISMATCH = Meaning(_C.FAILED_PRECONDITION, _D, "the log does not end at the expected offset")
     OFFSET_BELOW_START = Meaning(_C.OUT_OF_RANGE, _D, "the offset is below the log start; its records were deleted")
     OFFSET_ABOVE_END = Meaning(_C.OUT_OF_RANGE, _D, "the offset is above the log end; check for divergence")

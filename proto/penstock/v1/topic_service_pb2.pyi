@@ -842,6 +842,7 @@ class PartitionReassignment(_message.Message):
     PARTITION_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
     CANCEL_FIELD_NUMBER: _builtins.int
+    EXPECTED_REPLICAS_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
     partition: _builtins.int
     cancel: _builtins.bool
@@ -850,6 +851,12 @@ class PartitionReassignment(_message.Message):
     def replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The nodes that are to have the partition, the preferred leader first; their number becomes the replication factor."""
 
+    @_builtins.property
+    def expected_replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The replicas that the move was planned from: the partition's `target`, or else its `replicas`. If it has neither
+        these nor the requested ones by now, the result is PARTITION_CHANGED. Empty: whichever it has.
+        """
+
     def __init__(
         self,
         *,
@@ -857,10 +864,11 @@ class PartitionReassignment(_message.Message):
         partition: _builtins.int = ...,
         replicas: _abc.Iterable[_builtins.int] | None = ...,
         cancel: _builtins.bool = ...,
+        expected_replicas: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancel", b"cancel", "partition", b"partition", "replicas", b"replicas", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancel", b"cancel", "expected_replicas", b"expected_replicas", "partition", b"partition", "replicas", b"replicas", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

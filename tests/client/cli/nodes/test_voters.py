@@ -1,13 +1,14 @@
 """`add-voter` and `remove-voter` say first what has become of the change."""
 
+import json
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from penstock.client import BrokerDescription, VoterChange
-from penstock.client.cli.nodes.cluster import _show_voter_change
-from penstock.client.cli.settings import Settings
+from penstock.client import BrokerDescription, PartitionDescription, VoterChange
+from penstock.client.cli.nodes.cluster import _show, _show_voter_change
+from penstock.client.cli.settings import Format, Settings
 
 ADD, REMOVE = VoterChange(4, voter=True), VoterChange(4, voter=False)
 UNTIL = "; `penstock cluster voters` shows when it is done. Until then the voters are:"
@@ -39,10 +40,38 @@ async def test_the_first_line_is_the_result(
             BrokerDescription(node, "h", node, "", 1, fenced=False, durability="os", voter=node <= voters, version="1")
             for node in (1, 2, 3, 4)
         ]
-        return SimpleNamespace(brokers=brokers, controller=1, voter_change=changing)
+        return SimpleNamespace(brokers=brokers, controller=1, voter_change=changing, topics=())
 
     admin: Any = SimpleNamespace(describe_cluster=describe_cluster)
     await _show_voter_change(Settings(dry_run=dry_run), admin, change, wait=False)
     lines = capsys.readouterr().out.splitlines()
     assert lines[0] == first
     assert lines[-1].startswith(f"{voters} voters: the cluster survives")
+
+
+def topic(name: str, replicas: int, minimum: int, adding: int = 0) -> Any:
+    nodes = tuple(range(1, replicas + adding + 1))
+    partition = PartitionDescription(0, 1, 0, 0, nodes, nodes[:replicas], (), nodes * bool(adding), nodes[replicas:])
+    return SimpleNamespace(name=name, partitions=[partition], config=SimpleNamespace(min_insync_replicas=minimum))
+
+
+def test_topics_that_survive_less_than_the_voters_are_named(capsys: pytest.CaptureFixture[str]) -> None:
+    brokers = [
+        BrokerDescription(node, "h", node, "", 1, fenced=False, durability="os", voter=True, version="1")
+        for node in range(1, 6)
+    ]
+    cluster: Any = SimpleNamespace(brokers=brokers, controller=1, voter_change=None, topics=[topic("safe", 5, 3)])
+    _show(Settings(), cluster)
+    assert capsys.readouterr().out.splitlines()[-1] == "5 voters: the cluster survives the loss of 2"
+    cluster.topics += [topic("__offsets", 3, 2, adding=2), topic("orders", 3, 2), topic("a", 3, 3), topic("b", 1, 1)]
+    _show(Settings(), cluster)
+    fact, advice = capsys.readouterr().out.splitlines()[-2:]
+    assert fact == (
+        "5 voters: the metadata survives the loss of 2, but these topics survive fewer: a (0), b (0), orders (1) "
+        "and 1 more"
+    )
+    assert "--replication-factor 5 --wait`" in advice
+    assert advice.endswith("min_insync_replicas=3`")
+    _show(Settings(format=Format.JSON), cluster)
+    document = json.loads(capsys.readouterr().out)
+    assert (document["survives"], document["topics_survive"]) == (2, 0)

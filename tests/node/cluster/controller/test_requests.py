@@ -753,6 +753,39 @@ async def test_a_reassignment_that_was_overtaken_is_decided_again_and_the_others
     assert second.replicas == (1, 2, 3)
 
 
+async def planned(driver: ControllerDriver, topic_id: bytes, former: list[int], replicas: list[int]) -> int:
+    """Return the refusal of a move of partition 0 that was planned from `former`."""
+    target = pb.PartitionTarget(topic_id=topic_id, replicas=replicas, expected_replicas=former)
+    (change,) = (await driver.controller.reassign_partitions(pb.ReassignPartitionsRequest(targets=[target]), T)).changes
+    return change.refusal
+
+
+async def test_a_move_is_refused_if_its_partition_has_got_other_replicas(driver: ControllerDriver) -> None:
+    await driver.register(4)
+    topic_id = (await driver.create(assignments=assigned([1, 2, 3]))).topic.topic_id
+    assert await planned(driver, topic_id, [1, 2, 3], [4, 2, 3]) == 0
+    assert await planned(driver, topic_id, [1, 2, 3], [4, 2, 3]) == 0, "a request may be repeated"
+    assert await planned(driver, topic_id, [1, 2, 3], [1, 2, 4]) == metadata.REFUSAL_STALE
+    assert driver.view.image.topics[topic_id].partitions[0].target == (4, 2, 3)
+    assert await planned(driver, topic_id, [4, 2, 3], [1, 2, 4]) == 0
+
+
+@pytest.mark.parametrize(("is_moved", "target"), [(True, (4, 2, 3)), (False, (1, 2, 4))])
+async def test_a_planned_move_yields_to_a_move_that_overtakes_it_but_not_to_a_change_of_the_isr(
+    driver: ControllerDriver, is_moved: bool, target: tuple[int, ...]
+) -> None:
+    await driver.register(4)
+    topic_id = (await driver.create(assignments=assigned([1, 2, 3]))).topic.topic_id
+    move = metadata.ReassignPartitions(reassignments=[metadata.Reassignment(topic_id=topic_id, target=[4, 2, 3])])
+    shrink = metadata.AlterIsr(changes=[metadata.IsrChange(topic_id=topic_id, leader=1, isr=[1, 2])])
+    first = (
+        metadata.MetadataCommand(reassign_partitions=move) if is_moved else metadata.MetadataCommand(alter_isr=shrink)
+    )
+    driver.raft.before_apply.append(lambda: apply_first(driver, first))
+    assert await planned(driver, topic_id, [1, 2, 3], [1, 2, 4]) == (metadata.REFUSAL_STALE if is_moved else 0)
+    assert driver.view.image.topics[topic_id].partitions[0].target == target
+
+
 async def test_the_first_reassignment_raises_the_feature_level_once_every_node_knows_it() -> None:
     driver = ControllerDriver()
     driver.found_at(1)
