@@ -10,11 +10,14 @@ from unittest import mock
 import pytest
 
 from penstock.client import Admin, InvalidRequestError, PenstockError, TopicPartition, UnknownTopicError
+from penstock.client.admin import reassignments
 from penstock.client.cli.common import move_goals
 from penstock.client.cli.nodes import broker, cluster
 from penstock.client.cli.settings import Format, Settings
 from penstock.client.cli.topics import reassign, topic
+from penstock.node.cluster import partition_admin
 from penstock.protocol.reasons import Reason
+from tests.mutation import SourceMutant
 from tests.simulation.finishing import failure_of
 from tests.simulation.test_followers import opened
 from tests.waiting import until
@@ -41,7 +44,7 @@ class Operator:
         return code
 
     def around(self, method, *, before=None, after=None, times=1):
-        """Have somebody else act around the next calls of this method that the command makes."""
+        """Have somebody else act around the next calls of this method that the command makes, or all for -1."""
         real, calls = getattr(self.own, method), []
 
         async def call(*arguments, **options):
@@ -71,8 +74,8 @@ class Operator:
     async def replicas(self, name):
         return [one.target or one.replicas for one in (await self.other.describe_topic(name)).partitions]
 
-    async def kill(self, node):
-        self.s.world.lose(self.s.world.machines[node], silently=False)
+    async def kill(self, node, silently=False):
+        self.s.world.lose(self.s.world.machines[node], silently=silently)
 
     async def start(self, node):
         self.s.world.start(self.s.world.machines[node])
@@ -164,16 +167,53 @@ async def a_removal_outlasts_topics_that_come_and_go(o):
     assert [one.node_id for one in await o.own.list_brokers()] == [1, 2, 3]
 
 
-async def a_balance_includes_new_topics_and_has_a_limit(o):
+async def a_balance_includes_new_topics(o):
     await o.create("a", *[[1]] * 4)
     o.around("apply_plan", before=lambda: o.create("b", *[[1]] * 16))
     assert await o.run(broker.add, 4, wait=True) == 0
     assert ((await o.own.plan_balance()).moves, await o.own.list_reassignments()) == ((), [])
     assert "b" in await o.on(4)
-    await o.recreate("b", *[[1]] * 16)
-    o.around("apply_plan", before=lambda: o.recreate("b", *[[1]] * 16), times=2)
-    with mock.patch.object(move_goals, "MAX_PLANS", 2), pytest.raises(PenstockError, match="keeps changing"):
-        await o.run(cluster.balance, wait=True)
+
+
+async def commands_end_while_topics_come_and_go_all_the_time(o):
+    await o.create("a", *[[1]] * 8)
+    await o.create("brief", [1])
+    o.around("apply_plan", before=lambda: o.recreate("brief", *[[2]] * 12), times=-1)
+    assert await o.run(cluster.balance, wait=True) == 0
+    assert "the cluster keeps changing" in o.said.getvalue()
+    assert o.result["complete"]
+    assert "a" in await o.on(4)
+    assert await o.run(broker.drain, 4, wait=True) == 0
+    assert await o.on(4) == set()
+    await o.other.undrain_broker(4)
+    with mock.patch.object(move_goals, "MAX_PLANS", 3), pytest.raises(PenstockError, match="after 3 plans"):
+        await o.run(broker.replace, 2, 3, wait=True)
+
+
+async def a_drain_sees_a_topic_that_comes_with_its_last_plan(o):
+    assert await o.run(broker.drain, 4, wait=True) == 0
+    o.around("apply_plan", before=lambda: o.create("late", [4]))
+    assert await o.run(broker.drain, 4, wait=True) == 0
+    assert await o.on(4) == set()
+
+
+async def a_wait_names_a_dead_target(o):
+    await o.create("a", [1])
+    o.around("apply_plan", before=lambda: o.kill(4))
+    move = asyncio.create_task(o.run(reassign.reassign, name="a", to="4", wait=True))
+    await o.says("1 move waits for node 4, which is down")
+    await o.start(4)
+    assert await move == 0
+    assert await o.replicas("a") == [(4,)]
+
+
+async def a_wait_names_a_dead_future_voter(o):
+    o.around("add_voter", before=lambda: o.kill(4, silently=True))
+    change = asyncio.create_task(o.run(cluster.add_voter, 4, wait=True))
+    await o.says("node 4 is down: start it")
+    await o.start(4)
+    assert await change == 0
+    assert len(o.result["voters"]) == 4
 
 
 async def a_cancelled_move_is_no_success_and_stays_cancelled(o):
@@ -211,7 +251,11 @@ SCENES = [
     an_undrain_ends_a_drain,
     a_drain_ends_when_no_node_is_left_for_a_new_topic,
     a_removal_outlasts_topics_that_come_and_go,
-    a_balance_includes_new_topics_and_has_a_limit,
+    a_balance_includes_new_topics,
+    commands_end_while_topics_come_and_go_all_the_time,
+    a_drain_sees_a_topic_that_comes_with_its_last_plan,
+    a_wait_names_a_dead_target,
+    a_wait_names_a_dead_future_voter,
     a_cancelled_move_is_no_success_and_stays_cancelled,
     a_replication_factor_reaches_new_partitions_but_no_new_topic,
     moves_are_listed_while_their_topic_is_deleted,
@@ -219,9 +263,43 @@ SCENES = [
 
 
 @pytest.mark.parametrize("scene", SCENES)
-def test_a_command_succeeds_only_if_its_goal_holds(scene):
+def test_rule_123_a_command_succeeds_only_if_its_goal_holds(scene):
     async def steps(s):
         async with opened(s, Admin) as own, opened(s, Admin) as other:
             await scene(Operator(s, own, other))
 
     assert failure_of(steps) is None
+
+
+def mutant(scene, *edit):
+    return SourceMutant(lambda: test_rule_123_a_command_succeeds_only_if_its_goal_holds(scene), *edit)
+
+
+MUTANTS = {
+    "any replicas will do": mutant(
+        a_plan_is_applied_only_to_what_it_was_made_from, partition_admin, "targets", "=one.expected_replicas", "=()"
+    ),
+    "any topic of that name will do": mutant(
+        a_plan_is_applied_only_to_what_it_was_made_from,
+        reassignments,
+        "apply_plan",
+        "bytes.fromhex(move.topic_id_hex) or topic_ids[move.topic]",
+        "(await caller.topic_ids([move.topic]))[move.topic]",
+    ),
+    "one plan is enough": mutant(
+        a_drain_outlasts_topics_that_come_and_go, move_goals.GoalPursuit, "run", "self.goal.enough_plans", "1"
+    ),
+    "an empty plan is enough": mutant(
+        a_drain_sees_a_topic_that_comes_with_its_last_plan,
+        move_goals.GoalPursuit,
+        "_is_settled",
+        "self._concerned(after) <= self._concerned(before)",
+        "True",
+    ),
+}
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("name", MUTANTS)
+def test_each_mutant_is_noticed_by_its_test(name):
+    MUTANTS[name].check()

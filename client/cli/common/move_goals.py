@@ -1,12 +1,15 @@
 """What the commands that move partitions want to reach, and the loop that plans and moves until it holds.
 
 A goal holds when a new plan has no moves. A move that has begun counts as complete in a plan, so without --wait the
-goal will hold when the moves have ended. With --wait, no move that it depends on may be left either.
+goal will hold when the moves have ended. With --wait, no move that it depends on may be left either. A balance also
+holds when a few plans were carried out, because each new or deleted topic may disturb it again (ADR 101).
 """
 
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from math import inf
+from typing import ClassVar
 
 from penstock.client import (
     Admin,
@@ -28,12 +31,15 @@ from penstock.protocol.reasons import Reason
 
 MAX_PLANS = 30
 """A command gives up if the cluster changes so fast that this many plans do not reach its goal."""
-_OUTDATED = frozenset({Reason.PARTITION_CHANGED, Reason.UNKNOWN_TOPIC})
-"""The refusals of a move whose plan was made from a former state."""
+BALANCE_PLANS = 3
+"""A balance ends when this many plans were carried out, even if the cluster has changed again."""
 
 
 class MoveGoal(ABC):
     """Where a command wants partitions to be."""
+
+    enough_plans: ClassVar[float] = inf
+    """The goal counts as reached when this many plans were carried out in full."""
 
     @abstractmethod
     async def plan(self, admin: Admin, cluster: ClusterDescription) -> MovePlan:
@@ -41,7 +47,7 @@ class MoveGoal(ABC):
 
     @abstractmethod
     def depends_on(self, topic: str, partition: PartitionDescription) -> bool:
-        """Return whether the goal holds only when the move of this partition has ended, whoever has begun it."""
+        """Return whether the goal concerns this partition. If so, --wait waits for its move, whoever has begun it."""
 
     def gives_way(self, move: PlannedMove, replicas: tuple[int, ...]) -> bool:
         """Return whether to give up because somebody has sent a partition to `replicas` after this command's `move`.
@@ -123,6 +129,7 @@ class EmptyNodes(MoveGoal):
 class EvenNodes(MoveGoal):
     """The nodes that can take replicas are balanced. `new_node` must be one of them."""
 
+    enough_plans = BALANCE_PLANS
     mend_spread: bool = False
     swap: bool = False
     new_node: int | None = None
@@ -275,21 +282,38 @@ class GoalPursuit:
 
         Raises the errors of the goal's plans, and PARTITION_CHANGED after MAX_PLANS.
         """
+        carried_out = 0
         for _ in range(MAX_PLANS):
             before = await self.admin.describe_cluster()
             if self._gives_way(before):
                 return before
+            if carried_out >= self.goal.enough_plans and not (wait and self.moving(before)):
+                say(f"the cluster keeps changing: it is balanced as it was at the last of {carried_out} plans")
+                return before
             moves = self._untried(await self.goal.plan(self.admin, before))
             if not await self._begin(moves):
                 continue
+            carried_out += 1
             after = await self.admin.describe_cluster()
             if wait and (moving := self.moving(after)):
                 await until_moved(self.admin, moving)
-            # A move that was in progress during the plan counted as complete, but may have been cancelled instead.
-            elif not moves and not (wait and self.moving(before)):
+            elif not moves and self._is_settled(before, after, wait=wait):
                 return after
         text = f"partitions still have to move after {MAX_PLANS} plans, as the cluster keeps changing"
         raise PenstockError(Reason.PARTITION_CHANGED, f"{text}: run the command again")
+
+    def _is_settled(self, before: ClusterDescription, after: ClusterDescription, *, wait: bool) -> bool:
+        """Return whether an empty plan that was made between two descriptions shows that the goal holds."""
+        if wait and self.moving(before):
+            return False  # the plan took these moves for complete, but they may have been cancelled
+        return self._concerned(after) <= self._concerned(before)
+
+    def _concerned(self, cluster: ClusterDescription) -> set[_Key]:
+        return {
+            (topic.topic_id.hex(), one.partition)
+            for topic, one in _partitions(cluster)
+            if self.goal.depends_on(topic.name, one)
+        }
 
     def _gives_way(self, cluster: ClusterDescription) -> bool:
         """Forget the moves of deleted topics. Return whether somebody has overruled others, which count as refused."""
@@ -314,14 +338,14 @@ class GoalPursuit:
         return [move for key, move in needed.items() if key not in self._refused]
 
     async def _begin(self, moves: Sequence[PlannedMove]) -> bool:
-        """Begin moves. Return whether all did: otherwise the next plan need not wait for the others."""
+        """Begin moves, except of deleted topics. Return whether all did: if not, the next plan need not wait."""
         results = await self.admin.apply_plan(MovePlan(tuple(moves)))
         for move, result in zip(moves, results, strict=True):
             if result.error is None:
                 self._begun.setdefault(_key(move), []).append(move)
-            elif result.error.reason not in _OUTDATED:
+            elif result.error.reason not in {Reason.PARTITION_CHANGED, Reason.UNKNOWN_TOPIC}:
                 self._refused[_key(move)] = move, result.error
-        return all(result.error is None for result in results)
+        return all(one.error is None or one.error.reason is Reason.UNKNOWN_TOPIC for one in results)
 
 
 async def reach(settings: Settings, admin: Admin, goal: MoveGoal, *, wait: bool) -> int:

@@ -66,7 +66,7 @@ async def _stall_text(admin: Admin, moving: Sequence[Reassignment]) -> str:
     if found := [*hindered(moving, cluster.brokers), *causes(moving, cluster, problems)]:
         found.append("`penstock cluster health` says what helps; `penstock topic reassign TOPIC --cancel` ends a move")
     else:
-        slow = "no fault is known: records may be written as fast as they are copied; see `penstock cluster throttle`"
+        slow = "no fault is known, so the throttle may be below the write rate: `penstock cluster throttle` changes it"
         found = [slow, throttle_text(cluster.copy_bytes_per_second)]
     return "\n  ".join(["the moves make no progress, and the command goes on waiting:", *found])
 

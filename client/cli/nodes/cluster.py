@@ -559,7 +559,12 @@ def _warn_of_two(settings: Settings, cluster: ClusterDescription, node: int) -> 
 async def _show_voter_change(settings: Settings, admin: Admin, change: VoterChange, *, wait: bool) -> int:
     """Show what the voters are after the change, or while it is in progress."""
     cluster = await admin.describe_cluster()
+    was_down = False
     while wait and not settings.dry_run and cluster.voter_change == change:
+        is_down = change.voter and any(one.fenced for one in cluster.brokers if one.node_id == change.node_id)
+        if is_down and not was_down:
+            say(f"node {change.node_id} is down: start it, or use `penstock cluster remove-voter {change.node_id}`")
+        was_down = is_down
         await asyncio.sleep(POLL_S)
         try:
             cluster = await admin.describe_cluster()

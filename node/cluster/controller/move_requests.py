@@ -1,4 +1,4 @@
-"""Checks that a requested move still fits the partition that it was planned from. Pure.
+"""Checks that a requested move still fits the partition that it was planned from (rule 123). Pure.
 
 It compares the replicas, and not the partition_epoch: that also rises with each change of the leader or the ISR, which
 makes no plan wrong. The command then carries the partition_epoch of the image that was checked, so nothing can come
