@@ -9,7 +9,7 @@ from unittest import mock
 
 import pytest
 
-from penstock.client import Admin, InvalidRequestError, PenstockError, TopicPartition, UnknownTopicError
+from penstock.client import Admin, InvalidRequestError, PenstockError, Producer, TopicPartition, UnknownTopicError
 from penstock.client.admin import reassignments
 from penstock.client.cli.common import move_goals
 from penstock.client.cli.nodes import broker, cluster
@@ -18,7 +18,10 @@ from penstock.client.cli.topics import reassign, topic
 from penstock.node.cluster import partition_admin
 from penstock.protocol.reasons import Reason
 from tests.mutation import SourceMutant
-from tests.simulation.finishing import failure_of
+from tests.simulation.cluster.plan import Options
+from tests.simulation.damage.plan import in_small
+from tests.simulation.damage.world import DamageWorld
+from tests.simulation.finishing import Script, failure_of
 from tests.simulation.test_followers import opened
 from tests.waiting import until
 
@@ -74,8 +77,8 @@ class Operator:
     async def replicas(self, name):
         return [one.target or one.replicas for one in (await self.other.describe_topic(name)).partitions]
 
-    async def kill(self, node, silently=False):
-        self.s.world.lose(self.s.world.machines[node], silently=silently)
+    async def kill(self, node):
+        self.s.world.lose(self.s.world.machines[node], silently=False)
 
     async def start(self, node):
         self.s.world.start(self.s.world.machines[node])
@@ -208,7 +211,7 @@ async def a_wait_names_a_dead_target(o):
 
 
 async def a_wait_names_a_dead_future_voter(o):
-    o.around("add_voter", before=lambda: o.kill(4, silently=True))
+    o.around("add_voter", after=lambda: o.kill(4))
     change = asyncio.create_task(o.run(cluster.add_voter, 4, wait=True))
     await o.says("node 4 is down: start it")
     await o.start(4)
@@ -269,6 +272,64 @@ def test_rule_123_a_command_succeeds_only_if_its_goal_holds(scene):
             await scene(Operator(s, own, other))
 
     assert failure_of(steps) is None
+
+
+class DamagedWorld(DamageWorld):
+    """Has real stores, follows a script, and has no invariants."""
+
+    def __init__(self, steps, folder):
+        options = Options(nodes=4, voters=3, producers=0, consumers=0, replica_lag_max_ms=1_200, tail_cache_bytes=1)
+        super().__init__(4, (), options=options, folder=folder)
+        self.script = Script(self, steps)
+        self._clients.append(self.script)
+        for name, looks in vars(self.checks).items():
+            if name.startswith("_on_"):
+                looks.clear()
+
+    def _run(self):
+        for machine in self.machines.values():
+            self.start(machine)
+        self.script.start()
+        while not self.script.done:
+            self.scheduler.run_until(self.scheduler.now + 0.1)
+
+
+async def the_only_intact_replica(o, producer):
+    """Nodes 1 and 2 have the same damaged end, which node 3 has missed: a limit of rule 76."""
+    await o.other.create_topic("orders", assignments=[[1, 2, 3]], config={"min_insync_replicas": 3})
+    await producer.send("orders", b"committed")
+    await producer.flush()
+    await o.other.retire_broker(3)
+    o.s.world.faults._shared_tail(None, 0.5)
+    await producer.send("orders", b"damaged")
+    await asyncio.sleep(1)
+    drain = asyncio.create_task(o.run(broker.drain, 3, wait=True))
+    await o.says("node 3 may have the only intact replica of partition 0 of 'orders'")
+    await o.other.undrain_broker(3)
+    assert await drain == 0
+    assert await o.on(3) == set()
+
+
+async def the_throttle(o, producer):
+    await o.create("a", [1])
+    for _ in range(30):
+        await producer.send("a", bytes(100_000))
+        await producer.flush()
+    await o.other.set_copy_throttle(1_000)
+    move = asyncio.create_task(o.run(reassign.reassign, name="a", to="4", wait=True))
+    await o.says("throttle: 1000 bytes a second from each node")
+    await o.other.set_copy_throttle(0)
+    assert await move == 0
+
+
+@pytest.mark.parametrize("scene", [the_only_intact_replica, the_throttle])
+def test_a_wait_names_its_cause_and_ends_with_the_remedy(scene, tmp_path):
+    async def steps(s):
+        async with opened(s, Admin) as own, opened(s, Admin) as other, opened(s, Producer, linger_ms=0) as producer:
+            await scene(Operator(s, own, other), producer)
+
+    with in_small(4):
+        assert DamagedWorld(steps, tmp_path).run().failure is None
 
 
 def mutant(scene, *edit):
