@@ -61,6 +61,7 @@ def test_the_tests_and_mutants_that_rules_name_exist() -> None:
     beside_tests = [*ROOT.glob("tests/node/partitions/repair/*.py"), *ROOT.glob("tests/node/coordinators/*/*.py")]
     beside_tests.append(ROOT / "tests/simulation/test_backup_hazards.py")
     beside_tests.append(ROOT / "tests/simulation/test_finished_records.py")
+    beside_tests.append(ROOT / "tests/simulation/test_move_goals.py")
     beside_tests.append(ROOT / "tests/node/cluster/controller/test_restarts.py")
     beside_tests.append(ROOT / "tests/node/partitions/followers/mutants.py")
     beside_tests.append(ROOT / "tests/node/partitions/tier/test_mutants.py")
