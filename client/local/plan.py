@@ -94,6 +94,11 @@ class ClusterPlan:
         count = len(self.nodes)
         return self.nodes[: 5 if count >= 5 else 3 if count >= 3 else 1]
 
+    @property
+    def base_port(self) -> Port:
+        """The port at which clients first contact node 1."""
+        return self.nodes[0].kafka_port or self.nodes[0].client_port
+
     def with_kafka(self, base_port: int) -> Self:
         """Return the plan with ports for Kafka's clients: base_port for node 1, the next one for its peers, and so on.
 

@@ -12,6 +12,8 @@ Port: TypeAlias = int
 _FIRST, _LAST = 20_000, 32_000
 """This range is below Linux's ports for outgoing connections, so none of those can take a port that was found free."""
 _ATTEMPTS = 1_000
+SEARCHED_PORTS = 1_000
+"""How many ports `ports_from` looks at."""
 _MOST_RESERVED = 200
 _reserved: dict[Port, int] = {}
 """Descriptors of the sockets that reserve ports, oldest first. At most _MOST_RESERVED are kept open."""
@@ -22,8 +24,8 @@ def port_in_use(port: Port) -> bool:
     return _system.is_listened_on("127.0.0.1", port)
 
 
-def free_ports(count: int) -> list[Port]:
-    """Find `count` different free ports. Raises OSError if there are not enough.
+def free_ports(count: int, besides: Collection[Port] = ()) -> list[Port]:
+    """Find `count` different free ports that are not in `besides`. Raises OSError if there are not enough.
 
     The ports are reserved until this program ends or has found _MOST_RESERVED more: no other program gets them from
     this function, although nothing listens on them yet.
@@ -33,7 +35,7 @@ def free_ports(count: int) -> list[Port]:
         if len(ports) == count:
             return sorted(ports)
         port = _FIRST + secrets.randbelow(_LAST - _FIRST)
-        if not port_in_use(port) and _reserve(port):
+        if port not in besides and not port_in_use(port) and _reserve(port):
             ports.add(port)
     raise OSError(f"cannot find {count} free ports between {_FIRST} and {_LAST}")
 
@@ -44,12 +46,17 @@ def ports_from(first: Port, count: int, besides: Collection[Port] = ()) -> list[
     Those in `besides` are not free.
     """
     ports: list[Port] = []
-    for port in range(first, first + _ATTEMPTS):
+    for port in range(first, first + SEARCHED_PORTS):
         if len(ports) == count:
             return ports
         if port not in besides and not port_in_use(port) and _reserve(port):
             ports.append(port)
     raise OSError(f"cannot find {count} free ports from {first} on")
+
+
+def claim(port: Port) -> bool:
+    """Reserve one port as `free_ports` does. Returns False if it is in use, or if another program has reserved it."""
+    return not port_in_use(port) and (port in _reserved or _reserve(port))
 
 
 def _reserve(port: Port) -> bool:

@@ -1,7 +1,7 @@
 """`penstock dev`: a cluster on this machine. It keeps its data when it is stopped."""
 
 import shlex
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Any
@@ -15,17 +15,25 @@ from penstock.client.cli.settings import Settings, command, home
 from penstock.client.local import security
 from penstock.client.local.cluster import START_TIMEOUT_S, DevCluster, DevClusterError, DevNodeState, remove
 from penstock.client.local.plan import HOST, ClusterPlan, make_plan
-from penstock.client.local.ports import port_in_use, ports_from
+from penstock.client.local.ports import SEARCHED_PORTS, Port, claim, free_ports, port_in_use, ports_from
 
 DEFAULT_NODES = 3
 DEFAULT_BASE_PORT = 9092
 MAX_NODES = 15
+LAST_PORT = 65_535
 SCHEMAS_PORT = 8081
 """First port for the schema registry, the usual one. Later ones follow if it is in use."""
 METRICS_PORT = 9464
 """First port for metrics, the usual one of exporters for Prometheus."""
 CONSOLE_PORT = 8480
 """First port for the web console."""
+_USUAL_PORTS = (SCHEMAS_PORT, METRICS_PORT, CONSOLE_PORT)
+HTTP_OFFSET = 550
+"""How far the HTTP ports are above a base port other than the default.
+
+A node has three of them, as it has three others. So clusters whose other ports differ have different HTTP ports too.
+With this distance, they also miss the other ports of clusters whose base ports are some tens or any hundreds away.
+"""
 
 app = typer.Typer(
     help="A cluster on this machine, for development. It keeps its data when it is stopped.",
@@ -60,7 +68,9 @@ def up(  # noqa: PLR0913  the options of the command
     ] = None,
     base_port: Annotated[
         int | None,
-        typer.Option(min=1, max=65_535 - 3 * MAX_NODES, help="First port. Each node uses three ports. Default: 9092."),
+        typer.Option(
+            min=1, max=LAST_PORT - 3 * MAX_NODES, help="First port. Each node uses three ports. Default: 9092."
+        ),
     ] = None,
     data_dir: DataDir = None,
     *,
@@ -85,7 +95,7 @@ def up(  # noqa: PLR0913  the options of the command
     """Start the cluster and wait until every node serves. The first call creates it. Kafka's clients can use it too.
 
     It also opens the schema registry for Confluent's serializers, at port 8081 if that is free, and metrics for
-    Prometheus, at port 9464.
+    Prometheus, at port 9464. With another --base-port, these and the console begin 550 above it.
 
     \b
     Example: penstock dev up && penstock topic create orders --partitions 3
@@ -188,27 +198,48 @@ def _with_settings(cluster: DevCluster, option: str) -> str:
 
 
 def _add_schemas(cluster: DevCluster) -> None:
-    """Choose the ports of the schema registry anew at each start, because other programs often use them too."""
+    """Choose the ports of the schema registry anew at each start, because other programs may use them too."""
     plan = cluster.plan
     if not any(cluster.is_running(node_id) for node_id in cluster.node_ids):
-        taken_ports = {port for node in plan.nodes for port in (node.kafka_port, node.client_port, node.peer_port)}
-        cluster.save_plan(plan.with_schemas(ports_from(SCHEMAS_PORT, len(plan.nodes), taken_ports)))
+        cluster.save_plan(plan.with_schemas(_http_ports(plan, SCHEMAS_PORT, [n.schemas_port for n in plan.nodes])))
 
 
 def _add_metrics(cluster: DevCluster) -> None:
     """Choose the ports for metrics anew at each start, as `_add_schemas` does."""
     plan = cluster.plan
     if not any(cluster.is_running(node_id) for node_id in cluster.node_ids):
-        taken_ports = {port for node in plan.nodes for port in node.ports if port != node.metrics_port}
-        cluster.save_plan(plan.with_metrics(ports_from(METRICS_PORT, len(plan.nodes), taken_ports)))
+        cluster.save_plan(plan.with_metrics(_http_ports(plan, METRICS_PORT, [n.metrics_port for n in plan.nodes])))
 
 
 def _add_console(cluster: DevCluster) -> None:
     """Choose the ports of the web console anew at each start, as `_add_schemas` does."""
     plan = cluster.plan
     if not any(cluster.is_running(node_id) for node_id in cluster.node_ids):
-        taken_ports = {port for node in plan.nodes for port in node.ports if port != node.console_port}
-        cluster.save_plan(plan.with_console(ports_from(CONSOLE_PORT, len(plan.nodes), taken_ports)))
+        cluster.save_plan(plan.with_console(_http_ports(plan, CONSOLE_PORT, [n.console_port for n in plan.nodes])))
+
+
+def _http_ports(plan: ClusterPlan, usual: Port, former: Sequence[Port]) -> list[Port]:
+    """Choose a port for each node, for the listener whose usual port is given. `former` are those of the last start.
+
+    The usual ports are for the cluster at the default base port. Another cluster keeps them only if an earlier version
+    gave them to it, and only while they are free. If a program has one of a cluster's own ports, any free one is used.
+    """
+    count = len(plan.nodes)
+    taken = {port for node in plan.nodes for port in node.ports} - set(former)
+    if plan.base_port == DEFAULT_BASE_PORT:
+        return ports_from(usual, count, taken)
+    if all(usual <= port < usual + SEARCHED_PORTS and claim(port) for port in former):
+        return list(former)
+    taken |= {first + index for first in _USUAL_PORTS for index in range(MAX_NODES)}
+    taken |= set(range(DEFAULT_BASE_PORT, DEFAULT_BASE_PORT + 3 * MAX_NODES))
+    first = plan.base_port + HTTP_OFFSET + count * _USUAL_PORTS.index(usual)
+    own = [_wrapped(port) for port in range(first, first + count)]
+    return [port if port not in taken and claim(port) else free_ports(1, taken)[0] for port in own]
+
+
+def _wrapped(port: int) -> Port:
+    """Continue after the last port with the first one that needs no privileges."""
+    return port if port <= LAST_PORT else port - LAST_PORT + 1023
 
 
 def _registry(plan: ClusterPlan) -> list[str]:
@@ -237,7 +268,7 @@ def _fit(cluster: DevCluster, nodes: int | None, base_port: int | None) -> None:
     node_count = len(cluster.plan.nodes)
     if nodes is not None and nodes != node_count:
         raise DevClusterError(f"the cluster in {cluster.home} has {node_count} nodes; `penstock dev reset` removes it")
-    first_port = cluster.plan.nodes[0].kafka_port or cluster.plan.nodes[0].client_port
+    first_port = cluster.plan.base_port
     is_running = any(cluster.is_running(node_id) for node_id in cluster.node_ids)
     if base_port is None or base_port == first_port:
         if not is_running:
@@ -245,7 +276,9 @@ def _fit(cluster: DevCluster, nodes: int | None, base_port: int | None) -> None:
         return
     if is_running:
         raise DevClusterError("the cluster is running; stop it with `penstock dev down` to change its ports")
-    cluster.save_plan(cluster.plan.on_ports_from(base_port))
+    unchosen = [0] * node_count
+    moved = cluster.plan.on_ports_from(base_port)
+    cluster.save_plan(moved.with_schemas(unchosen).with_metrics(unchosen).with_console(unchosen))
 
 
 def _add_kafka(cluster: DevCluster, first_port: int) -> None:

@@ -6,12 +6,14 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from penstock.client.cli import settings
 from penstock.client.cli.tools import dev
+from penstock.client.local import ports as local_ports
 from penstock.client.local.cluster import DevCluster, DevClusterError, remove
 from penstock.client.local.plan import make_plan
 from tests import ports
@@ -88,14 +90,109 @@ def test_a_new_cluster_creates_topics_for_kafkas_clients_until_it_is_told_not_to
         assert not appears("second")
 
 
-def test_the_ports_for_metrics_stay_if_they_are_free(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """They are chosen at each start, so those of the last start must not count as taken."""
-    besides = set[int]()
-    monkeypatch.setattr(dev, "ports_from", lambda first, count, taken: besides.update(taken) or [first] * count)
-    cluster = DevCluster.create(tmp_path / "cluster", make_plan([1, 2]))
-    for _ in range(2):
-        dev._add_metrics(cluster)
-        assert cluster.plan.nodes[0].metrics_port not in besides
+def http_ports(cluster: DevCluster) -> list[int]:
+    nodes = cluster.plan.nodes
+    return [*(n.schemas_port for n in nodes), *(n.metrics_port for n in nodes), *(n.console_port for n in nodes)]
+
+
+def planned(home: Path, first: int, nodes: int = 3) -> DevCluster:
+    return DevCluster.create(home / str(first), make_plan(range(2 * nodes)).with_kafka(first))
+
+
+def chosen(cluster: DevCluster) -> list[int]:
+    """Choose the HTTP ports as a start does. Its reservations end with its command."""
+    for add in (dev._add_schemas, dev._add_metrics, dev._add_console):
+        add(cluster)
+    local_ports._reserved.clear()
+    return http_ports(cluster)
+
+
+@pytest.fixture
+def in_use(monkeypatch: pytest.MonkeyPatch) -> set[int]:
+    """The ports of other programs on an imagined machine, since the real one may have any port in use."""
+    used = set[int]()
+    monkeypatch.setattr(local_ports, "port_in_use", used.__contains__)
+    monkeypatch.setattr(local_ports, "_reserved", {})
+    monkeypatch.setattr("penstock._system.reserve_port", lambda _: -1)
+    return used
+
+
+USUAL = [8081, 8082, 8083, 9464, 9465, 9466, 8480, 8481, 8482]
+
+
+@pytest.mark.parametrize(("first", "own"), [(9092, USUAL), (19092, [*range(19642, 19651)])])
+def test_a_cluster_has_its_documented_http_ports_whenever_they_are_free(
+    first: int, own: list[int], tmp_path: Path, in_use: set[int]
+) -> None:
+    cluster = planned(tmp_path, first)
+    assert chosen(cluster) == chosen(cluster) == own
+    in_use.add(own[0])
+    others = chosen(cluster)
+    assert (own[0] in others, len(set(others)), others[3:]) == (False, 9, own[3:])
+    in_use.clear()
+    assert chosen(cluster) == own
+
+
+@pytest.mark.usefixtures("in_use")
+@pytest.mark.parametrize(
+    ("nodes", "base_ports"),
+    [
+        (3, [9092, 9101, 9110, 9192, 10092, 19092]),
+        (1, [9092, 7531, 7928, 8542, 8913]),  # 550 below the default's
+        (15, [9092, *range(40_000, 41_000, 100), 2000, 65_000, 65_490]),
+    ],
+)
+def test_stopped_clusters_share_no_port(nodes: int, base_ports: list[int], tmp_path: Path) -> None:
+    clusters = [planned(tmp_path, first, nodes) for first in base_ports]
+    for cluster in clusters:
+        chosen(cluster)
+    default, *others = ({port for node in one.plan.nodes for port in node.ports} for one in clusters)
+    assert all(len(own) == 6 * nodes and not own & default and max(own) <= 65_535 for own in others)
+    fixed = [port for own in others for port in own if not 20_000 <= port < 32_000]  # the others are random
+    assert len(fixed) == len(set(fixed))
+
+
+def test_a_cluster_of_an_earlier_version_keeps_its_http_ports_while_they_are_free(
+    tmp_path: Path, in_use: set[int]
+) -> None:
+    cluster = planned(tmp_path, 19092)
+    cluster.save_plan(cluster.plan.with_schemas(USUAL[:3]).with_metrics(USUAL[3:6]).with_console(USUAL[6:]))
+    assert chosen(cluster) == USUAL
+    in_use.update(USUAL)
+    assert chosen(cluster) == [*range(19642, 19651)]
+
+
+@pytest.mark.usefixtures("in_use")
+def test_the_http_ports_move_with_the_base_port(tmp_path: Path) -> None:
+    cluster = planned(tmp_path, 9092)
+    assert chosen(cluster) == USUAL
+    dev._fit(cluster, None, 19092)
+    assert chosen(cluster) == [*range(19642, 19651)]
+
+
+@pytest.mark.nightly
+def test_two_clusters_start_together_and_in_another_order_on_the_same_ports(penstock: Run, tmp_path: Path) -> None:
+    homes = {tmp_path / "a": base_port(), tmp_path / "b": base_port()}
+
+    def up(home: Path) -> list[int]:
+        done = penstock("dev", "up", "--nodes", "1", "--base-port", homes[home], "--data-dir", str(home))
+        assert done.returncode == 0, done.stderr.decode()
+        cluster = DevCluster.find(home)
+        assert cluster is not None
+        assert all(map(local_ports.port_in_use, http_ports(cluster)))
+        return http_ports(cluster)
+
+    try:
+        with ThreadPoolExecutor() as pool:
+            a, b = pool.map(up, homes)
+        assert len({*a, *b, *USUAL}) == 15
+        for home in homes:
+            assert penstock("dev", "down", "--data-dir", str(home)).returncode == 0
+        assert not set(up(tmp_path / "b")) & set(a)
+        assert not set(up(tmp_path / "a")) & set(b)
+    finally:
+        for home in homes:
+            remove(home)
 
 
 @pytest.mark.long
