@@ -592,6 +592,11 @@ static int prepare_options(void *library, int is_server)
     *(void **)&limit_glitches = dlsym(library, "nghttp2_option_set_glitch_rate_limit");
     if (limit_glitches != NULL)
         limit_glitches(made, GLITCH_BURST, GLITCHES_PER_SECOND);
+    /* Versions after 1.70 fail a connection above 5,000 queued frames. Our own limit grows with the streams. */
+    void (*limit_queue)(void *, size_t);
+    *(void **)&limit_queue = dlsym(library, "nghttp2_option_set_max_outbound_queue_size");
+    if (limit_queue != NULL)
+        limit_queue(made, SIZE_MAX);
     return 0;
 }
 
