@@ -17,7 +17,7 @@ metadata: {{- include "penstock.metadata" (dict "root" . "suffix" "-backup") | n
 spec:
   replicas: 1
   serviceName: {{ include "penstock.name" . }}-backup
-  podManagementPolicy: Parallel # an upgrade then also replaces a pod that cannot start
+  podManagementPolicy: Parallel # an upgrade then also replaces a pod that cannot start, except in early releases of Kubernetes 1.35
   selector:
     matchLabels: {{- toYaml $selector | nindent 6 }}
   template:
