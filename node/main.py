@@ -12,6 +12,7 @@ import gc
 import logging
 import os
 import shlex
+import signal
 import sys
 import time
 from collections.abc import Iterable, Iterator
@@ -157,6 +158,7 @@ def _show_next_steps(nodes: "list[NodeConfig]") -> None:
 @app.command()
 def start(config: _ConfigFile) -> None:
     """Start the node and serve until SIGTERM or SIGINT."""
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until the node runs, and logs it
     from penstock.node.process.log_output import configure_logging
     from penstock.raft.errors import RaftError
     from penstock.storage import StorageError

@@ -191,6 +191,7 @@ def main(source: BinaryIO, target: BinaryIO) -> None:
 
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # like the node: it may be sent to all processes of the service
     _system.end_with_parent(*map(int, sys.argv[1:]))
     with contextlib.suppress(OSError):
         os.nice(NICENESS)

@@ -140,6 +140,7 @@ def mirror(options: list[str]) -> int:
     code = cli.run(["mirror", "run", *options])
     if code == EXIT_REPLACED:
         signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))  # its event loop has removed the handler
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)
         print("container: doing nothing. Restart this container to take the topics back", file=sys.stderr, flush=True)
         while True:
             signal.pause()

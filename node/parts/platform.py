@@ -36,6 +36,7 @@ from penstock.storage import Committer, Outcome, Store, StoreOptions, Write, Wri
 from penstock.storage.durations import DurationHistogram, SlowCommitStats
 
 _log = logging.getLogger("penstock.node.network.grpc")
+_process_log = logging.getLogger("penstock.node.main")
 
 FATAL_EXIT_CODE = 70
 Result = TypeVar("Result")
@@ -179,10 +180,11 @@ class HostPlatform:
         return open_files()
 
     def catch_signals(self, stop: Callable[[], None]) -> None:
-        """Call `stop` on SIGTERM and SIGINT, instead of any function that was set before."""
+        """Call `stop` on SIGTERM and SIGINT, instead of any function that was set before. Only log SIGHUP."""
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, stop)
+        loop.add_signal_handler(signal.SIGHUP, _note_hangup)
 
     def end_orderly(self) -> None:
         """End the process now with exit code 0. Called when nothing is in progress that needs an orderly stop."""
@@ -213,3 +215,7 @@ def _hop(loop: asyncio.AbstractEventLoop, function: Callable[..., None], argumen
     """Call a function on the loop from another thread. Does nothing if the loop has ended."""
     with contextlib.suppress(RuntimeError):
         loop.call_soon_threadsafe(function, argument)
+
+
+def _note_hangup() -> None:
+    _process_log.warning("SIGHUP is ignored: the node reads new certificates by itself, and its settings at a restart")

@@ -54,6 +54,7 @@ def _limit() -> None:
 
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # like the node: it may be sent to all processes of the service
     _limit()
     with contextlib.suppress(BrokenPipeError, KeyboardInterrupt):
         main(sys.stdin.buffer, sys.stdout.buffer)

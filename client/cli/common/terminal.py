@@ -1,5 +1,6 @@
 """Output that is only for a terminal: escaping of control characters, and bars for figures and progress."""
 
+import errno
 import io
 import sys
 from collections.abc import Callable, Sequence
@@ -69,6 +70,29 @@ def unguarded(stream: TextIO) -> TextIO:
     """Return the unfiltered stream, for the program's own escape codes."""
     buffer = getattr(stream, "buffer", None)
     return buffer.terminal if isinstance(buffer, _TerminalEscapeFilter) else stream
+
+
+# ---- Services, which go on when their terminal is closed.
+
+
+class _ClosableTerminal(io.FileIO):
+    """A terminal that discards its output once it is closed."""
+
+    def write(self, data: "ReadableBuffer") -> int:
+        try:
+            return super().write(data)
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            return memoryview(data).nbytes
+
+
+def outlive_terminal() -> None:
+    """From now on, writing to the terminals of `guard_terminal` does not fail if they are closed."""
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(guard := getattr(stream, "buffer", None), _TerminalEscapeFilter):
+            file = io.BufferedWriter(_ClosableTerminal(guard.fileno(), "w", closefd=False))
+            guard.terminal = io.TextIOWrapper(file, stream.encoding, stream.errors, line_buffering=True)
 
 
 # ---- Bars for figures on a terminal: of blocks, or of ASCII characters where the terminal has no others.

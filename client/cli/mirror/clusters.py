@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from penstock.client.backup.calls.cluster import BackupAdmin
+from penstock.client.cli.common.hangup import survive_hangups
 from penstock.client.cli.common.output import say
 from penstock.client.cli.mirror.source_options import PREFIX, SourceOptions
 from penstock.client.cli.settings import Settings, address_mapping
@@ -36,11 +37,17 @@ PROBE_AFTER_S = 0.5
 
 
 def with_target(
-    settings: Settings, work: Callable[[MirrorTarget], Awaitable[int]], *, code_at_signal: int = EXIT_INTERRUPTED
+    settings: Settings,
+    work: Callable[[MirrorTarget], Awaitable[int]],
+    *,
+    code_at_signal: int = EXIT_INTERRUPTED,
+    is_service: bool = False,
 ) -> int:
-    """Run a command's work, which SIGINT and SIGTERM cancel. Return its exit code."""
+    """Run a command's work, which SIGINT and SIGTERM cancel. Return its exit code. A service only logs SIGHUP."""
 
     async def run() -> int:
+        if is_service:
+            survive_hangups()
         task = cast("asyncio.Task[Any]", asyncio.current_task())
         for number in (signal.SIGINT, signal.SIGTERM):
             with contextlib.suppress(NotImplementedError, RuntimeError):  # on Windows, and in other threads

@@ -121,7 +121,9 @@ def run(  # noqa: PLR0913  the options of the command
                 return EXIT_FAILED if preview.obstacles else EXIT_OK
             return await _follow(settings, source, target, chosen)
 
-    return with_target(settings, work, code_at_signal=EXIT_INTERRUPTED if settings.dry_run else EXIT_OK)
+    if settings.dry_run:
+        return with_target(settings, work, code_at_signal=EXIT_INTERRUPTED)
+    return with_target(settings, work, code_at_signal=EXIT_OK, is_service=True)
 
 
 def groups_option(patterns: list[str] | None, excluded: list[str] | None, *, with_groups: bool) -> GroupSelection:

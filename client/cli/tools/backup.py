@@ -31,6 +31,7 @@ from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions, RestoreProgress
 from penstock.client.backup.restore.verify_job import Damage, leased_verify_job
 from penstock.client.cli.common.arguments import bytes_option
+from penstock.client.cli.common.hangup import survive_hangups
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, EXIT_UNHEALTHY, Cell, OutputTable, say, show
 from penstock.client.cli.common.terminal import ProgressBar
 from penstock.client.cli.common.times import parse_duration, parse_time
@@ -234,6 +235,7 @@ async def _repeat(settings: Settings, once: Callable[[BackupAdmin], Awaitable[in
                 say(f"penstock: the backup failed, and is tried again: {error}")
             await asyncio.sleep(max(0.0, due_ms - now_ms()) / 1000)
 
+    survive_hangups()
     task = asyncio.create_task(for_ever())
     for number in (signal.SIGTERM, signal.SIGINT):
         with suppress(NotImplementedError):  # Windows

@@ -216,6 +216,7 @@ def test_a_later_mirror_takes_over_and_the_earlier_one_does_not_fight(sites):
             assert first.wait(60) == 11
             with sites.mirror(line):
                 read_until(contained, "doing nothing")
+            contained.send_signal(signal.SIGHUP)  # if that ended it, it would be restarted and take the topics back
             contained.terminate()
             assert contained.wait(60) == 0
 
