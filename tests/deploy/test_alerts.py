@@ -29,6 +29,7 @@ from penstock.protocol.health_advice import ADVICE
 from penstock.storage.durations import DurationHistogram
 from penstock.v1 import mirror_service_pb2 as mirror
 from penstock.v1.cluster_service_pb2 import HealthProblem
+from tests.docs.repository import ROOT
 from tests.nodes import formatted, running
 from tests.simulation.lasting.promql import ALERTS
 from tests.waiting import wait_until
@@ -317,9 +318,28 @@ SOONER = {
 }
 """The alerts that some problems of health raise within the first hour: after how many minutes, and the reasons."""
 
+NOT_EXPORTED = {
+    "NO_CONTROLLER": "PenstockNoController",
+    "BROKER_SILENT": "PenstockNodeDown",
+    "BROKER_UNREACHABLE": "PenstockNodeDown",
+}
+"""The problems that only a report has, and the alerts that stand for them."""
+BY_OWN_METRIC = {
+    "OFFLINE_PARTITION": "PenstockPartitionsOffline",
+    "UNDER_MIN_ISR": "PenstockWritesRefused",
+    "UNDER_REPLICATED": "PenstockUnderReplicated",
+    "TRANSACTION_STUCK": "PenstockTransactionStuck",
+    "STORE_FULL": "PenstockStoreFull",
+    "STORE_NEARLY_FULL": "PenstockStoreNearlyFull",
+}
+CAN_WAIT = {"NO_KAFKA_LISTENER", "REPLICAS_SHARE_MACHINE", "VOTERS_SHARE_MACHINE", "TWO_VOTERS"}
+CAN_WAIT |= {"VOTER_NOT_ADMITTED", "VOTER_OUTDATED"}
+"""The problems whose first alert may take an hour."""
+
 
 def problems() -> dict[str, Case]:
-    alerts = {reason: {"PenstockNeedsAttention": since(65)} for reason in (*ADVICE, "OF_A_LATER_VERSION")}
+    exported = [reason for reason in (*ADVICE, "OF_A_LATER_VERSION") if reason not in NOT_EXPORTED]
+    alerts = {reason: {"PenstockNeedsAttention": since(65)} for reason in exported}
     for name, (minutes, reasons) in SOONER.items():
         for reason in reasons.split():
             alerts[reason][name] = since(5 + minutes)
@@ -337,6 +357,14 @@ def cases(well: Page, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Cas
 
 def test_each_alert_has_a_case(cases: Mapping[str, Case]) -> None:
     assert {name for case in cases.values() for name in case.alerts} == RULES.keys()
+
+
+def test_what_makes_a_cluster_unhealthy_has_an_early_alert_unless_it_can_wait() -> None:
+    table = (ROOT / "docs/operations/monitoring.md").read_text().partition("## Problems")[2].partition("Warnings do")[0]
+    sooner = {reason for _, reasons in SOONER.values() for reason in reasons.split()}
+    by_others = NOT_EXPORTED | BY_OWN_METRIC
+    assert set(re.findall(r"`([A-Z]+(?:_[A-Z]+)+)`", table)) - sooner - by_others.keys() == CAN_WAIT
+    assert set(by_others.values()) <= RULES.keys()
 
 
 def test_alerts_fire_when_they_should_and_only_then(cases: Mapping[str, Case], tmp_path: Path) -> None:
