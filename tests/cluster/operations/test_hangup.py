@@ -112,6 +112,7 @@ def test_a_service_goes_on_when_its_terminal_is_closed(name: str, node: DevClust
         assert process.wait(WAIT_S) == 0
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("line", ["consume orders --from-beginning", "mirror status --watch"])
 def test_other_commands_end_by_it(line: str, node: DevCluster, tmp_path: Path) -> None:
     log = tmp_path / "log"
