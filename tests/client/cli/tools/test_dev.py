@@ -27,9 +27,10 @@ Run = Callable[..., subprocess.CompletedProcess[bytes]]
 def penstock(tmp_path: Path) -> Iterator[Run]:
     env = {**os.environ, "PENSTOCK_HOME": str(tmp_path)}
     env.pop("PENSTOCK_BOOTSTRAP", None)
+    cli = program("penstock.client.cli")  # not in `run`: two threads would each start a server of forks
 
     def run(*arguments: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
-        command = [*program("penstock.client.cli"), *arguments]
+        command = [*cli, *arguments]
         return subprocess.run(command, input=stdin, capture_output=True, env=env, timeout=250, check=False)
 
     yield run
