@@ -1,6 +1,6 @@
 """The part of `Admin` for partition reassignments and preferred leader elections. Also defines `DowntimeCheck`."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
 
 from penstock.client.admin.calls import AdminCaller
@@ -159,16 +159,30 @@ def reassignments_of(cluster: ClusterDescription, logs: Sequence[BrokerLogs]) ->
     """Return the reassignments in progress, by topic and partition. `logs` are those of the nodes involved."""
     sizes = {(log.topic_id, log.partition, log.node_id): log.size_bytes for one in logs for log in one.logs}
     answering = {one.node_id for one in logs if one.error is None}
+    full = {broker.node_id for broker in cluster.brokers if broker.store_state == "full" and not broker.fenced}
     return [
-        _reassignment(topic, one, {node: sizes.get((topic.topic_id, one.partition, node), 0) for node in answering})
+        _reassignment(
+            topic, one, {node: sizes.get((topic.topic_id, one.partition, node), 0) for node in answering}, full
+        )
         for topic in cluster.topics
         for one in topic.partitions
         if one.target
     ]
 
 
-def _reassignment(topic: TopicDescription, one: PartitionDescription, sizes: Mapping[int, int]) -> Reassignment:
-    waiting_for = tuple(node for node in one.target if node not in one.isr)
+def _awaited(topic: TopicDescription, one: PartitionDescription, full: Set[int]) -> tuple[int, ...]:
+    """Return the nodes that have yet to get in sync. A move need not wait for a full replica that stays (rule 122)."""
+    behind = [node for node in one.target if node not in one.isr]
+    spared = {node for node in behind if node in full and node not in one.adding}
+    is_each_replaced = len(one.target) >= len(one.replicas) - len(one.adding)
+    may_spare = is_each_replaced and len(one.target) - len(spared) >= topic.config.min_insync_replicas
+    return tuple(node for node in behind if not (may_spare and node in spared))
+
+
+def _reassignment(
+    topic: TopicDescription, one: PartitionDescription, sizes: Mapping[int, int], full: Set[int]
+) -> Reassignment:
+    waiting_for = _awaited(topic, one, full)
     copied, total = None, None
     if one.leader is not None and sizes.keys() >= {one.leader, *waiting_for}:
         leader_bytes = sizes[one.leader]

@@ -1,8 +1,12 @@
 """Why moves of partitions do not end."""
 
 from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
 
 from penstock.client import BrokerDescription, Reassignment
+from penstock.client.admin.reassignments import reassignments_of
 from penstock.client.cli.common.reassignments import hindered
 
 
@@ -15,3 +19,20 @@ def test_nodes_that_are_waited_for_and_cannot_copy_are_named() -> None:
         "2 moves wait for node 2, which is down",
         "1 move waits for node 3, which is full",
     ]
+
+
+@pytest.mark.parametrize(
+    ("target", "isr", "awaited"),
+    [((1, 2, 4), (1,), (4,)), ((2, 3, 4), (1,), (2, 3, 4)), ((1, 2), (1,), (2,))],
+    ids=["it stays", "too few have room", "none replaces the one that leaves"],
+)
+def test_a_move_waits_for_a_full_replica_only_if_it_needs_it(target, isr, awaited):
+    adding = tuple(node for node in target if node == 4)
+    partition = SimpleNamespace(
+        partition=0, leader=1, replicas=(1, 2, 3, *adding), adding=adding, target=target, isr=isr
+    )
+    config = SimpleNamespace(min_insync_replicas=2)
+    topic = SimpleNamespace(topic_id=b"t", name="t", config=config, partitions=[partition])
+    brokers = [SimpleNamespace(node_id=node, store_state="full", fenced=False) for node in (2, 3)]
+    (move,) = reassignments_of(SimpleNamespace(topics=[topic], brokers=brokers), [])
+    assert move.waiting_for == awaited
