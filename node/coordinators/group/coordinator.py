@@ -14,7 +14,6 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Set
-from copy import deepcopy
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeVar
@@ -147,6 +146,7 @@ class GroupCoordinator(BaseCoordinator):
             self._client_assigned_groups(table), self._save_client_assigned, monotonic_ms
         )
         self.membership.client_assigned_members = self.client_assigned.count
+        self._committer.client_assigned_ids = self.client_assigned.member_ids
         self.state = CoordinatorState.ACTIVE
         self._housekeeping.delete_orphans(dependencies.image())
         self._housekeeping.record_missing_rebalances(self._groups())
@@ -197,7 +197,7 @@ class GroupCoordinator(BaseCoordinator):
         a transaction has staged offsets for one of the partitions. A member's commits need no such check: they are
         ordered by their sequence numbers. `beside_members` accepts a commit without a member while the group has some.
         """
-        if not request.member_id:
+        if self._is_outside_metadata(request):
             self._check_group(request.group_id)
             partitions = {GroupPartition(item.topic_id, item.partition) for item in request.offsets}
             if self._staging.has_staged(request.group_id, partitions):
@@ -214,7 +214,7 @@ class GroupCoordinator(BaseCoordinator):
     def _stage(
         self, request: pb.StageOffsetsRequest, client_id: str, *, beside_members: bool
     ) -> "asyncio.Future[list[pb.OffsetCommitResult]]":
-        if not request.member_id:
+        if self._is_outside_metadata(request):
             self._check_group(request.group_id)
         return self._staging.stage(request, client_id, beside_members=beside_members)
 
@@ -235,7 +235,7 @@ class GroupCoordinator(BaseCoordinator):
 
         Without a member_id, this creates the group if it does not exist.
         """
-        request, is_client_assigned = self._without_client_assigned_member(request)
+        is_client_assigned = self._check_client_assigned(request)
         begin = partial(
             self.commit, beside_members=is_client_assigned, may_be_beyond_end=may_be_beyond_end, may_delete=may_delete
         )
@@ -247,7 +247,7 @@ class GroupCoordinator(BaseCoordinator):
         With `beside_members`, a request without a member_id is accepted even while the group has members.
         """
         check_transaction(request)
-        request, is_client_assigned = self._without_client_assigned_member(request)
+        is_client_assigned = self._check_client_assigned(request)
         begin = partial(self._stage, beside_members=beside_members or is_client_assigned)
         return pb.StageOffsetsResponse(results=await self._outside_stream(request, begin))
 
@@ -270,24 +270,23 @@ class GroupCoordinator(BaseCoordinator):
     ) -> list[pb.OffsetCommitResult]:
         image = self._dependencies.image()
         group = image.groups.get(request.group_id)
-        if group is None and not request.member_id:
+        if group is None and self._is_outside_metadata(request):
             if not has_valid_offset(request, image.topics, may_delete=may_delete):
                 return await self._committer.commit(request, "", may_delete=may_delete)  # without creating the group
             await self.membership.ensure_group(request.group_id)
         member = None if group is None else group.members.get(request.member_id)
         return await begin(request, "" if member is None else member.client_id)
 
-    def _without_client_assigned_member(self, request: Request) -> tuple[Request, bool]:
-        """Strip a client-assigned member, which the metadata lacks, from a request. Also return whether there was one.
+    def _is_outside_metadata(self, request: Request) -> bool:
+        """Whether a request names no member, or a client-assigned one, which the metadata lacks."""
+        return not request.member_id or self.client_assigned.has_members(request.group_id)
 
-        Raises an error if such a member may not commit.
-        """
+    def _check_client_assigned(self, request: Request) -> bool:
+        """Return whether a request is of a client-assigned member. Raises an error if such a member may not commit."""
         if not request.member_id or not self.client_assigned.has_members(request.group_id):
-            return request, False
+            return False
         self.client_assigned.check_commit(request.group_id, request.member_id, request.generation)
-        stripped = deepcopy(request)
-        stripped.member_id = ""
-        return stripped, True
+        return True
 
     async def end_transaction(self, group_id: str, transaction: TransactionKey, *, committed: bool) -> None:
         """Commit what a transaction has staged in a group, or drop it. See TransactionalOffsetManager.end."""

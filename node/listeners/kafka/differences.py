@@ -582,7 +582,7 @@ OF_GROUPS = (
         name="commit-ahead-of-the-owner",
         kind=Kind.RETRY,
         files=("node/coordinators/group/offsets/former_owners.py", "node/listeners/kafka/groups/unowned_offsets.py"),
-        here="A member's offset for a partition that it does not own is refused after 1 s, if it is ahead of what the "
+        here="A member's offset for a partition that it does not own is refused within 1 s, if it is ahead of what the "
         "owner has committed. It is also refused if it is ahead and may be of a deleted topic of that name: the member "
         "has never committed for the partition, has not owned it at this coordinator, and may be older than "
         "the topic.",
@@ -598,8 +598,8 @@ OF_GROUPS = (
         kind=Kind.REFUSAL,
         files=("node/listeners/kafka/groups/unowned_offsets.py", "node/listeners/kafka/groups/assigned_offsets.py"),
         here="In a transaction, a member may name a partition that it does not own only to repeat the last offset that "
-        "it has committed for it under its present member id. Where the members assign, and the coordinator has seen "
-        "no such commit, any offset up to the stored one counts as a repetition.",
+        "it has committed for it under its present member id. Where the members assign, that holds only for "
+        "partitions that the leader has given to another member.",
         kafka="It accepts any offset of a member with the current generation.",
         reason="The owner processes the same records, so both transactions would commit their results (rule 20).",
         remedy="End the transaction when partitions are revoked, and forget their offsets when they are lost.",

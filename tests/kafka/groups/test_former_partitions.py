@@ -66,7 +66,7 @@ class Member:
         fields = {"group_id": self.group, "member_id": self.id, "generation_id_or_member_epoch": self.number}
         return [one.error_code for one in self.call("OffsetCommit", 9, topics=topics, **fields).topics[0].partitions]
 
-    def commit_in_transaction(self, offsets: dict[int, int]) -> list[int]:
+    def commit_in_transaction(self, offsets: dict[int, int], *, aborts: bool = False) -> list[int]:
         """Commit the transaction if all offsets are accepted, else abort it."""
         name = {"transactional_id": self.topic + self.id}
         started = wait_until(
@@ -82,7 +82,7 @@ class Member:
             return [one.error_code for one in answer.topics[0].partitions]
 
         codes = wait_until(stage, lambda codes: not {AGAIN, ErrorCode.CONCURRENT_TRANSACTIONS}.intersection(codes))
-        assert self.call("EndTxn", 5, committed=not any(codes), **producer).error_code == OK
+        assert self.call("EndTxn", 5, committed=not (aborts or any(codes)), **producer).error_code == OK
         return codes
 
     def committed(self) -> dict[int, int]:
@@ -200,7 +200,7 @@ def test_rule_20_a_former_owner_replaces_no_offset_of_the_owner_where_the_member
     assignments = [(one.id, write_assignment({topic: [index]})) for index, one in enumerate((former, owner))]
     former.join("own")
     former.sync([(former.id, write_assignment({topic: [0, 1]}))])
-    assert former.commit({1: 10}) == [OK]
+    assert former.commit({1: 10}) == former.commit_in_transaction({1: 30}, aborts=True) == [OK]
     with ThreadPoolExecutor(1) as thread:
         joining = thread.submit(owner.join, "own")
         wait_until(lambda: former.join("own") == 2)
@@ -215,6 +215,7 @@ def test_rule_20_a_former_owner_replaces_no_offset_of_the_owner_where_the_member
     for worked_until in (30, 80):
         assert former.commit_in_transaction({1: worked_until, 0: 23}) == [ErrorCode.ILLEGAL_GENERATION, OK]
     assert former.committed() == {0: 22, 1: 50}
+    assert owner.commit_in_transaction({0: 15}) == [ErrorCode.ILLEGAL_GENERATION], "it has never had this partition"
 
 
 def test_a_member_may_take_back_the_offset_of_a_partition_that_nobody_reads(

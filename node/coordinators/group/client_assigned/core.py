@@ -17,7 +17,7 @@ Invariants:
 """
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
@@ -182,6 +182,16 @@ class ClientAssignedGroupCore:
     def members(self) -> list[SavedClassicMember]:
         """The members, with their metadata for the chosen protocol."""
         return [_saved(member, self.protocol) for member in self._members.values()]
+
+    @property
+    def member_ids(self) -> Container[str]:
+        """The ids of the members."""
+        return self._members.keys()
+
+    @property
+    def stored(self) -> SavedClassicGroup | None:
+        """The last generation whose assignment is complete. Its members keep that until the next one begins."""
+        return self._stored
 
     @property
     def member_count(self) -> int:

@@ -5,7 +5,7 @@ SyncGroup request until it is answered. The callback `save` stores a group, and 
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from functools import partial
 
 from penstock.node.coordinators.group.client_assigned.core import (
@@ -74,6 +74,11 @@ class ClientAssignedGroupManager:
         """Return the number of client-assigned members of a group."""
         core = self._cores.get(group_id)
         return 0 if core is None else core.member_count
+
+    def member_ids(self, group_id: str) -> Container[str]:
+        """Return the ids of a group's client-assigned members."""
+        core = self._cores.get(group_id)
+        return () if core is None else core.member_ids
 
     def member_counts(self) -> list[tuple[int, str]]:
         """Return the number of client-assigned members of each group, with its id."""

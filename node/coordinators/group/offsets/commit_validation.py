@@ -5,7 +5,7 @@ from collections.abc import Container, Mapping
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_GROUP_OFFSETS, MAX_OFFSET_METADATA
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, MetadataImage, TopicInfo
+from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, TopicInfo
 from penstock.v1 import group_service_pb2 as pb
 
 # ---- Checks of a request with offsets, to commit or to stage, that need no knowledge of the group.
@@ -105,12 +105,6 @@ def unknown_group(group_id: str) -> PenstockError:
 
 NOT_OWNED = frozenset({Reason.PARTITION_NOT_OWNED, Reason.STALE_GENERATION})
 """The reasons of `refusal_of_member`."""
-
-
-def member_ids(image: MetadataImage, group_id: str) -> Container[str]:
-    """Return the ids of a group's members."""
-    group = image.groups.get(group_id)
-    return () if group is None else group.members
 
 
 def refusal_without_member(

@@ -18,7 +18,6 @@ from penstock.node.coordinators.group.offsets.commit_validation import (
     NOT_OWNED,
     OffsetsRequest,
     check_request,
-    member_ids,
     offset_errors,
     unknown_topic,
 )
@@ -248,6 +247,8 @@ class OffsetCommitHandler:
         self._image = image
         self._spawn = spawn
         self._timeout_ms = timeout_ms
+        self.client_assigned_ids: Callable[[str], Container[str]] = lambda _: ()
+        """Returns the ids of a group's members that assign the work themselves."""
         self._calls: deque[tuple[int, PendingOffsetCommit]] = deque()
         """Requests by deadline; some of them may be answered already."""
         self._unanswered = 0
@@ -275,7 +276,7 @@ class OffsetCommitHandler:
         def new_call() -> PendingOffsetCommit:
             call = PendingOffsetCommit(request, client_id, wall_ms(), self.membership.commit_ended)
             call.may_be_beyond_end, call.may_delete, call.beside_owner = may_be_beyond_end, may_delete, beside_owner
-            call.members = member_ids(self._image(), request.group_id)
+            call.members = self.member_ids(request.group_id)
             return call
 
         return self.begin(request, new_call, beside_members=beside_members)
@@ -303,6 +304,11 @@ class OffsetCommitHandler:
             self._route(call)
         return call.answer
 
+    def member_ids(self, group_id: str) -> Container[str]:
+        """Return the ids of a group's members, whoever assigns."""
+        group = self._image().groups.get(group_id)
+        return group.members if group is not None and group.members else self.client_assigned_ids(group_id)
+
     def _answered(self, answer: object) -> None:
         del answer
         self._unanswered -= 1
@@ -314,7 +320,10 @@ class OffsetCommitHandler:
         partitions = [call.partitions[index] for index in indexes]
         if not partitions:
             return
-        errors = self.membership.check_commit(request.group_id, request.member_id, request.generation, partitions)
+        # The metadata lacks a client-assigned member, which was checked before.
+        is_checked = beside_members and request.member_id in self.client_assigned_ids(request.group_id)
+        member_id = "" if is_checked else request.member_id
+        errors = self.membership.check_commit(request.group_id, member_id, request.generation, partitions)
         refused = {index: error for index, error in zip(indexes, errors, strict=True) if error is not None}
         if beside_members:
             refused = {index: error for index, error in refused.items() if error.reason is not Reason.GROUP_NOT_EMPTY}

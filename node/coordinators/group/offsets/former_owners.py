@@ -93,17 +93,3 @@ def action_for(commit: UnownedCommit) -> UnownedCommitAction:
         stored is not None and commit.owner and stored.member_id == commit.owner and stored.generation >= commit.granted
     )
     return UnownedCommitAction.WAIT if is_of_owner or commit.is_in_flight else UnownedCommitAction.STORE
-
-
-def action_beside_assignee(
-    offset: int, stored_offset: int, last_offset: int | None, *, has_assignee_committed: bool, is_in_transaction: bool
-) -> UnownedCommitAction:
-    """Decide on a commit for a partition that the group's leader has assigned to another member.
-
-    `last_offset` is the member's own last one, or None if this coordinator has seen none.
-    """
-    if offset == last_offset or (offset <= stored_offset and (last_offset is None or not is_in_transaction)):
-        return UnownedCommitAction.SKIP
-    if is_in_transaction:
-        return UnownedCommitAction.REFUSE
-    return UnownedCommitAction.WAIT if has_assignee_committed else UnownedCommitAction.STORE

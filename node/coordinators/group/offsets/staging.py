@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from functools import partial
 from typing import Protocol
 
-from penstock.node.coordinators.group.offsets.commit_validation import OffsetsRequest, member_ids
+from penstock.node.coordinators.group.offsets.commit_validation import OffsetsRequest
 from penstock.node.coordinators.group.offsets.committer import (
     CommitMembershipChecks,
     OffsetCommitHandler,
@@ -375,7 +375,7 @@ class TransactionalOffsetManager:
 
         def next_part(view: GroupOffsetsView, settled: int) -> TransactionEndRecords:
             image = self._image()
-            members = member_ids(image, group_txn.group_id)
+            members = self._committer.member_ids(group_txn.group_id)
             return end(view, group_txn, image.topics, wall_ms(), committed=committed, settled=settled, members=members)
 
         def written(freed: Sequence[GroupPartition], error: PenstockError | None) -> None:

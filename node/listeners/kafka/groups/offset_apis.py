@@ -181,7 +181,7 @@ def _check_in_turn(request: OffsetCommitRequest, commits: Sequence[pb.OffsetComm
     if is_overtaken or not fence.knows(call):
         offsets = {GroupPartition(one.topic_id, one.partition): one.offset for one in commits}
         goes_back = any(
-            offsets[partition] < stored.offset and stored.member_id in {request.member_id, ""}  # "": client-assigned
+            offsets[partition] < stored.offset and stored.member_id in {request.member_id, ""}  # "": before 0.20
             for partition, stored in coordinator.offsets(request.group_id, offsets.keys()).items()
         )
         if is_overtaken and (goes_back or members_at(context, request.group_id).core.is_in_flight(offsets)):
