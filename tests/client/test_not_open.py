@@ -6,7 +6,16 @@ from typing import Any
 
 import pytest
 
-from penstock.client import Admin, ClientClosedError, NewRecord, Producer, TopicPartition, blocking
+from penstock.client import (
+    Admin,
+    ClientClosedError,
+    MovePlan,
+    NewRecord,
+    PlannedMove,
+    Producer,
+    TopicPartition,
+    blocking,
+)
 from tests.refusing import REFUSING
 
 ARGUMENTS: dict[str, Any] = {
@@ -40,6 +49,7 @@ ARGUMENTS: dict[str, Any] = {
     "limits": {"producer_byte_rate": 1},
     "replicas": {TopicPartition("orders", 0): [1]},
     "replication_factor": 3,
+    "plan": MovePlan((PlannedMove("orders", 0, (1,), (2,), 0),)),
     "bytes_per_second": 1_000_000,
 }
 """For the parameters that have no default, by name."""

@@ -11,7 +11,8 @@ from unittest import mock
 
 from penstock.client.consumer import fetched
 from penstock.client.producer import accumulator, collected, producer
-from penstock.protocol import batch, compiled, kafka_batch, messages, object_count, payload, record_set
+from penstock.node.requests import validation
+from penstock.protocol import batch, compiled, kafka_batch, kafka_survey, messages, object_count, payload, record_set
 from penstock.storage import changes
 
 WORLDS = 0.2
@@ -20,6 +21,8 @@ DECLINING = (
     (batch, "checked_header", compiled.decline_header),
     (payload, "checked_header", compiled.decline_header),
     (kafka_batch, "checked_kafka_header", compiled.decline_header),
+    (kafka_survey, "kafka_times", compiled.decline_times),
+    (validation, "kafka_times", compiled.decline_times),
     (object_count, "count_fields", compiled.decline_message),
     (messages, "read_tuple", compiled.decline_message),
     (messages, "write_tuple", compiled.decline_message),
