@@ -62,9 +62,9 @@ class Authenticator:
             return await self._by_header(host, authorization)
         return self.by_certificate(host, subject) if subject is not None else anonymous(host)
 
-    def token_keys(self) -> object:
-        """Return what logins depend on besides the metadata and the time: the same object while it is unchanged."""
-        return None if self._web_tokens is None else self._web_tokens.current_keys()
+    def keys_version(self) -> int:
+        """Return a number that rises when the keys for JSON Web Tokens change. They are not in the metadata."""
+        return 0 if self._web_tokens is None else self._web_tokens.keys_version()
 
     async def _by_header(self, host: str, authorization: str) -> CallerIdentity:
         scheme, _, content = authorization.partition(" ")

@@ -49,9 +49,9 @@ class AccessGuard:
             return anonymous(shown.host)
         return identity
 
-    def token_keys(self) -> object:
+    def keys_version(self) -> int:
         """See Authenticator."""
-        return self._authenticator.token_keys()
+        return self._authenticator.keys_version()
 
     def permissions(self, identity: CallerIdentity, call: str) -> CallerPermissions:
         """Return what a caller may do. `call`: the name of what is called, for the audit log."""

@@ -29,6 +29,8 @@ class CallerIdentity:
     """When the caller must authenticate again. 0 means never."""
     credential: ScramCredential | None = None
     """The stored credential of the password that the caller presented. Like a token, it may be removed later."""
+    keys_version: int = 0
+    """The version of the keys by which a JSON Web Token was checked: see `Authenticator.keys_version`."""
 
     @property
     def is_known(self) -> bool:

@@ -113,6 +113,7 @@ class JwtVerifier:
         self._keys = read_keys(settings.keys)
         self._stamp = self._stamp_now()
         self._is_file_usable = True
+        self._version = 0
         self._verified: dict[bytes, tuple[str, int]] = {}
 
     def identify(self, text: str, host: str) -> CallerIdentity:
@@ -125,12 +126,12 @@ class JwtVerifier:
             if len(self._verified) >= MAX_REMEMBERED:
                 self._verified.clear()
             self._verified[digest] = user, expires_ms
-        return CallerIdentity(user, host, "jwt", expires_ms=expires_ms)
+        return CallerIdentity(user, host, "jwt", expires_ms=expires_ms, keys_version=self._version)
 
-    def current_keys(self) -> object:
-        """Return the keys: the same object as long as their file is unchanged."""
+    def keys_version(self) -> int:
+        """Return how often the keys have changed."""
         self._follow()
-        return self._keys
+        return self._version
 
     def _checked(self, text: str) -> tuple[str, int]:
         """Verify a token, and return its user and expiry."""
@@ -183,6 +184,7 @@ class JwtVerifier:
             self._is_file_usable = False
             return
         self._is_file_usable = True
+        self._version += 1
         self._verified.clear()
         _log.info("there are new keys for JSON Web Tokens")
 

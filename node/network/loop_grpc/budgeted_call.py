@@ -71,6 +71,8 @@ class BudgetedConnection(Holder, Protocol):
     """What a call needs of its connection."""
 
     account: ConnectionAccount
+    is_handler_ahead: bool
+    """Whether data for a handler's first request has arrived since the last whole call."""
 
     def count_unauthenticated(self) -> None:
         """Tell the account what the connection holds now."""
@@ -271,6 +273,8 @@ class BudgetedCall(ServedCall):
             return
         self._inbox.add(data)
         self._hold(len(data))
+        if not self._has_read:
+            cast("BudgetedConnection", self.holder).is_handler_ahead = True
         if self._arrival is not None:
             self._arrival.moved_bytes += len(data)
         if (reader := self._reader) is not None and not reader.done():

@@ -60,6 +60,7 @@ class ServedCall(MessageStream):
         "_request",
         "_timer",
         "_trailing",
+        "_trailing_pairs",
         "task",
     )
 
@@ -74,6 +75,7 @@ class ServedCall(MessageStream):
         self._has_read = self._has_responded = self._has_ended = False
         self._code, self._details = _OK, ""
         self._trailing = b""
+        self._trailing_pairs: Pairs = ()
 
     def open(self, connection: Http2Connection, number: int, timeout_s: float | None) -> None:
         """Listen to the stream."""
@@ -213,7 +215,12 @@ class ServedCall(MessageStream):
 
     def set_trailing_metadata(self, metadata: Pairs) -> None:
         """Set what is sent with the status, instead of what was set before."""
-        self._trailing = metadata_block(metadata)
+        self._trailing_pairs = tuple(metadata)
+        self._trailing = metadata_block(self._trailing_pairs)
+
+    def trailing_metadata(self) -> Pairs:
+        """Return what is sent with the status."""
+        return self._trailing_pairs
 
     def invocation_metadata(self) -> tuple[Metadatum, ...]:
         """Return the client's metadata."""

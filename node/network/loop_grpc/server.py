@@ -291,6 +291,7 @@ class _ServerConnection(Http2Connection):
         "_unread",
         "account",
         "asked_bytes",
+        "is_handler_ahead",
         "reserved_bytes",
         "slow_until_s",
     )
@@ -303,6 +304,7 @@ class _ServerConnection(Http2Connection):
         self.account: ConnectionAccount
         self.reserved_bytes = self.asked_bytes = 0  # these and `slow_until_s` belong to the pools: see memory.Holder
         self.slow_until_s = 0.0
+        self.is_handler_ahead = False  # see BudgetedConnection
         self._known: dict[bytes, Request] = {}  # the cache of parsed header blocks
         self._admitted: dict[bytes, AdmittedHeaders] = {}  # those of them whose calls need no handlers
         # In order: the highest stream id; streams not charged to the budget yet; running handlers; bytes received
@@ -508,6 +510,12 @@ class _ServerConnection(Http2Connection):
             self.streams[number].on_end()
         if not self._is_dispatching:
             self._start_handlers()
+
+    def let_handlers_go_first(self) -> None:
+        """Keep the next whole call from overtaking the requests that have arrived before it."""
+        self.is_handler_ahead = False
+        self._start_handlers()
+        self._server.whole_calls.end_list()
 
     def _start_handlers(self) -> None:
         """Start the handlers of new calls. A call that has ended within its portion of frames gets none."""

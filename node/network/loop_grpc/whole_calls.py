@@ -3,7 +3,8 @@
 The first call with some headers on a connection gets a handler, and passes the interceptors. That handler may *admit*
 further ones with the same headers. Those are *whole calls*: once their one small request has arrived, all of a turn of
 the event loop go to the admission together. A call that is unusual in any way is *served alone* after all, by a
-handler, as if it had just arrived. Loop thread only.
+handler, as if it had just arrived. The calls of a connection are taken in the order in which their requests arrive.
+Loop thread only.
 """
 
 import asyncio
@@ -133,6 +134,8 @@ class WholeCall:
         """See StreamListener."""
         self.has_arrived, self.message = True, self._data[PREFIX_BYTES:]
         if self._data.startswith(PREFIX.pack(0, len(self.message))):  # one message, which is not compressed
+            if self._connection.is_handler_ahead:
+                self._connection.let_handlers_go_first()
             self._calls.add(self)
         else:
             self.serve_alone()
@@ -183,12 +186,17 @@ class WholeCalls:
     def add(self, call: WholeCall) -> None:
         """Put a call on this turn's list."""
         if not self._arrived:
-            asyncio.get_running_loop().call_soon(self._pass_on)
+            asyncio.get_running_loop().call_soon(self._pass_on, self._arrived)
         self._arrived.append(call)
 
-    def _pass_on(self) -> None:
+    def end_list(self) -> None:
+        """Pass further calls on only after all that the event loop has been given so far."""
+        self._arrived = []
+
+    def _pass_on(self, arrived: list[WholeCall]) -> None:
+        if arrived is self._arrived:
+            self.end_list()
         lists: dict[Callable[[list[ListedCall]], None], list[ListedCall]] = {}
-        arrived, self._arrived = self._arrived, []
         for call in arrived:
             if call in self.open:
                 lists.setdefault(call.admission.take, []).append(call)

@@ -16,6 +16,7 @@ from penstock.node.guard.access.leases import ended_at_work
 from penstock.node.guard.quotas.interceptor import meter_of
 from penstock.node.guard.quotas.meter import QuotaManager
 from penstock.node.guard.quotas.rules import PRODUCED, REQUESTS
+from penstock.node.guard.quotas.throttling import THROTTLE_KEY
 from penstock.node.network.loop_grpc.whole_calls import ListedCall
 from penstock.node.process.clock import loop_s
 from penstock.node.process.counters import GRPC
@@ -38,10 +39,10 @@ _COUNTED_AS = GRPC, "Publish"
 
 
 class _Basis(NamedTuple):
-    """What the interceptors decide by, apart from a call and its connection. Each is replaced when it changes."""
+    """What the interceptors decide by, apart from a call and its connection. The image is replaced when it changes."""
 
     image: object
-    token_keys: object
+    keys_version: int
 
 
 class _Grant:
@@ -108,19 +109,24 @@ class PublishAdmissions:
         self._counters, self._take = locator.counters, self.take
         most_objects = min(most_objects, MAX_OBJECTS)
         self._parse = LimitedParser(METHOD, pb.PublishRequest.FromString, most_objects, is_stream=False)
-        self._basis = _Basis(None, None)
+        self._basis = _Basis(None, 0)
 
     def admit(self, request: pb.PublishRequest, context: Any) -> None:
         """Admit further calls like one that has just passed the interceptors, if its server can take them in lists."""
         if not hasattr(context, "admit_more") or self._quotas.measures or self._has_quota(context):
             return
-        admission, basis = context.admission, self._current_basis()
+        admission, basis, identity = context.admission, self._current_basis(), PERMISSIONS.get().identity
+        if identity.method == "jwt" and identity.keys_version != basis.keys_version:  # its request came slowly
+            return
         if admission is None or admission.basis is not basis or admission.until_s <= loop_s():
             context.admit_more(admission := _Admission(self._take, basis))
         if request.topic in self._locator.image.topic_ids and len(admission.grants) < MAX_TOPICS:
             admission.grants.setdefault(request.topic, self._grant(request))
 
     def _has_quota(self, context: Any) -> bool:
+        """Whether the caller has a quota, or had one for which this call has waited."""
+        if any(key == THROTTLE_KEY for key, _ in context.trailing_metadata()):
+            return True
         if not self._quotas.table():
             return False
         meter = meter_of(self._quotas, context)
@@ -136,23 +142,25 @@ class PublishAdmissions:
         return _Grant(permissions)
 
     def _current_basis(self) -> _Basis:
-        image, keys = self._locator.image, None if self._guard is None else self._guard.token_keys()
-        if image is not self._basis.image or keys is not self._basis.token_keys:
+        image, keys = self._locator.image, 0 if self._guard is None else self._guard.keys_version()
+        if image is not self._basis.image or keys != self._basis.keys_version:
             self._basis = _Basis(image, keys)
         return self._basis
 
     def take(self, calls: list[ListedCall]) -> None:
         """Check and queue the calls of one turn of the event loop, and then send their batches together."""
         publisher, now_s = self._publisher, loop_s()
-        basis = None if self._quotas.measures else self._current_basis()
-        alone = []
+        basis, latest_s = None if self._quotas.measures else self._current_basis(), now_s + publisher.limit_s
+        alone: list[ListedCall] = []
+        behind: set[_Admission] = set()  # their later calls must not overtake one that is served alone
         for listed in calls:
             admission = listed.admission
             is_admitted = admission.basis is basis and now_s < admission.until_s and now_s < listed.deadline_s
-            if is_admitted and (call := self._checked(listed, now_s + publisher.limit_s)) is not None:
+            if is_admitted and admission not in behind and (call := self._checked(listed, latest_s)) is not None:
                 publisher.enter(call)
             else:
                 alone.append(listed)
+                behind.add(admission)
         publisher.begin()
         for listed in alone:
             listed.serve_alone()

@@ -173,13 +173,15 @@ class PublishBatch:
 class _PartitionQueue:
     """The parts of one partition that may share a batch, in one leadership. It exists while any is under way."""
 
-    __slots__ = ("key", "leader_epoch", "under_way", "waiting")
+    __slots__ = ("key", "leader_epoch", "refused", "under_way", "waiting")
 
     def __init__(self, key: _Key, leader_epoch: int) -> None:
         self.key, self.leader_epoch = key, leader_epoch
         self.under_way: list[PublishBatch] = []
-        """The batches in flight. There are several only if the waiting parts exceeded one."""
+        """The batches in flight. There are several only if the waiting parts exceeded one, or were refused together."""
         self.waiting: dict[PublishPart, None] = {}
+        self.refused: dict[PublishPart, None] = {}
+        """The parts of a shared batch that was refused for good. Each goes again, in a batch of its own."""
 
 
 class _Deadlines:
@@ -223,8 +225,8 @@ class PublishBatchAccumulator:
         """`send` begins to append a batch, and has its `end` called, possibly before it returns."""
         self._send = send
         self._queues: dict[_Key, _PartitionQueue] = {}
-        self._due: dict[_PartitionQueue, bool] = {}
-        """The queues whose parts go at the next `begin`, and whether each part needs a batch of its own."""
+        self._due: dict[_PartitionQueue, None] = {}
+        """The queues whose parts go at the next `begin`."""
         self._is_scheduled = False
         self._deadlines = _Deadlines(self._expire)
 
@@ -243,9 +245,9 @@ class PublishBatchAccumulator:
         queue = self._queues.get(key)
         if queue is None or queue.leader_epoch < epoch:
             if queue is not None:  # its leader may never answer
-                self._due[queue] = False
+                self._due[queue] = None
             queue = self._queues[key] = _PartitionQueue(key, epoch)
-            self._due[queue] = False
+            self._due[queue] = None
         queue.waiting[part] = None
         part.queue = queue
 
@@ -254,9 +256,11 @@ class PublishBatchAccumulator:
         if not self._due:
             return
         due, self._due = self._due, {}
-        for queue, is_each_alone in due.items():
-            waiting, queue.waiting = queue.waiting, {}
-            for parts in ([part] for part in waiting) if is_each_alone else _batches(waiting):
+        for queue in due:
+            refused, waiting, queue.refused, queue.waiting = queue.refused, queue.waiting, {}, {}
+            for part in refused:
+                self._start([part])
+            for parts in _batches(waiting):
                 self._start(parts)
             self._drop_if_idle(queue)
 
@@ -297,11 +301,8 @@ class PublishBatchAccumulator:
 
     def _refuse(self, batch: PublishBatch, parts: Iterable[PublishPart], error: PenstockError) -> None:
         if error.outcome is Outcome.DEFINITE and batch.is_shared and batch.queue is not None:
-            refused = _PartitionQueue(batch.queue.key, batch.queue.leader_epoch)
-            self._due[refused] = True
             for part in parts:
-                refused.waiting[part] = None
-                part.queue, part.batch = refused, None
+                batch.queue.refused[part] = part.batch = None
             return
         for part in parts:
             self._deadlines.forget(part)
@@ -318,7 +319,8 @@ class PublishBatchAccumulator:
         batch, part.accumulator = part.batch, None
         if batch is None:
             if part.queue is not None:
-                del part.queue.waiting[part]
+                part.queue.waiting.pop(part, None)
+                part.queue.refused.pop(part, None)
             return
         del batch.parts[part]
         if not batch.parts:
@@ -332,14 +334,14 @@ class PublishBatchAccumulator:
         if (queue := batch.queue) is None:
             return
         queue.under_way.remove(batch)
-        if queue.waiting:
-            self._due.setdefault(queue, False)
+        if queue.waiting or queue.refused:
+            self._due[queue] = None
+            self.begin_soon()
         else:
             self._drop_if_idle(queue)
-        self.begin_soon()
 
     def _drop_if_idle(self, queue: _PartitionQueue) -> None:
-        if not (queue.under_way or queue.waiting) and self._queues.get(queue.key) is queue:
+        if not (queue.under_way or queue.waiting or queue.refused) and self._queues.get(queue.key) is queue:
             del self._queues[queue.key]
 
     def _expire(self, part: PublishPart) -> None:

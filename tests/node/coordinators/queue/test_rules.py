@@ -20,7 +20,7 @@ from penstock.node.coordinators.queue.messages import (
     WorkerRequest,
 )
 from penstock.node.coordinators.queue.partition import QueuePartition
-from penstock.node.services.records.publish import new_records
+from penstock.node.services.records.publish_messages import new_records
 from penstock.protocol.batch import build
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason

@@ -21,6 +21,7 @@ from penstock.node.guard.access.web_tokens import JwtVerifier
 from penstock.node.guard.quotas.interceptor import QuotaInterceptor
 from penstock.node.guard.quotas.meter import QuotaManager
 from penstock.node.guard.quotas.rules import PRODUCED
+from penstock.node.guard.quotas.throttling import THROTTLE_KEY
 from penstock.node.listeners.metrics.requests import GrpcRequestCounter
 from penstock.node.network.budget import NodeBudget
 from penstock.node.network.loop_grpc import whole_calls
@@ -219,6 +220,17 @@ async def test_a_quota_applies_from_the_next_call_on(node):
     assert await reason_of(node.call()) is Reason.THROTTLED
 
 
+async def test_the_pause_of_one_call_is_not_reported_to_the_next(node, monkeypatch):
+    async def until_the_quota_is_gone(_):
+        node.image = replace(node.image, quotas={})
+
+    monkeypatch.setattr("penstock.node.guard.quotas.interceptor.sleep_before_effect", until_the_quota_is_gone)
+    node.quotas.now_s = lambda: 0.0
+    node.image = replace(node.image, quotas={QuotaEntity(user="ann"): {PRODUCED: 1_000.0}})
+    await node.call(bytes(5_000))
+    assert [THROTTLE_KEY in await node.call().trailing_metadata() for _ in range(3)] == [True, False, False]
+
+
 async def test_the_quota_of_another_user_costs_nothing(node):
     node.image = replace(node.image, quotas={QuotaEntity(user="bob"): {PRODUCED: 1.0}})
     for _ in range(3):
@@ -380,3 +392,29 @@ async def test_the_node_ends_a_call_at_its_deadline_and_does_not_send_it(node):
         node.release()
         await until_ended(client, 3)
     assert node.log == [b"raw"]
+
+
+@pytest.mark.parametrize(
+    "unusual", [{"value": bytes(9_000)}, {"headers": [{"key": "k"}] * 40}], ids=["large", "headers"]
+)
+async def test_no_call_overtakes_an_earlier_one_that_gets_a_handler(node, unusual):
+    records = [{"value": b"1"}, {"value": b"2"} | unusual, {"value": b"3"}]
+    requests = [ends.message(pb.PublishRequest(topic="a", records=[one]).SerializeToString()) for one in records]
+    async with admitted_client(node) as client:
+        client.writer.write(b"".join(ends.call(3 + 2 * at, "", data, HEADERS) for at, data in enumerate(requests)))
+        await until(lambda: len(node.log) == 3, what="all are appended")
+    assert node.log == [one["value"] for one in records]
+
+
+async def test_a_login_with_a_key_that_is_removed_while_its_request_comes_admits_no_other_call(node):
+    headers = HEADERS | {"authorization": f"Bearer {node.provider.issue('ann')}"}
+    async with ends.raw_client(node.address) as client:
+        client.writer.write(ends.call(1, "", None, headers))
+        await until(lambda: node.memory._arrivals, what="the handler waits for the request")
+        node.provider.add_key()
+        node.provider.write(only_newest=True)
+        client.writer.write(ends.frame(ends.DATA, ends.message(REQUEST), ends.END_STREAM, 1))
+        await until_ended(client, 1)
+        client.writer.write(ends.call(3, "", ends.message(REQUEST), headers))
+        await until_ended(client, 3)
+    assert node.log == [b"first", b"raw"]
