@@ -62,20 +62,23 @@ class PartitionCursor:
         that it takes counts as given out."""
         self._begin = self._end = position
         """The position before the first of `_records`, and the position after all of them."""
+        self._gaps: dict[int, int] = {}
+        """Ranges of deleted records that follow fetched ones: the end of each, by its first offset."""
 
     @property
     def position(self) -> int:
         """The offset of the next record for the application."""
         remaining_count = length_hint(self.left)
         if not remaining_count:
-            return self._end
+            return self._gaps.get(self._end, self._end)
         given_count = len(self._records) - remaining_count
         return self._records[given_count - 1].offset + 1 if given_count else self._begin
 
     @property
     def given_epoch(self) -> int | None:
         """Leader epoch of the record before `position`, if it is known."""
-        return None if self._given_epoch == NO_EPOCH else self._given_epoch
+        is_after_gap = self._end in self._gaps and not length_hint(self.left)
+        return None if is_after_gap or self._given_epoch == NO_EPOCH else self._given_epoch
 
     def expect_after(self, epoch: int) -> None:
         """Note the leader epoch of the record before the position. Call this only before anything was read."""
@@ -84,7 +87,7 @@ class PartitionCursor:
     def again(self, position: int) -> "PartitionCursor":
         """Return a new cursor at `position` that replaces this one. It is paused or stopped if this one is."""
         cursor = self._new(position)
-        if position == self.position and self._given_epoch != NO_EPOCH:
+        if position == self.position and self.given_epoch is not None:
             cursor.expect_after(self._given_epoch)
         cursor.leader_epoch, cursor.paused, cursor.stopped = self.leader_epoch, self.paused, self.stopped
         cursor.finished = self.finished
@@ -190,6 +193,7 @@ class PartitionCursor:
         """Read from `offset` on. Return the fetched batches that this drops."""
         dropped = list(self._fetched)
         self._fetched.clear()
+        self._gaps = {}
         self._stand_at(offset)
         self.fetch_offset = offset
         self.last_epoch = self._given_epoch = NO_EPOCH
@@ -203,14 +207,17 @@ class PartitionCursor:
 
         The leader still checks that its log holds the record before the position.
         """
-        stopped, error, given_epoch = self.stopped, self.error, self._given_epoch
+        stopped, error, given_epoch = self.stopped, self.error, self.given_epoch
         dropped = self.move(self.position)
         self.stopped, self.error = stopped, error
-        self.last_epoch = self._given_epoch = given_epoch
+        self.last_epoch = self._given_epoch = NO_EPOCH if given_epoch is None else given_epoch
         return dropped
 
     def skip_to(self, offset: int) -> None:
         """Fetch from `offset` on: the records between what was fetched and `offset` were deleted."""
+        ahead = {first: end for first, end in self._gaps.items() if first >= self._end}
+        first = next((first for first, end in ahead.items() if end == self.fetch_offset), self.fetch_offset)
+        self._gaps = ahead | {first: offset}
         self.fetch_offset = offset
         self.last_epoch = NO_EPOCH
         if not self.has_data:
