@@ -119,9 +119,9 @@ def test_rule_117_an_election_on_slow_disks_is_not_undone():
 @pytest.mark.long
 def test_rule_117_nobody_waits_for_a_candidate_whose_log_fell_behind():
     """The frozen controller returns and appends while the candidate syncs its vote. Both others refuse theirs."""
-    plan = (Action(4.3, "power_in_commit", 0, "leader", 0.72), Action(4.35, "pause", 1, "", 0.38), *ALL_SLOW)
+    plan = (Action(4.3, "power_in_commit", 0, "leader", 0.72), Action(4.35, "pause", 1, "controller", 0.4), *ALL_SLOW)
     shape = Shape(nodes=3, gap_s=0.0, watch_s=SHORT_S, stops_a_node=False, awaits_return=False)
-    world = mutants.OneElectionWorld(6, plan, shape)
+    world = mutants.OneElectionWorld(2, plan, shape)
     assert world.run().failure is None
     assert 4 * 3.2 < world.elected_s[0] < 6.5 * 3.2, "a lost election and one that is won, in commits of a journal"
 
