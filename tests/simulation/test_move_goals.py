@@ -200,6 +200,14 @@ async def a_drain_sees_a_topic_that_comes_with_its_last_plan(o):
     assert await o.on(4) == set()
 
 
+async def a_balance_does_not_wait_for_the_stuck_move_of_another_command(o):
+    await o.create("a", [4])
+    await o.kill(4)
+    await o.other.reassign_partitions({A: [1]})
+    assert await o.run(cluster.balance, wait=True) == 0
+    assert "were begun earlier, and make no progress" in o.said.getvalue()
+
+
 async def a_wait_names_a_dead_target(o):
     await o.create("a", [1])
     o.around("apply_plan", before=lambda: o.kill(4))
@@ -257,6 +265,7 @@ SCENES = [
     a_balance_includes_new_topics,
     commands_end_while_topics_come_and_go_all_the_time,
     a_drain_sees_a_topic_that_comes_with_its_last_plan,
+    a_balance_does_not_wait_for_the_stuck_move_of_another_command,
     a_wait_names_a_dead_target,
     a_wait_names_a_dead_future_voter,
     a_cancelled_move_is_no_success_and_stays_cancelled,

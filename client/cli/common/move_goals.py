@@ -49,6 +49,11 @@ class MoveGoal(ABC):
     def depends_on(self, topic: str, partition: PartitionDescription) -> bool:
         """Return whether the goal concerns this partition. If so, --wait waits for its move, whoever has begun it."""
 
+    def needs_move(self, partition: PartitionDescription) -> bool:
+        """Return whether --wait goes on waiting for a move that another command has begun, although it is stuck."""
+        del partition
+        return True
+
     def gives_way(self, move: PlannedMove, replicas: tuple[int, ...]) -> bool:
         """Return whether to give up because somebody has sent a partition to `replicas` after this command's `move`.
 
@@ -145,10 +150,22 @@ class EvenNodes(MoveGoal):
         del topic, partition
         return True
 
+    def needs_move(self, partition: PartitionDescription) -> bool:
+        """Only one to the new node. A balance is as good as it can be without the others."""
+        return self.new_node in partition.adding
+
     def remarks(self, cluster: ClusterDescription) -> Iterator[str]:
         """Yield the nodes that may not be even with the others."""
-        for node, state in _left_out(cluster).items():
+        left_out = _left_out(cluster)
+        for node, state in left_out.items():
             yield f"node {node} can take no partitions: {state}"
+        racks_with_room = {broker.rack for broker in cluster.brokers if broker.node_id not in left_out}
+        for broker in cluster.brokers:
+            if broker.store_state == "full" and broker.rack and broker.rack not in racks_with_room:
+                yield (
+                    f"rack {broker.rack!r} of the full node {broker.node_id} has no node with room, and a balance "
+                    "keeps each partition in as many racks as before: add a node to that rack"
+                )
 
 
 def _left_out(cluster: ClusterDescription) -> dict[int, str]:
@@ -253,6 +270,8 @@ class GoalPursuit:
     _begun: dict[_Key, list[PlannedMove]] = field(default_factory=dict)
     _refused: dict[_Key, tuple[PlannedMove, PenstockError]] = field(default_factory=dict)
     """The moves that the goal needs and that are not tried again, unless a later plan chooses other nodes."""
+    _stuck: set[TopicPartition] = field(default_factory=set)
+    """The moves of other commands that the goal does not need, and that have made no progress."""
 
     @property
     def refused(self) -> list[ChangedPartition]:
@@ -275,6 +294,13 @@ class GoalPursuit:
             TopicPartition(topic.name, one.partition)
             for topic, one in _partitions(cluster)
             if one.target and self.goal.depends_on(topic.name, one)
+        } - self._stuck
+
+    def _optional(self, cluster: ClusterDescription) -> set[TopicPartition]:
+        return {
+            TopicPartition(topic.name, one.partition)
+            for topic, one in _partitions(cluster)
+            if (topic.topic_id.hex(), one.partition) not in self._begun and not self.goal.needs_move(one)
         }
 
     async def run(self, *, wait: bool) -> ClusterDescription:
@@ -296,7 +322,7 @@ class GoalPursuit:
             carried_out += 1
             after = await self.admin.describe_cluster()
             if wait and (moving := self.moving(after)):
-                await until_moved(self.admin, moving)
+                self._stuck |= await until_moved(self.admin, moving, self._optional(after))
             elif not moves and self._is_settled(before, after, wait=wait):
                 return after
         text = f"partitions still have to move after {MAX_PLANS} plans, as the cluster keeps changing"
@@ -343,6 +369,7 @@ class GoalPursuit:
         for move, result in zip(moves, results, strict=True):
             if result.error is None:
                 self._begun.setdefault(_key(move), []).append(move)
+                self._stuck.discard(TopicPartition(move.topic, move.partition))
             elif result.error.reason not in {Reason.PARTITION_CHANGED, Reason.UNKNOWN_TOPIC}:
                 self._refused[_key(move)] = move, result.error
         return all(one.error is None or one.error.reason is Reason.UNKNOWN_TOPIC for one in results)

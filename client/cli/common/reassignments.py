@@ -32,8 +32,12 @@ PROGRESS = "`penstock topic reassignments` shows how far they are"
 Wait = Annotated[bool, typer.Option("--wait", help="Wait until the moves are complete, and show how far they are.")]
 
 
-async def until_moved(admin: Admin, partitions: Collection[TopicPartition]) -> None:
+async def until_moved(
+    admin: Admin, partitions: Collection[TopicPartition], optional: Collection[TopicPartition] = ()
+) -> set[TopicPartition]:
     """Return when none of the partitions is moving. A cluster that does not answer for a while is asked again.
+
+    The wait also ends if only `optional` ones are left, and make no progress. Those are returned.
 
     Progress is shown only on a terminal. What holds the moves up is also shown in a script's log, whenever it changes.
     """
@@ -43,9 +47,14 @@ async def until_moved(admin: Admin, partitions: Collection[TopicPartition]) -> N
         try:
             moving = [one for one in await admin.list_reassignments() if (one.topic, one.partition) in partitions]
             if not moving:
-                return
-            text = progress_text(moving)
-            stall = await _stall_text(admin, moving) if progress.is_stalled(moving, now_s()) else last_stall
+                return set()
+            text, stall = progress_text(moving), last_stall
+            if progress.is_stalled(moving, now_s()):
+                left = {TopicPartition(one.topic, one.partition) for one in moving}
+                if left.issubset(optional):
+                    say(f"the moves that are left were begun earlier, and make no progress: {PROGRESS}")
+                    return left
+                stall = await _stall_text(admin, moving)
         except UnavailableError as error:
             text, stall = last_text, f"the cluster does not answer, and is asked again: {error}"
         if text != last_text and sys.stderr.isatty():

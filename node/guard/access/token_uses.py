@@ -12,7 +12,7 @@ from penstock.raft.metadata.access import AccessControlImage, TokenInfo
 MAX_TOKENS = 20_000
 """Of more tokens than this, those that were used longest ago are forgotten."""
 REFUSED_MS = 86_400_000
-"""A token that has ended counts as in use for this long after a caller was refused for it."""
+"""A token that has ended counts as in use for this long after its end, and after a caller was refused for it."""
 QUIET_MS, QUIET_SHARE = 3_600_000, 0.02
 """A replaced token is out of use after this long, or after this share of its life if that is less."""
 
@@ -82,7 +82,7 @@ def expiring_in_use(access: AccessControlImage, uses: Mapping[str, TokenUse], no
     """Return the tokens that have an end and are in use, the earliest end first.
 
     A token that was ever used is in use, however long ago that was, until it is replaced. After its end, it is in use
-    while callers still show it.
+    for another day, and while callers still show it.
     """
     by_user: dict[str, list[UsedToken]] = {}
     for token_id, use in uses.items():
@@ -95,7 +95,7 @@ def expiring_in_use(access: AccessControlImage, uses: Mapping[str, TokenUse], no
 def _in_use(of_user: list[UsedToken], now_ms: int) -> Iterator[UsedToken]:
     for one in of_user:
         ends_ms, last_ms = one.token.expires_ms, one.use.last_ms
-        is_wanted = ends_ms > now_ms or (0 < ends_ms <= last_ms and now_ms - last_ms <= REFUSED_MS)
+        is_wanted = ends_ms > 0 and now_ms - max(ends_ms, last_ms) <= REFUSED_MS
         if is_wanted and not any(_has_replaced(other, one, now_ms) for other in of_user):
             yield one
 

@@ -165,7 +165,7 @@ CONDITIONS: Mapping[str, ConditionText] = {
         "`penstockd format --join --data-dir DIR --node-id ID --cluster-id {cluster_id}`",
     ),
     "STORE_FULL": ConditionText(
-        "writes go on while other nodes have space, and fail once none has",
+        "writes to a partition go on while enough of its replicas are on nodes with space",
         f"{_ROOM}, and `penstock topic trim TOPIC --before TIME` or `penstock topic delete TOPIC` frees them. "
         "finished_retention_ms deletes nothing while queues cannot write, but with it `penstock topic describe TOPIC` "
         "names the offset for a trim that spares their jobs",
@@ -344,7 +344,7 @@ CONDITIONS: Mapping[str, ConditionText] = {
         cases={
             "ended": ConditionText(
                 "the programs that use it are refused",
-                one="the token {token_id} of user {user!r} ended on {day}, and was refused {unused} ago",
+                one="the token {token_id} of user {user!r} ended on {day}, and was last shown {unused} ago",
             )
         },
     ),

@@ -7,6 +7,7 @@ import pytest
 
 from penstock.client import BrokerDescription, Reassignment
 from penstock.client.admin.reassignments import reassignments_of
+from penstock.client.cli.common.move_goals import EvenNodes
 from penstock.client.cli.common.reassignments import hindered
 
 
@@ -36,3 +37,13 @@ def test_a_move_waits_for_a_full_replica_only_if_it_needs_it(target, isr, awaite
     brokers = [SimpleNamespace(node_id=node, store_state="full", fenced=False) for node in (2, 3)]
     (move,) = reassignments_of(SimpleNamespace(topics=[topic], brokers=brokers), [])
     assert move.waiting_for == awaited
+
+
+def test_a_balance_names_a_full_node_that_its_rack_keeps_full():
+    states = {1: ("a", "full"), 2: ("b", "full"), 4: ("a", "ok")}
+    brokers = [
+        SimpleNamespace(node_id=node, rack=rack, store_state=state, fenced=False, draining=False)
+        for node, (rack, state) in states.items()
+    ]
+    (remark,) = [line for line in EvenNodes().remarks(SimpleNamespace(brokers=brokers)) if "rack" in line]
+    assert remark.startswith("rack 'b' of the full node 2 has no node with room")

@@ -142,11 +142,11 @@ def test_no_successor_is_a_token(cluster, user, last_day, uses):
 
 def test_a_token_that_has_ended_is_announced_while_callers_show_it(cluster):
     cluster.use("old", 89)
-    assert cluster.announced(90) == []
+    assert cluster.announced(90) == ["old"], "a nightly job has not noticed yet"
     with pytest.raises(PenstockError, match="has expired"):
         cluster.use("old", 90.5)
     (warning,) = cluster.warnings(91)
-    assert warning.message.endswith("ended on 1970-04-01 00:00 UTC, and was refused 12 hours ago")
+    assert warning.message.endswith("ended on 1970-04-01 00:00 UTC, and was last shown 12 hours ago")
     assert advice_for(warning).effect == "the programs that use it are refused"
     assert cluster.announced(92) == []
 
