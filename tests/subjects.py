@@ -33,7 +33,7 @@ SUBJECTS = {
     "upgrades": r"^released/test_upgrade",
     "chaos-processes": r"quick-(kills|pauses|restarts|control|dropping|clocks)|^chaos/test_(process|membership)_faults",
     "chaos-links": r"quick-(cuts|links|addresses|silence|changes|membership)|^chaos/test_(link_faults|narrow_links)",
-    "chaos-disks": r"quick-(power|disks|damage)|^chaos/test_(disk_faults|bad_blocks)",
+    "chaos-disks": r"quick-(power|disks|damage|full)|^chaos/test_(disk_faults|bad_blocks)",
     "chaos-suite": r"^chaos/(?!test_(\w+_faults|bad_blocks|narrow_links|scenarios)\.py)",
     "simulation": r"^simulation/",
     "benchmarks": r"^benchmarks/",
