@@ -5,7 +5,6 @@ Operators send SIGHUP to make a service read its files again, and systemd does n
 
 import asyncio
 import signal
-import sys
 from contextlib import suppress
 
 from penstock.client.cli.common.output import say
@@ -14,7 +13,7 @@ from penstock.client.cli.common.terminal import outlive_terminal
 
 def survive_hangups() -> None:
     """Log SIGHUP and go on, for as long as the running event loop lasts."""
-    if sys.platform == "win32":
+    if not hasattr(signal, "SIGHUP"):
         return
     outlive_terminal()
     with suppress(RuntimeError):  # only the main thread handles signals

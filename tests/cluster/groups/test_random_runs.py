@@ -52,7 +52,8 @@ class Program:
         async with Admin(self.boot) as admin, Producer(self.boot) as producer:
             await admin.create_topic(self.name, partitions=2)
             if self.kind == "queue":
-                await admin.create_queue(self.name, ordered=True, max_deliveries=100, lease_ms=600_000)
+                # Cancelling all tasks may cancel a Take whose answer is on its way. Its jobs come after their lease.
+                await admin.create_queue(self.name, ordered=True, max_deliveries=100, lease_ms=30_000)
             for number, key in enumerate(self.keys):
                 await producer.send(self.name, b"%d" % number, key=key)
 
