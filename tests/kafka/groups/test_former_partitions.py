@@ -200,6 +200,8 @@ def test_rule_20_a_former_owner_replaces_no_offset_of_the_owner_where_the_member
     assignments = [(one.id, write_assignment({topic: [index]})) for index, one in enumerate((former, owner))]
     former.join("own")
     former.sync([(former.id, write_assignment({topic: [0, 1]}))])
+    as_member = [(topic, former.id, former.number, None)]  # as franz-go asks
+    assert former.call("OffsetFetch", 9, groups=as_member).groups[0].error_code == OK
     assert former.commit({1: 10}) == former.commit_in_transaction({1: 30}, aborts=True) == [OK]
     with ThreadPoolExecutor(1) as thread:
         joining = thread.submit(owner.join, "own")

@@ -359,7 +359,7 @@ async def _offsets(
     stable: bool,
 ) -> Offsets:
     coordinator = coordinator_at(context, group.group_id)
-    if group.member_id:
+    if group.member_id and not coordinator.client_assigned.has_members(group.group_id):  # as Kafka: those may all ask
         _check_member(group, context)
     if stable:
         partitions = None
