@@ -127,7 +127,8 @@ class _Run:
         )
 
         self._stage = Stage.LEAVE
-        wait_until(self._system.is_compacted, what="compaction", every_s=_ASK_EVERY_S)
+        if any(program.settings["topic"] in contents.CHANGES for program in self._readers):
+            wait_until(self._system.is_compacted, what="compaction", every_s=_ASK_EVERY_S)
         self._start(self._readers, FIRST)
         self._stop(self._pairs, FIRST)
         self._wait_working(feed.ticks)

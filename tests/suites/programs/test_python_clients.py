@@ -18,11 +18,21 @@ def kafka_limits() -> dict[str, int]:
     return PENSTOCK_LIMITS
 
 
-@pytest.mark.long
+LIGHT = ("produce", "commit-map", "transactions", "read-committed")
+"""On a busy machine, all programs at once cannot keep up with their input, and compaction may take minutes."""
+
+
+@pytest.mark.parametrize(
+    "names",
+    [
+        pytest.param(LIGHT, marks=pytest.mark.long, id="light"),
+        pytest.param(catalogue.NAMES, marks=pytest.mark.nightly, id="all"),
+    ],
+)
 @pytest.mark.own_cluster
-def test_the_programs_see_what_they_saw_on_kafka(kafka: DevCluster, tmp_path: Path) -> None:  # noqa: F811  the fixture
+def test_the_programs_see_what_they_saw_on_kafka(kafka: DevCluster, tmp_path: Path, names) -> None:  # noqa: F811  the fixture
     commands = processes.commands(catalogue.PYTHON, tmp_path)
-    histories = play(System.of_penstock(kafka), catalogue.programs(catalogue.PYTHON), commands, tmp_path)
+    histories = play(System.of_penstock(kafka), catalogue.programs(catalogue.PYTHON, names), commands, tmp_path)
     on_kafka = kept.parse(kept.FILE.read_text())
     faults = [
         f"{program}: {fault}"
