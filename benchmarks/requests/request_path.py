@@ -148,6 +148,10 @@ class Caller:
         self._answer: asyncio.Future[bytes]
         admissions.admit(request, self)
 
+    def trailing_metadata(self) -> tuple[()]:
+        """Return no trailers: no quota has delayed the call."""
+        return ()
+
     def admit_more(self, admission: Any) -> None:
         """Keep the admission, for as long as the benchmark takes."""
         self.admission, admission.until_s = admission, math.inf
