@@ -61,6 +61,7 @@ class Logs:
     """Stands for all partitions, which all nodes lead."""
 
     is_leader = True
+    waiting_appends = 0
 
     def __init__(self) -> None:
         self.records = 0

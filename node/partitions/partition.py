@@ -223,6 +223,11 @@ class Partition:
         return core is not None and core.append_refusal() is None and self.high_watermark >= self.log_end_offset
 
     @property
+    def waiting_appends(self) -> int:
+        """How many appends with acks ALL wait for the high watermark."""
+        return len(self._in_sync)
+
+    @property
     def lacks_replicas(self) -> bool:
         """Whether this leader has too few in-sync replicas. Appends that it has taken wait until it has enough."""
         core = self.shell.core

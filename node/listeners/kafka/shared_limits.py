@@ -6,6 +6,7 @@ These classes count usage and decide which requests must wait. They never touch 
 import asyncio
 from collections.abc import Callable
 
+from penstock.node.listeners.kafka.records.append_lists import AppendLists
 from penstock.node.network.heavy_work import HeavyWork
 
 IDLE_S = 600.0
@@ -67,5 +68,7 @@ class SharedLimits:
         """The memory of long polls that have begun, by their connection. It is not in the pool for requests."""
         self.sessions = Holdings()
         """Partitions of fetch sessions, by the id of their connection."""
+        self.append_lists = AppendLists()
+        """The small batches that wait for crowded partitions."""
         self.unpacking = asyncio.Lock()
         """Held while a thread reads the records of a batch, which may take 256 MiB."""

@@ -4,8 +4,11 @@ A request's batches are appended before `handle` returns, so that those of the n
 take longer, and then the connection's next request waits. A batch whose records must be checked (for compaction, a
 schema, or by sampling.py) is read in a thread if it is large or the loop is busy. For transactional producers without
 KIP-890, which keep their epoch, the transaction coordinator is asked (see sequences.py). With access control, it is
-also asked once which user owns each producer id. To *admit* a batch is to validate it. `new` builds a named tuple, only
-faster.
+also asked once which user owns each producer id.
+
+A request with one small batch for a crowded partition is validated at once, and appended with the partition's next list
+(append_lists.py), or when its connection's next request begins. To *admit* a batch is to validate it. `new` builds a
+named tuple, only faster.
 """
 
 import asyncio
@@ -29,6 +32,7 @@ from penstock.node.listeners.kafka.messages.produce import (
     TopicProduceResponse,
 )
 from penstock.node.listeners.kafka.producer_progress import progress_on
+from penstock.node.listeners.kafka.records.append_lists import MAX_BATCH_BYTES
 from penstock.node.listeners.kafka.records.sampling import BatchSampler
 from penstock.node.listeners.kafka.records.sequences import (
     BatchArrival,
@@ -50,6 +54,7 @@ from penstock.node.requests.validation import (
     admit_kafka,
     admit_usual_kafka,
     check_transactions,
+    refuse_producers,
 )
 from penstock.protocol.batch import NO_PRODUCER, BatchHeader
 from penstock.protocol.errors import PenstockError
@@ -122,8 +127,13 @@ class _DelayedProduce:
 
     def begin(self) -> None:
         """Append the batches, at once unless one takes long to check."""
+        connection = self._context.connection
+        lists = connection.limits.append_lists
+        if not connection.may_be_listed:
+            lists.make_way(connection.id)
         batches = self._find()
-        if self._keeps_epoch or any(map(self._takes_long, batches)):
+        has_owners = not self._context.permissions.caller.is_open  # `is_open`: there is no access control
+        if self._keeps_epoch or (has_owners and any(map(self._lacks_owner, batches))):
             self._append_later(batches)
         else:
             for at, batch in enumerate(batches):
@@ -133,12 +143,34 @@ class _DelayedProduce:
                     if (admitted := usual or self._admit_quickly(batch)) is None:
                         self._append_later(batches[at:])
                         break
-                    self._append(batch, leading, *admitted)
+                    if connection.may_be_listed and lists.is_crowded(leading) and self._may_wait(batches):
+                        lists.add(leading, connection.id, partial(self._append_listed, batch, *admitted))
+                    else:
+                        self._append(batch, leading, *admitted)
                 except PenstockError as error:
                     self._refuse_batch(batch, error)
         self._left -= 1
         if not self._left:
             self._finish()
+
+    def _may_wait(self, batches: list[_ProducedPartitionBatch]) -> bool:
+        """Whether the request is one small batch that waits for the followers anyway. Append times stay in order."""
+        batch = batches[0]
+        return (
+            len(batches) == 1
+            and len(batch.records) <= MAX_BATCH_BYTES
+            and ACKS[self._request.acks] == common.ACKS_ALL
+            and batch.topic.config.timestamp_type != common.TIMESTAMP_TYPE_APPEND
+        )
+
+    def _append_listed(self, batch: _ProducedPartitionBatch, header: BatchHeader, payload: bytes) -> None:
+        try:
+            self._check_client()
+            self._append(batch, self._leading(batch), header, payload)
+        except PenstockError as error:
+            self._refuse_batch(batch, error)
+        except Exception as error:  # noqa: BLE001  the connection logs it
+            self.answer.set_exception(error)
 
     def _append_later(self, batches: list[_ProducedPartitionBatch]) -> None:
         # The records are views of a receive buffer, which is reused once the handler returns.
@@ -180,10 +212,8 @@ class _DelayedProduce:
         finally:
             heavy.spend(min(LONG_US, int(1e6 * (perf_counter() - began_s))))
 
-    def _takes_long(self, batch: _ProducedPartitionBatch) -> bool:
-        """Whether the owner of the batch's producer id must be looked up. `is_open`: there is no access control."""
-        if self._context.permissions.caller.is_open:
-            return False
+    def _lacks_owner(self, batch: _ProducedPartitionBatch) -> bool:
+        """Whether the owner of the batch's producer id must be looked up."""
         producer_id = NO_PRODUCER if batch.arrival is None else batch.arrival.producer.producer_id
         is_transactional = bool(self._request.transactional_id)
         return not self._locator.owners.knows(producer_id, transactional=is_transactional)
@@ -228,16 +258,25 @@ class _DelayedProduce:
             self._context.connection.is_held = False
 
     def _leading(self, batch: _ProducedPartitionBatch) -> Partition:
-        """Return the partition of a batch that has waited. If a right has ended since, the client must repeat it."""
+        """Return the partition of a batch that has waited.
+
+        The client must repeat the batch if a right has ended since, or if the topic has become a mirror.
+        """
         caller = self._context.permissions.caller
         if not caller.is_open and (loss := self._services.access.leases.loss(caller)) is not None:
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, loss.message)
-        return self._locator.leader_of(batch.topic.topic_id, batch.slot.partition)
+        leading = self._locator.leader_of(batch.topic.topic_id, batch.slot.partition)
+        refuse_producers(self._services.image.topics.get(batch.topic.topic_id, batch.topic))
+        return leading
+
+    def _check_client(self) -> None:
+        """Refuse a batch that has waited, if its client has left without the answer that it asked for."""
+        if self.answer.cancelled() and self._request.acks:
+            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the client has gone, and will send the batch again")
 
     async def _admit_in_thread(self, batch: _ProducedPartitionBatch) -> tuple[BatchHeader, bytes]:
         async with self._context.connection.limits.unpacking:
-            if self.answer.cancelled() and self._request.acks:
-                raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the client has gone, and will send the batch again")
+            self._check_client()
             admitted = await in_thread(
                 Work.VALIDATE, admit_kafka, batch.records, batch.topic, self._now_ms, self._locator.schemas
             )

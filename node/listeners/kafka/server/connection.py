@@ -510,8 +510,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
             request = self._as_long_poll(request)
         pending = _PendingResponse(request, is_small=self._admission.begin())
         is_metered = self._throttle.begin()
-        self._running.append(pending)
         shared, info, api = self._shared, self.info, request.api
+        info.may_be_listed = not (is_metered or self._running or self._waiting)
+        self._running.append(pending)
         shared.counts.begin(api.name)
         try:
             permissions = shared.authenticator.permissions(info, api.name)
