@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from penstock.node.guard.access.call_rules import TRANSACTIONAL_ID
 from penstock.node.listeners.kafka.admin.topic_settings import in_kafkas_words
-from penstock.node.listeners.kafka.api import DisconnectError, KafkaApi, RequestContext, StateKey
+from penstock.node.listeners.kafka.api import DisconnectError, HandlerDependencies, KafkaApi, RequestContext, StateKey
 from penstock.node.listeners.kafka.errors import ErrorCode, expected
 from penstock.node.listeners.kafka.messages.produce import (
     PRODUCE_REQUEST,
@@ -32,7 +32,7 @@ from penstock.node.listeners.kafka.messages.produce import (
     TopicProduceResponse,
 )
 from penstock.node.listeners.kafka.producer_progress import progress_on
-from penstock.node.listeners.kafka.records.append_lists import MAX_BATCH_BYTES
+from penstock.node.listeners.kafka.records.append_lists import CROWD, MAX_BATCH_BYTES, Key, Target
 from penstock.node.listeners.kafka.records.sampling import BatchSampler
 from penstock.node.listeners.kafka.records.sequences import (
     BatchArrival,
@@ -67,7 +67,8 @@ from penstock.v1 import common_pb2 as common
 IDS_SINCE = 13  # from this version on, Produce names topics by id
 EPOCHS_RISE_SINCE = 12
 """From this version on, a producer has a new epoch for each transaction (KIP-890)."""
-ACKS = {0: common.ACKS_NONE, 1: common.ACKS_LEADER, -1: common.ACKS_ALL}
+_ALL = -1
+ACKS = {0: common.ACKS_NONE, 1: common.ACKS_LEADER, _ALL: common.ACKS_ALL}
 """Kafka's number of acknowledgements -> v1.Acks."""
 NO_TIME = -1
 _EMPTY = memoryview(b"")
@@ -105,6 +106,21 @@ def _check_request(acks: int, image: MetadataImage) -> None:
         raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the cluster does not take batches of Kafka's clients yet")
 
 
+def _writable(services: HandlerDependencies, topic_id: bytes, index: int) -> Partition:
+    """Return the partition for batches that have waited. Its topic may have become a mirror since their check."""
+    partition = services.locator.leader_of(topic_id, index)
+    if (topic := services.image.topics.get(topic_id)) is not None:
+        refuse_producers(topic)
+    return partition
+
+
+def _target_of(services: HandlerDependencies, key: Key) -> Target:
+    try:
+        return _writable(services, *key)
+    except PenstockError as error:
+        return error.with_traceback(None)
+
+
 class _DelayedProduce:
     """A Produce request, from its first append until all its batches are answered."""
 
@@ -126,47 +142,55 @@ class _DelayedProduce:
         self._deadline_ms = monotonic_ms() + max(1, min(max_timeout_ms, timeout_ms))
 
     def begin(self) -> None:
-        """Append the batches, at once unless one takes long to check."""
+        """Append the batches, at once unless one takes long to check or waits in a list."""
         connection = self._context.connection
-        lists = connection.limits.append_lists
         if not connection.may_be_listed:
-            lists.make_way(connection.id)
+            connection.limits.append_lists.make_way(connection.id)
         batches = self._find()
         has_owners = not self._context.permissions.caller.is_open  # `is_open`: there is no access control
         if self._keeps_epoch or (has_owners and any(map(self._lacks_owner, batches))):
             self._append_later(batches)
         else:
+            may_wait = connection.may_be_listed and len(batches) == 1 and self._request.acks == _ALL
             for at, batch in enumerate(batches):
                 try:
-                    leading = self._locator.leader_of(batch.topic.topic_id, batch.slot.partition)
-                    usual = admit_usual_kafka(batch.records, batch.topic, self._now_ms, self._believes)
-                    if (admitted := usual or self._admit_quickly(batch)) is None:
+                    if not self._append_quickly(batch, may_wait=may_wait):
                         self._append_later(batches[at:])
                         break
-                    if connection.may_be_listed and lists.is_crowded(leading) and self._may_wait(batches):
-                        lists.add(leading, connection.id, partial(self._append_listed, batch, *admitted))
-                    else:
-                        self._append(batch, leading, *admitted)
                 except PenstockError as error:
                     self._refuse_batch(batch, error)
         self._left -= 1
         if not self._left:
             self._finish()
 
-    def _may_wait(self, batches: list[_ProducedPartitionBatch]) -> bool:
-        """Whether the request is one small batch that waits for the followers anyway. Append times stay in order."""
-        batch = batches[0]
-        return (
-            len(batches) == 1
-            and len(batch.records) <= MAX_BATCH_BYTES
-            and ACKS[self._request.acks] == common.ACKS_ALL
-            and batch.topic.config.timestamp_type != common.TIMESTAMP_TYPE_APPEND
-        )
+    def _append_quickly(self, batch: _ProducedPartitionBatch, *, may_wait: bool) -> bool:
+        """Append a batch, or add it to a list. Return False if a thread must read it first."""
+        connection, topic = self._context.connection, batch.topic
+        lists, key = connection.limits.append_lists, (topic.topic_id, batch.slot.partition)
+        if len(batch.records) > MAX_BATCH_BYTES or topic.config.timestamp_type == common.TIMESTAMP_TYPE_APPEND:
+            may_wait = False  # append times must stay in the order of the log
+        leading = None if may_wait and key in lists.open else self._locator.leader_of(*key)
+        usual = admit_usual_kafka(batch.records, topic, self._now_ms, self._believes)
+        if (admitted := usual or self._admit_quickly(batch)) is None:
+            return False
+        if leading is not None:
+            if not may_wait or leading.waiting_appends < CROWD:
+                self._append(batch, leading, *admitted)
+                return True
+            lists.open_for(key, leading, partial(_target_of, self._services, key))
+        lists.add(key, connection.id, partial(self._append_listed, batch, *admitted))
+        return True
 
-    def _append_listed(self, batch: _ProducedPartitionBatch, header: BatchHeader, payload: bytes) -> None:
+    def _append_listed(
+        self, batch: _ProducedPartitionBatch, header: BatchHeader, payload: bytes, target: Target
+    ) -> None:
         try:
             self._check_client()
-            self._append(batch, self._leading(batch), header, payload)
+            self._check_rights()
+            if isinstance(target, PenstockError):
+                self._refuse_batch(batch, target)
+            else:
+                self._append(batch, target, header, payload)
         except PenstockError as error:
             self._refuse_batch(batch, error)
         except Exception as error:  # noqa: BLE001  the connection logs it
@@ -258,19 +282,18 @@ class _DelayedProduce:
             self._context.connection.is_held = False
 
     def _leading(self, batch: _ProducedPartitionBatch) -> Partition:
-        """Return the partition of a batch that has waited.
+        """Return the partition of a batch that has waited for a thread or a coordinator."""
+        self._check_rights()
+        return _writable(self._services, batch.topic.topic_id, batch.slot.partition)
 
-        The client must repeat the batch if a right has ended since, or if the topic has become a mirror.
-        """
+    def _check_rights(self) -> None:
+        """Refuse a batch that has waited if a right has ended since. The client must repeat it."""
         caller = self._context.permissions.caller
         if not caller.is_open and (loss := self._services.access.leases.loss(caller)) is not None:
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, loss.message)
-        leading = self._locator.leader_of(batch.topic.topic_id, batch.slot.partition)
-        refuse_producers(self._services.image.topics.get(batch.topic.topic_id, batch.topic))
-        return leading
 
     def _check_client(self) -> None:
-        """Refuse a batch that has waited, if its client has left without the answer that it asked for."""
+        """Refuse a batch that has waited if its client has left without the answer that it asked for."""
         if self.answer.cancelled() and self._request.acks:
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the client has gone, and will send the batch again")
 

@@ -15,7 +15,7 @@ from penstock.node.guard.quotas.meter import QuotaManager
 from penstock.node.listeners.kafka.api import HandlerDependencies, HandlerState
 from penstock.node.listeners.kafka.errors import ErrorCode
 from penstock.node.listeners.kafka.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from penstock.node.listeners.kafka.records import append_lists
+from penstock.node.listeners.kafka.records import append_lists, produce
 from penstock.node.listeners.kafka.records.append_lists import CROWD, MAX_BATCH_BYTES, AppendLists
 from penstock.node.listeners.kafka.records.produce import _DelayedProduce
 from penstock.node.listeners.kafka.server.connection import KafkaConnection, KafkaListenerState
@@ -251,7 +251,7 @@ async def test_random_schedules_acknowledge_each_batch_once_in_its_order_and_onl
             test_random_schedules_acknowledge_each_batch_once_in_its_order_and_only_when_it_is_committed,
             _DelayedProduce,
             "begin",
-            "lists.make_way(connection.id)",
+            "connection.limits.append_lists.make_way(connection.id)",
             "pass",
         ),
         (
@@ -263,15 +263,15 @@ async def test_random_schedules_acknowledge_each_batch_once_in_its_order_and_onl
         ),
         (
             test_a_topic_that_has_become_a_mirror_takes_no_batch_that_has_waited,
-            _DelayedProduce,
-            "_leading",
-            "refuse_producers(",
-            "(",
+            produce,
+            "_writable",
+            "refuse_producers(topic)",
+            "pass",
         ),
         (
             test_the_end_of_the_leadership_answers_a_list_at_once,
             AppendLists,
-            "_open",
+            "open_for",
             " or not partition.is_leader",
             "",
         ),
