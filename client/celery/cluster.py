@@ -1,0 +1,117 @@
+"""One process's clients of a cluster, and the topics and queues that the transport creates there.
+
+Never changes a topic or a queue that exists, so an operator's settings stay, and never deletes one.
+"""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+from penstock.client import (
+    QueueDescription,
+    QueueExistsError,
+    TopicExistsError,
+    UnknownQueueError,
+    UnknownTopicError,
+    blocking,
+)
+from penstock.client.celery.names import Names
+from penstock.client.celery.settings import Settings
+
+FINISHED_MS = 3_600_000
+"""How long the record of a finished task is kept, counted from its sending."""
+DEAD_MS = 7 * 86_400_000
+"""How long a dead letter is kept. It keeps its task's record for as long, and all later ones of that topic."""
+BROADCAST_MS = 600_000
+"""How long events, commands and replies are kept. Their readers are there already, and need only survive an outage."""
+# Each limit is named, since a cluster's defaults for new topics could delete a task that still waits.
+_KEPT = {"cleanup_policy": "delete", "retention_ms": None, "retention_bytes": 0}
+TASKS = _KEPT | {"finished_retention_ms": FINISHED_MS}
+DEAD = _KEPT | {"retention_ms": DEAD_MS}
+BROADCAST = _KEPT | {"retention_ms": BROADCAST_MS}
+BINDINGS = _KEPT | {"cleanup_policy": "compact"}
+
+
+class Cluster:
+    """A producer and an admin client, which threads may share. All calls may raise the client's errors."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.settings = settings
+        self.names = Names(settings.prefix)
+        self._credentials = credentials = settings.credentials()
+        self.admin = blocking.Admin(settings.bootstrap, credentials=credentials)
+        self.producer: blocking.Producer[bytes, bytes] = blocking.Producer(
+            settings.bootstrap, credentials=credentials, delivery_timeout_ms=settings.publish_timeout_ms
+        )
+        self._topics: set[str] = set()
+        """The topics that were seen to exist."""
+        self.admin.open()
+        self.producer.open()
+
+    def close(self) -> None:
+        """Deliver what was sent, and close the clients."""
+        try:
+            self.producer.close()
+        finally:
+            self.admin.close()
+
+    def consumer(self, **settings: Any) -> blocking.Consumer[bytes, bytes]:
+        """Open a consumer, which the caller must close."""
+        consumer: blocking.Consumer[bytes, bytes]
+        consumer = blocking.Consumer(self.settings.bootstrap, credentials=self._credentials, **settings)
+        consumer.open()
+        return consumer
+
+    def need_topic(self, name: str, config: Mapping[str, Any]) -> None:
+        """Create a topic if it is missing. Asks the cluster only the first time."""
+        if name not in self._topics:
+            self.make_topic(name, config)
+
+    def make_topic(self, name: str, config: Mapping[str, Any]) -> None:
+        """Create a topic if it is missing. It asks first, so a topic that exists needs no right to create it."""
+        self._topics.discard(name)
+        try:
+            self.admin.describe_topic(name)
+        except UnknownTopicError:
+            with suppress(TopicExistsError):
+                self.admin.create_topic(name, partitions=1, config=config)
+        self._topics.add(name)
+
+    def forget_topic(self, name: str) -> None:
+        """Note that a topic may have been deleted."""
+        self._topics.discard(name)
+
+    def topics_of(self, queue: str) -> list[str]:
+        """Return the topics whose records are the jobs of one of kombu's queues."""
+        return [self.names.tasks(queue), self.names.delayed(queue)]
+
+    def make_queue(self, queue: str) -> None:
+        """Create what is missing of one of kombu's queues."""
+        topics, dead = self.topics_of(queue), self.names.dead(queue)
+        for topic in topics:
+            self.make_topic(topic, TASKS)
+        self.make_topic(dead, DEAD)
+        try:
+            self.describe(queue)
+        except UnknownQueueError:
+            name, deliveries = self.names.queue(queue), self.settings.max_deliveries
+            with suppress(QueueExistsError):
+                self.admin.create_queue(name, topics, dead_letter_topic=dead, max_deliveries=deliveries)
+
+    def describe(self, queue: str) -> QueueDescription:
+        """Describe one of kombu's queues."""
+        return self.admin.describe_queue(self.names.queue(queue))
+
+    def count(self, queue: str) -> int:
+        """Return how many messages wait, delayed ones included. The number may be a second old."""
+        summary = self.describe(queue).summary
+        if summary.error is not None:
+            raise summary.error
+        return 0 if summary.counts is None else summary.counts.waiting
+
+    def purge(self, queue: str) -> int:
+        """Drop the messages that wait, delayed ones included, and return their number."""
+        try:
+            return self.admin.purge_queue(self.names.queue(queue)).purged
+        except UnknownQueueError:
+            return 0

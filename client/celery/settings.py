@@ -1,0 +1,116 @@
+"""Reads the transport's settings from a connection of kombu: its URLs, `broker_use_ssl` and the transport options.
+
+A setting that cannot be honoured is refused if ignoring it would be unsafe, and warned of otherwise.
+"""
+
+import os
+import ssl
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+import grpc
+from kombu.utils.url import url_to_parts
+
+from penstock.client import tls
+from penstock.client.celery.log import warn_once
+from penstock.client.celery.names import PREFIX
+
+SCHEME = "penstock"
+DEFAULT_PORT = 9092
+DEFAULT_PREFIX = "celery"
+OPTIONS = {"lease_ms": (1_000, 12 * 3_600_000), "max_deliveries": (1, 10_000), "publish_timeout_ms": (1_000, 3_600_000)}
+"""The transport's options, with their lowest and highest values."""
+_OPTIONS_OF_KOMBU = frozenset(
+    {"max_retries", "interval_start", "interval_step", "interval_max", "connect_retries_timeout", "errback", "callback"}
+)
+_TLS_KEYS = {"ca_certs": "ca", "certfile": "certificate", "keyfile": "key", "password": "key_password"}
+"""The keys of `broker_use_ssl`, and the arguments of `tls` for them. For Redis, the keys begin with `ssl_`."""
+_TLS_VARIABLES = {
+    "ca": "PENSTOCK_TLS_CA",
+    "certificate": "PENSTOCK_TLS_CERTIFICATE",
+    "key": "PENSTOCK_TLS_KEY",
+    "key_password": "PENSTOCK_TLS_KEY_PASSWORD",
+    "token": "PENSTOCK_TOKEN",
+    "token_file": "PENSTOCK_TOKEN_FILE",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """What a connection's settings say. Connections with equal settings share their clients."""
+
+    bootstrap: tuple[str, ...]
+    prefix: str = DEFAULT_PREFIX
+    tls: tuple[tuple[str, str], ...] | None = field(default=None, repr=False)
+    """The arguments of `tls`. With None, the environment alone decides."""
+    lease_ms: int | None = None
+    max_deliveries: int | None = None
+    publish_timeout_ms: int | None = None
+
+    def credentials(self) -> grpc.ChannelCredentials | None:
+        """Read the files for TLS. Raises InvalidRequestError."""
+        return None if self.tls is None else tls(**dict(self.tls))
+
+
+def settings_of(connection: Any) -> Settings:
+    """Return the settings of a `kombu.Connection`, whichever of its URLs it is at. Raises ValueError."""
+    urls = [url_to_parts(url if "://" in url else f"{SCHEME}://{url}") for url in connection.alt]
+    if others := sorted({url.scheme for url in urls} - {SCHEME}):
+        raise ValueError(f"all broker URLs must begin with {SCHEME}://, and one begins with {others[0]}://")
+    addresses = {_address(url.hostname, url.port) for url in urls} or {_address(connection.hostname, connection.port)}
+    prefix = _prefix([connection.virtual_host, *(url.path for url in urls)])
+    token = next((url.password for url in urls if url.password), connection.password)
+    options = _options(connection.transport_options)
+    return Settings(tuple(sorted(addresses)), prefix, _tls_arguments(connection.ssl, token), **options)
+
+
+def _address(host: str | None, port: int | None) -> str:
+    host = host or "localhost"
+    return f"{f'[{host}]' if ':' in host else host}:{port or DEFAULT_PORT}"
+
+
+def _prefix(paths: list[str | None]) -> str:
+    prefix, *others = sorted({(path or "").strip("/") for path in paths} - {""}) or [DEFAULT_PREFIX]
+    if others:
+        raise ValueError(f"the broker URLs have different prefixes as their paths: {prefix!r} and {others[0]!r}")
+    if not PREFIX.fullmatch(prefix):
+        raise ValueError(f"the broker URL's path is {prefix!r}, not a prefix of up to 64 letters, digits, - and _")
+    return prefix
+
+
+def _options(given: Mapping[str, Any]) -> dict[str, int]:
+    if given.get("global_keyprefix"):  # without it, applications would take each other's tasks
+        raise ValueError(f"global_keyprefix is for Redis: put the prefix in the URL, as in {SCHEME}://host:9092/shop")
+    if ignored := sorted(given.keys() - OPTIONS.keys() - _OPTIONS_OF_KOMBU):
+        warn_once(f"these broker_transport_options have no effect with Penstock: {', '.join(ignored)}")
+    options = {name: given[name] for name in OPTIONS if given.get(name) is not None}
+    for name, value in options.items():
+        lowest, highest = OPTIONS[name]
+        if type(value) is not int or not lowest <= value <= highest:
+            raise ValueError(f"the transport option {name} is {value!r}, not an integer from {lowest:,} to {highest:,}")
+    return options
+
+
+def _tls_arguments(use_ssl: object, token: str | None) -> tuple[tuple[str, str], ...] | None:
+    """Return the arguments of `tls`. The environment gives those that the settings leave out."""
+    if not use_ssl and not token:
+        return None
+    arguments = {name: os.environ[variable] for name, variable in _TLS_VARIABLES.items() if os.environ.get(variable)}
+    if token:
+        arguments.pop("token_file", None)
+        arguments["token"] = token
+    if isinstance(use_ssl, Mapping):
+        arguments |= _tls_files({key.removeprefix("ssl_"): value for key, value in use_ssl.items()})
+    elif use_ssl and use_ssl is not True:
+        raise ValueError(f"broker_use_ssl is a {type(use_ssl).__name__}, not True or a dict")
+    return tuple(sorted(arguments.items()))
+
+
+def _tls_files(given: dict[str, Any]) -> dict[str, str]:
+    is_required = given.pop("cert_reqs", "required") in {ssl.CERT_REQUIRED, "required", "CERT_REQUIRED"}
+    if not (given.pop("check_hostname", True) and is_required):
+        warn_once("broker_use_ssl cannot turn checks off: the certificates of Penstock's nodes are always checked")
+    if unknown := sorted(given.keys() - _TLS_KEYS.keys()):
+        raise ValueError(f"broker_use_ssl has {', '.join(unknown)}, and Penstock takes only {', '.join(_TLS_KEYS)}")
+    return {_TLS_KEYS[key]: os.fspath(value) for key, value in given.items() if value}
