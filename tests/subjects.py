@@ -11,6 +11,7 @@ SUBJECTS = {
     "mirrors": r"^(?!client/mirror/kafka/).*(mirror|penstock_source)",
     "move-from-kafka": r"^client/mirror/kafka/|^suites/(move|second_site)/",
     "queues": r"(?<!commit_)queue|shares/|share_groups|finished_records",
+    "celery": r"^(client|cluster)/celery/",
     "groups": r"/groups?/|group_(lag|router)|internal_topic_creation|test_members\.py|quick-groups",
     "transactions": r"transaction[^:]*(::|$)|quick-transactions",
     "replication": r"^(cluster/replication|node/partitions|traces|model)/",

@@ -1,0 +1,1 @@
+"""The parts of the transport for Celery that need no node."""

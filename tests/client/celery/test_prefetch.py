@@ -1,0 +1,91 @@
+"""How many jobs a channel takes, and how it keeps the suspects of several queues apart."""
+
+import pytest
+
+from penstock.client.celery.prefetch import ALONE_S, MAX_READY, SURPLUS_S, Held, Prefetch
+from tests.mutation import SourceMutant
+
+
+def channel(limit: int) -> Prefetch[None]:
+    prefetch = Prefetch[None]()
+    prefetch.limit, prefetch.consumed = limit, {"a", "b"}
+    return prefetch
+
+
+def job(tag: str, deliveries: int = 1) -> Held[None]:
+    """The tag's first letter is the queue."""
+    return Held(tag, tag[0], deliveries, 0, None)
+
+
+def hand_out(prefetch: Prefetch[None]) -> list[str]:
+    return [one.tag for one in iter(lambda: prefetch.hand_out(0), None)]
+
+
+def test_the_limit_counts_the_jobs_of_all_queues() -> None:
+    prefetch = channel(3)
+    prefetch.add(job("a1"))
+    prefetch.add(job("b1"))
+    assert [prefetch.wanted(queue, 0) for queue in "abc"] == [1, 1, 0]
+    prefetch.add(job("a2"))
+    prefetch.add(job("b2"))
+    assert (hand_out(prefetch), prefetch.wanted("a", 0)) == (["a1", "b1", "a2"], 0)
+    prefetch.remove("b1")
+    assert hand_out(prefetch) == ["b2"]
+
+
+def test_without_a_limit_only_so_many_are_ready() -> None:
+    prefetch = channel(0)
+    for number in range(MAX_READY):
+        prefetch.add(job(f"a{number}"))
+    assert prefetch.wanted("a", 0) == 0
+    assert (len(hand_out(prefetch)), prefetch.wanted("a", 0)) == (MAX_READY, MAX_READY)
+
+
+def test_a_job_without_room_goes_back_after_a_while() -> None:
+    prefetch = channel(1)
+    prefetch.add(job("b1"))
+    prefetch.add(job("b2"))
+    assert prefetch.remove_unwanted("b", SURPLUS_S / 2) == prefetch.remove_unwanted("a", SURPLUS_S) == []
+    assert [one.tag for one in prefetch.remove_unwanted("b", SURPLUS_S)] == ["b2"]
+    assert list(prefetch.held) == ["b1"]
+
+
+def test_without_a_consumer_only_the_jobs_that_were_handed_out_stay() -> None:
+    prefetch = channel(5)
+    prefetch.add(job("a1"))
+    hand_out(prefetch)
+    prefetch.add(job("a2"))
+    prefetch.consumed.remove("a")
+    assert [one.tag for one in prefetch.remove_unwanted("a", 0)] == ["a2"]
+    assert (prefetch.add(job("a3")), list(prefetch.held)) == (False, ["a1"])
+
+
+def test_suspects_of_two_queues_are_never_held_together() -> None:
+    prefetch = channel(5)
+    assert [prefetch.add(one) for one in (job("a1", 3), job("b1", 3), job("b2", 2))] == [True, False, True]
+    prefetch.remove("a1")
+    assert prefetch.add(job("b1", 3))
+
+
+def test_a_suspect_starts_when_no_job_of_another_queue_is_on_its_way() -> None:
+    prefetch = channel(5)
+    prefetch.asked = {"a", "b"}
+    prefetch.add(job("a1", 3))
+    assert (hand_out(prefetch), prefetch.wanted("b", 10 * ALONE_S)) == ([], 0)
+    prefetch.asked.remove("b")
+    assert hand_out(prefetch) == ["a1"]
+    assert [prefetch.wanted("b", now_s) for now_s in (ALONE_S / 2, ALONE_S)] == [0, 4]
+
+
+TOGETHER = test_suspects_of_two_queues_are_never_held_together
+STARTS = test_a_suspect_starts_when_no_job_of_another_queue_is_on_its_way
+MUTANTS = {
+    "suspects run together": SourceMutant(TOGETHER, Prefetch, "add", "(is_suspect and any", "(False and any"),
+    "a suspect does not wait": SourceMutant(STARTS, Prefetch, "hand_out", "self.asked - {", "set() - {"),
+    "others are asked meanwhile": SourceMutant(STARTS, Prefetch, "wanted", "one.queue != queue", "False"),
+}
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+def test_a_broken_rule_is_noticed(name: str) -> None:
+    MUTANTS[name].check()

@@ -1,0 +1,1 @@
+"""The transport for Celery on real nodes."""
