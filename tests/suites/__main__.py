@@ -31,6 +31,7 @@ from tests.suites import (
     tiers,
 )
 from tests.suites.applications import debezium, flink, mirror_maker, quix
+from tests.suites.celery_transport import celery_suite, kombu_suite
 from tests.suites.chart import suite as chart
 from tests.suites.churn import suite as churn
 from tests.suites.known import Comparison, Known, compare, parse
@@ -49,6 +50,8 @@ SUITES: dict[str, Callable[[], list[Result]]] = {
     "confluent-kafka": confluent_kafka_suite.run,
     "kafka-go": kafka_go.run,
     "sarama": sarama.run,
+    "celery": celery_suite.run,
+    "kombu": kombu_suite.run,
     "share-consumers": share_consumers.run,
     "churn": churn.run,
     "programs": programs.run,

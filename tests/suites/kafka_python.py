@@ -1,9 +1,6 @@
 """kafka-python's integration tests, from its source package, in the version that our own tests use."""
 
 import shutil
-import sys
-import tarfile
-from importlib.metadata import version
 from pathlib import Path
 
 from tests.suites import running
@@ -39,15 +36,8 @@ def run() -> list[Result]:
 
 
 def _source() -> Path:
-    """Fetch the source package, unless it is there."""
-    number = version("kafka-python")
-    name = f"kafka_python-{number}"
-    source = running.FOLDER / name
-    if not (source / "test" / "service.py").exists():
-        pip = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--no-binary=:all:"]
-        running.fetched([*pip, f"--dest={running.FOLDER}", f"kafka-python=={number}"])
-        with tarfile.open(running.FOLDER / f"{name}.tar.gz") as package:
-            package.extractall(running.FOLDER, filter="data")
-        (source / "test" / "__init__.py").touch()
-        (source / "test" / "service.py").write_text(SERVICE)
+    """Fetch the source package, and add what it lacks."""
+    source = running.source("kafka-python")
+    (source / "test" / "__init__.py").touch()
+    (source / "test" / "service.py").write_text(SERVICE)
     return source

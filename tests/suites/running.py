@@ -5,9 +5,11 @@ import shutil
 import signal
 import subprocess
 import sys
+import tarfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
@@ -42,15 +44,16 @@ def cluster(
     port: int = 0,
     advertised: Callable[[int], str] = lambda _: "",
     program: Sequence[str] = PENSTOCKD,
+    name: str = "cluster",
     **settings: Any,
 ) -> Iterator[DevCluster]:
     """Run a new cluster that creates topics on first use, as Kafka does, with a schema registry if asked.
 
     `port`: that of the first node, which must be free; 0: any. `advertised` returns the address that clients are told
     for a node; empty: the node's own. `program`: the server. `settings` are further fields of ClusterPlan. Its files
-    stay until the next one starts, for whoever reads its logs.
+    stay until the next one of this `name` starts, for whoever reads its logs.
     """
-    home = FOLDER / "cluster"
+    home = FOLDER / name
     shutil.rmtree(home, ignore_errors=True)
     ports = free_ports(4 * nodes)
     plan = make_plan(ports[: 2 * nodes], auto_create_topics=True, **settings)
@@ -121,6 +124,20 @@ def fetched(command: Sequence[str], folder: Path | None = None) -> str:
     if done.returncode:
         raise UnavailableError(f"{' '.join(command)} failed:\n{(done.stdout + done.stderr)[-SHOWN_CHARACTERS:]}")
     return done.stdout
+
+
+def source(package: str) -> Path:
+    """Fetch and unpack the source of an installed package, unless it is there. Raises UnavailableError."""
+    number = version(package)
+    name = f"{package.replace('-', '_')}-{number}"
+    done = FOLDER / name / "unpacked"
+    if not done.exists():
+        pip = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", f"--no-binary={package}"]
+        fetched([*pip, f"--dest={FOLDER}", f"{package}=={number}"])
+        with tarfile.open(FOLDER / f"{name}.tar.gz") as archive:
+            archive.extractall(FOLDER, filter="data")
+        done.touch()
+    return done.parent
 
 
 def environment(folder: Path, *packages: str, constraints: Path = LOCK) -> Path:
