@@ -1,0 +1,142 @@
+"""Measures Celery's tasks a second, and the time until a task starts, on Penstock and on Redis.
+
+    python -m benchmarks.celery_tasks [--turns 6] [--tasks 1000] [--callers 1 4] [--path DIR]
+
+It needs `redis-server`, and Linux. The brokers are one Redis with `appendfsync always`, one node, and three nodes. Each
+has a prefork worker with late acks and no result backend, and its tasks do nothing. All stay up and take turns, every
+second time backwards, after a turn that is not counted. In each turn:
+
+1. For each number of --callers, so many processes call --tasks tasks in all, one `delay()` after the other. The rate
+   counts from the first call to the last start. The CPU time of the worker leaves out its children.
+2. One process calls --lone tasks, with a pause after each. The wait counts from before `delay()` to the task's start.
+
+The summary has the median and the range of the turns. A ratio compares the rates of one turn.
+"""
+
+import argparse
+import statistics
+import tempfile
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from importlib.metadata import version
+from pathlib import Path
+
+from benchmarks.common.cluster import new_cluster
+from benchmarks.common.disks import NoDiskError, check_disk, sync_latency
+from benchmarks.common.procfs import usage
+from benchmarks.peers.celery_site import Shape, Site, site
+from benchmarks.peers.redis_server import SYNCED, NoRedisError, redis_server
+from penstock.client.bench.machine import interpreter
+
+REDIS = "Redis"
+CLUSTERS = {"one node": 1, "three nodes": 3}
+RATE = "tasks a second"
+PAUSE_S = 0.03
+"""Between lone tasks: longer than one takes."""
+
+Figures = dict[str, float]
+"""What one broker has reached in one turn, by name."""
+
+
+@dataclass(frozen=True, slots=True)
+class Contender:
+    """A broker's processes, and its worker and callers."""
+
+    pids: Sequence[int]
+    site: Site
+
+    def turn(self, callers: Sequence[int], tasks: int, lone: int) -> Figures:
+        """Measure everything once."""
+        figures: Figures = {}
+        for count in callers:
+            figures |= {f"{count} calling, {name}": value for name, value in self._rate(count, tasks).items()}
+        waits_ms = [1000 * (start.started_at - start.called_at) for start in self.site.call(1, lone, PAUSE_S)]
+        percentiles = statistics.quantiles(waits_ms, n=100, method="inclusive")
+        return figures | {"wait in ms, p50": percentiles[49], "wait in ms, p95": percentiles[94]}
+
+    def _rate(self, callers: int, tasks: int) -> Figures:
+        before = self._cpu_s()
+        starts = self.site.call(callers, tasks // callers)
+        seconds = max(start.started_at for start in starts) - min(start.called_at for start in starts)
+        used = {name: 1000 * (cpu_s - before[name]) / len(starts) for name, cpu_s in self._cpu_s().items()}
+        return {RATE: len(starts) / seconds} | {f"ms of CPU for a task, {name}": ms for name, ms in used.items()}
+
+    def _cpu_s(self) -> dict[str, float]:
+        callers = [caller.pid for caller in self.site.callers]
+        groups = {"broker": self.pids, "worker": [self.site.worker.pid], "callers": callers}
+        return {name: sum(usage(pid).cpu_s for pid in pids) for name, pids in groups.items()}
+
+
+@contextmanager
+def contenders(folder: Path, shape: Shape) -> Iterator[dict[str, Contender]]:
+    """Start all brokers with their files in a folder. Raises NoRedisError."""
+    with ExitStack() as stack:
+        redis = stack.enter_context(redis_server(folder, *SYNCED))
+        print(f"{interpreter()}, Celery {version('celery')}, Redis {redis.version}", flush=True)
+        found = {REDIS: Contender([redis.pid], stack.enter_context(site(redis.url, shape)))}
+        for name, nodes in CLUSTERS.items():
+            cluster = stack.enter_context(new_cluster(nodes, folder))
+            pids = [process.pid for node_id in cluster.node_ids if (process := cluster.process(node_id))]
+            url = f"penstock://{cluster.bootstrap.partition(',')[0]}"
+            found[name] = Contender(pids, stack.enter_context(site(url, shape)))
+        yield found
+
+
+def measure(brokers: Mapping[str, Contender], asked: argparse.Namespace) -> dict[str, list[Figures]]:
+    """Let the brokers take their turns, and return the figures of each."""
+    turns: dict[str, list[Figures]] = defaultdict(list)
+    for broker in brokers.values():
+        broker.turn(asked.callers, asked.tasks, lone=2)
+    for turn in range(asked.turns):
+        for name in reversed(list(brokers)) if turn % 2 else brokers:
+            turns[name].append(figures := brokers[name].turn(asked.callers, asked.tasks, asked.lone))
+            rates = " and ".join(f"{value:,.0f}" for figure, value in figures.items() if figure.endswith(RATE))
+            print(f"{turn + 1}: {name}: {rates} {RATE}", flush=True)
+    return turns
+
+
+def report(turns: Mapping[str, Sequence[Figures]]) -> Iterator[str]:
+    """Return the lines of the summary."""
+    for figure in turns[REDIS][0]:
+        yield figure
+        for name, its in turns.items():
+            line = f"  {name}: {_spread([turn[figure] for turn in its])}"
+            if figure.endswith(RATE) and name != REDIS:
+                ratios = [ours[figure] / theirs[figure] for ours, theirs in zip(its, turns[REDIS], strict=True)]
+                line += f"; over {REDIS} {_spread(ratios)}"
+            yield line
+
+
+def _spread(values: Sequence[float]) -> str:
+    digits = 0 if min(values) >= 100 else 2
+    return f"{statistics.median(values):,.{digits}f} ({min(values):,.{digits}f} to {max(values):,.{digits}f})"
+
+
+def main() -> None:
+    """Entry point."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--turns", type=int, default=6)
+    parser.add_argument("--tasks", type=int, default=1000, help="for each rate")
+    parser.add_argument("--lone", type=int, default=50, help="tasks for the wait")
+    parser.add_argument("--callers", type=int, nargs="+", default=[1, 4])
+    parser.add_argument("--children", type=int, default=4, help="of the worker's pool")
+    parser.add_argument("--prefetch", type=int, default=4, help="Celery's worker_prefetch_multiplier")
+    parser.add_argument("--path", type=Path, default=None, help="directory on the disk to use")
+    asked = parser.parse_args()
+    if min(asked.turns, asked.children, *asked.callers) < 1 or asked.tasks < max(asked.callers) or asked.lone < 2:
+        parser.error("it takes at least one turn, child and caller, a task for each caller, and two lone tasks")
+    with tempfile.TemporaryDirectory(prefix="penstock-bench-", dir=asked.path) as name:
+        folder = Path(name)
+        try:
+            print(f"{check_disk(folder)}, a sync takes {sync_latency(folder).percentile(50):.2f} ms", flush=True)
+            with contenders(folder, Shape(max(asked.callers), asked.children, asked.prefetch)) as brokers:
+                turns = measure(brokers, asked)
+        except (NoDiskError, NoRedisError) as error:
+            parser.exit(1, f"{error}\n")
+    print(*report(turns), sep="\n")
+
+
+if __name__ == "__main__":
+    main()
