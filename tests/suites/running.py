@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import tarfile
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -94,20 +95,36 @@ def kafka_cluster(folder: Path, settings: Mapping[str, str], count: int) -> Iter
 
 def run(command: Sequence[str], folder: Path, log: Path, timeout_s: float, environment: Mapping[str, str]) -> int:
     """Return the exit code of a command, or end it and all it started after `timeout_s`. Its output is in `log`."""
+    with started(command, folder, log, timeout_s, environment) as wait:
+        return wait()
+
+
+@contextmanager
+def started(
+    command: Sequence[str], folder: Path, log: Path, timeout_s: float, environment: Mapping[str, str]
+) -> Iterator[Callable[[], int]]:
+    """Start a command as `run` does, and give the function that waits for it. It ends with the block at the latest."""
+    deadline = time.monotonic() + timeout_s
     with log.open("w") as output:
         process = subprocess.Popen(
             command, cwd=folder, env={**os.environ, **environment}, stdin=subprocess.DEVNULL, stdout=output,
             stderr=subprocess.STDOUT, start_new_session=True,
         )  # fmt: skip
+
+        def wait() -> int:
+            try:
+                return process.wait(max(0, deadline - time.monotonic()))
+            except subprocess.TimeoutExpired:
+                output.write(f"\nended after {timeout_s:.0f} s\n")
+                process.kill()
+                return process.wait()
+
         try:
-            process.wait(timeout_s)
-        except subprocess.TimeoutExpired:
-            output.write(f"\nended after {timeout_s:.0f} s\n")
+            yield wait
         finally:
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
             process.wait()
-    return process.returncode
 
 
 def fetched(command: Sequence[str], folder: Path | None = None) -> str:
@@ -153,11 +170,26 @@ def environment(folder: Path, *packages: str, constraints: Path = LOCK) -> Path:
 
 def pytest(suite: str, python: Path, folder: Path, options: Sequence[str], settings: Mapping[str, str]) -> list[Result]:
     """Run the tests in a folder, which they import themselves from, and return their results."""
+    with started_pytest(suite, python, folder, options, settings) as results:
+        return results()
+
+
+@contextmanager
+def started_pytest(
+    suite: str, python: Path, folder: Path, options: Sequence[str], settings: Mapping[str, str]
+) -> Iterator[Callable[[], list[Result]]]:
+    """Start tests as `pytest` does, and give the function that waits for their results."""
     report = FOLDER / f"{suite}.xml"
     report.unlink(missing_ok=True)
     command = [
         str(python), "-m", "pytest", *options, "--config-file=/dev/null", f"--rootdir={folder}",
         f"--junit-xml={report}", "--tb=native", f"--timeout={TEST_TIMEOUT_S}", "--timeout-method=signal",
     ]  # fmt: skip
-    run(command, folder, FOLDER / f"{suite}.log", PYTEST_TIMEOUT_S, {**settings, "PYTHONPATH": str(folder)})
-    return of_pytest(report.read_text()) if report.exists() else []
+    variables = {**settings, "PYTHONPATH": str(folder)}
+    with started(command, folder, FOLDER / f"{suite}.log", PYTEST_TIMEOUT_S, variables) as wait:
+
+        def results() -> list[Result]:
+            wait()
+            return of_pytest(report.read_text()) if report.exists() else []
+
+        yield results

@@ -3,9 +3,7 @@
 They expect one worker and one queue, so each part that runs side by side has a node and a Redis of its own.
 """
 
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from pathlib import Path
 
 from benchmarks.peers.redis_server import HOST, NoRedisError, find_program, redis_server
 from tests.suites import running
@@ -43,10 +41,17 @@ def run() -> list[Result]:
     except NoRedisError as error:
         raise running.UnavailableError(str(error)) from error
     python, folder = prepare("celery", "celery_plugin.py", "celery_settings.py")
-    with ThreadPoolExecutor(PARTS) as pool, ExitStack() as servers:
-        settings = {part: _start_servers(servers, f"celery-{part}") for part in range(1, PARTS + 1)}
-        parts = [pool.submit(_run_part, part, python, folder, its) for part, its in settings.items()]
-        return [result for part in parts for result in part.result()]
+    with ExitStack() as stack:
+        parts = {}
+        for part in range(1, PARTS + 1):
+            name, options = f"celery-{part}", [*OPTIONS, f"--part={part}/{PARTS}"]
+            settings = _start_servers(stack, name)
+            parts[name] = stack.enter_context(running.started_pytest(name, python, folder, options, settings))
+        return [result for name, results in parts.items() for result in results() or [_unfinished(name)]]
+
+
+def _unfinished(name: str) -> Result:
+    return Result(name, Outcome.FAILED, f"it did not finish: see {name}.log")
 
 
 def _start_servers(servers: ExitStack, name: str) -> dict[str, str]:
@@ -61,9 +66,3 @@ def _start_servers(servers: ExitStack, name: str) -> dict[str, str]:
         "CELERY_CONFIG_MODULE": "celery_settings",
         "WORKER_LOGLEVEL": "INFO",  # some tests read the log
     } | dict.fromkeys(OVERRIDING, "")
-
-
-def _run_part(part: int, python: Path, folder: Path, settings: dict[str, str]) -> list[Result]:
-    name = f"celery-{part}"
-    results = running.pytest(name, python, folder, [*OPTIONS, f"--part={part}/{PARTS}"], settings)
-    return results or [Result(name, Outcome.FAILED, f"it did not finish: see {name}.log")]
