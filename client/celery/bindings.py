@@ -31,7 +31,7 @@ class StoredBindings:
         self._reader: blocking.Consumer[bytes, bytes] | None = None
         self._routes = Routes()
         self._read_s: float | None = None
-        """When the copy was last renewed, or None if it is not complete."""
+        """When the copy was last renewed, or None if it is known to lack something."""
 
     def close(self) -> None:
         """Stop reading, and forget the copy."""
@@ -59,10 +59,10 @@ class StoredBindings:
             return self._routes
 
     def recent(self) -> Routes:
-        """Return the bindings as they were a moment ago. Only the first call waits for the cluster."""
-        if self._read_s is None:
+        """Return the bindings as they were a moment ago. Waits for the cluster only at first, and after a write."""
+        if (read_s := self._read_s) is None:
             return self.current()
-        if time.monotonic() - self._read_s >= GLANCE_S and self._lock.acquire(blocking=False):
+        if time.monotonic() - read_s >= GLANCE_S and self._lock.acquire(blocking=False):
             try:
                 self._apply([] if self._reader is None else self._reader.poll(timeout=0))
                 self._read_s = time.monotonic()
@@ -76,6 +76,7 @@ class StoredBindings:
         self._cluster.producer.send_and_wait(
             self._partition.topic, value, key=json.dumps(binding).encode(), partition=0
         )
+        self._read_s = None  # this process's next message must see the change
 
     def _catch_up(self) -> None:
         if self._reader is None:

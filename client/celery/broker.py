@@ -25,8 +25,8 @@ MAILBOXES = ""
 class Broker:
     """The queues and exchanges under one prefix. Threads may share it. All calls may raise the client's errors."""
 
-    def __init__(self, settings: Settings) -> None:
-        self.cluster = Cluster(settings)
+    def __init__(self, settings: Settings, *, is_forked: bool) -> None:
+        self.cluster = Cluster(settings, is_forked=is_forked)
         self.mailboxes = Mailboxes(self.cluster)
         self.bindings = StoredBindings(self.cluster)
         self._queues: set[str] = set()
@@ -87,7 +87,7 @@ class Broker:
     def publish(self, exchange: str, key: str, payload: Payload) -> None:
         """Send a message to all that are bound, and return when it is durable. Only events are not waited for."""
         queues, value = self._route(exchange, key, payload), messages.encode(payload)
-        if not queues:
+        if not queues and not exchange.endswith(".pidbox"):  # Celery asks for workers also when there is none
             warn_once(f"messages to exchange {exchange!r} with routing key {key!r} are dropped: no queue is bound")
         for queue in queues - {MAILBOXES}:
             self._enqueue(queue, value, payload)
@@ -152,7 +152,7 @@ def broker_for(settings: Settings) -> Broker:
     if (pid, settings) not in _brokers:
         with _locks.setdefault(pid, threading.RLock()):
             if (pid, settings) not in _brokers:
-                _brokers[pid, settings] = Broker(settings)
+                _brokers[pid, settings] = Broker(settings, is_forked=any(key[1] == settings for key in _brokers))
     return _brokers[pid, settings]
 
 

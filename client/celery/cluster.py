@@ -18,6 +18,8 @@ from penstock.client import (
 from penstock.client.celery.names import Names
 from penstock.client.celery.settings import Settings
 
+PUBLISH_TIMEOUT_MS = 120_000
+"""The default of the option `publish_timeout_ms`, which is the producer's own."""
 FINISHED_MS = 3_600_000
 """How long the record of a finished task is kept, counted from its sending."""
 DEAD_MS = 7 * 86_400_000
@@ -35,13 +37,19 @@ BINDINGS = _KEPT | {"cleanup_policy": "compact"}
 class Cluster:
     """A producer and an admin client, which threads may share. All calls may raise the client's errors."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, *, is_forked: bool) -> None:
+        """Open the clients. `is_forked` says that a parent process has used these settings.
+
+        Without timeouts, the clients soon give up on a cluster that they have never reached, as its address may be
+        wrong. A forked process waits for it. Otherwise an outage would make a new child's retry a dead letter.
+        """
         self.settings = settings
         self.names = Names(settings.prefix)
         self._credentials = credentials = settings.credentials()
-        self.admin = blocking.Admin(settings.bootstrap, credentials=credentials)
+        timeout_ms = settings.publish_timeout_ms or (PUBLISH_TIMEOUT_MS if is_forked else None)
+        self.admin = blocking.Admin(settings.bootstrap, credentials=credentials, timeout_ms=timeout_ms)
         self.producer: blocking.Producer[bytes, bytes] = blocking.Producer(
-            settings.bootstrap, credentials=credentials, delivery_timeout_ms=settings.publish_timeout_ms
+            settings.bootstrap, credentials=credentials, delivery_timeout_ms=timeout_ms
         )
         self._topics: set[str] = set()
         """The topics that were seen to exist."""

@@ -24,17 +24,22 @@ def note(name: str, event: str) -> None:
         ledger.write(json.dumps(line) + "\n")
 
 
-def work(name: str, gate: str | None = None) -> str:
-    """Run until a file has the name of the gate."""
+def start(name: str, gate: str | None) -> None:
+    """Note the start, and run until a file has the name of the gate."""
     note(name, "start")
     while gate is not None and not Path(os.environ["FOLDER"], gate).exists():
         time.sleep(GATE_S)
+
+
+def work(name: str, gate: str | None = None, seconds: float = 0) -> str:
+    start(name, gate)
+    time.sleep(seconds)
     note(name, "end")
     return name
 
 
-def flaky(task: Any, name: str) -> str:
-    note(name, "start")
+def flaky(task: Any, name: str, gate: str | None = None) -> str:
+    start(name, gate)
     if task.request.retries < 2:
         raise task.retry(countdown=0.1)
     note(name, "end")

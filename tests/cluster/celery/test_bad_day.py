@@ -2,6 +2,7 @@
 
 import os
 import signal
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -15,6 +16,8 @@ from tests.waiting import PATIENCE_S, wait_until
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]
 PREFORK = "--pool prefork --task-events"
 LEASE_MS = 15_000
+OUTAGE_S = 35
+"""Longer than the default lease, and than Celery tries to connect by itself."""
 
 
 def send_all(site: Site, kind: str, count: int) -> list[str]:
@@ -101,3 +104,20 @@ def test_a_new_program_starts_while_the_first_node_of_its_url_is_down(
         site.cluster.kill(1)
         site.start("a", options=PREFORK)
         assert site.send("flaky", "retried").get(PATIENCE_S) == "retried"
+
+
+def test_a_new_child_waits_for_the_end_of_an_outage_to_retry(
+    start_cluster: Callable[..., DevCluster], tmp_path: Path
+) -> None:
+    with open_site(start_cluster(1), tmp_path, **LATE) as site:
+        site.start("a", options=PREFORK)
+        site.send("flaky", "retried", "down")
+        site.await_all("start", "retried")
+        site.cluster.kill(1)
+        site.open_gate("down")
+        until_s = time.monotonic() + OUTAGE_S
+        wait_until(lambda: time.monotonic() >= until_s, what="the outage's end")
+        site.cluster.start()
+        site.cluster.wait_serving()
+        site.await_counts(done=3, given_up=0)
+        assert site.count("start") == {"retried": 3}

@@ -89,12 +89,20 @@ def test_each_mailbox_gets_what_is_bound_and_leaves_no_queue(kombu: Messaging) -
     assert not [queue for queue in kombu.admin.list_queues() if queue.name.startswith(kombu.prefix)]
 
 
+def test_a_transient_message_finds_the_queue_that_its_sender_has_just_bound(kombu: Messaging) -> None:
+    exchange, producer = Exchange("events", delivery_mode="transient"), kombu.sender.Producer()
+    producer.publish("too early", exchange=exchange, routing_key="key")
+    producer.publish("bound", exchange=exchange, routing_key="key", declare=[Queue("jobs", exchange, "key")])
+    assert len(records(kombu.cluster, f"{kombu.prefix}.tasks.jobs")) == 1
+
+
 def test_what_is_not_honoured_is_warned_of_once(kombu: Messaging, caplog: pytest.LogCaptureFixture) -> None:
     channel = kombu.connect(visibility_timeout=3600).default_channel
     Queue("jobs", max_length=10, auto_delete=True)(channel).declare()
     kombu.send(1, 2, priority=9)
     kombu.sender.Producer().publish(3, routing_key="jobs", expiration=1)
     kombu.sender.Producer().publish(4, exchange="unbound", routing_key="jobs")
+    kombu.sender.Producer().publish("a command before the first worker", exchange="celery.pidbox")
     lines = [line.getMessage() for line in caplog.records if line.name == "penstock.client.celery"]
     expected = ["visibility_timeout", "x-max-length, auto_delete", "priorities", "expiration", "no queue is bound"]
     assert [text for line, text in zip(lines, expected, strict=True) if text not in line] == []

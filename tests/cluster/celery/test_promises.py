@@ -3,11 +3,14 @@
 import signal
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
 import pytest
-from kombu import Exchange, Queue
+from kombu import Connection, Exchange, Queue
+from kombu.exceptions import OperationalError
 
 from penstock.client import OutcomeUnknownError, UnavailableError
 from penstock.client.celery import feed
@@ -20,7 +23,14 @@ MakeSite = Callable[..., Site]
 nightly = pytest.mark.nightly
 HOUR_MS, DAY_MS = (timedelta(hours=hours) // timedelta(milliseconds=1) for hours in (1, 24))
 LEASE_S = 8
-"""For tests in which a lease must not run out: it is extended when half is left, and a process may stall for seconds."""
+"""For tests in which a lease must not run out: it is extended at its half, and a process may stall for seconds."""
+
+
+def declares(connection: Connection) -> bool:
+    with suppress(OperationalError, OutcomeUnknownError, UnavailableError):  # its timeout is short for a busy machine
+        Queue("jobs")(connection.default_channel).declare()
+        return True
+    return False
 
 
 def test_sending_returns_only_when_the_node_has_the_task(start_cluster: Callable[..., DevCluster]) -> None:
@@ -28,7 +38,7 @@ def test_sending_returns_only_when_the_node_has_the_task(start_cluster: Callable
     with open_messaging(cluster) as kombu:
         kombu.send("kept")
         impatient = kombu.connect(publish_timeout_ms=1_000)
-        impatient.default_channel._broker._queues.add("jobs")  # else it would fail at the declaration
+        wait_until(partial(declares, impatient))
         cluster.signal(1, signal.SIGSTOP)
         with pytest.raises((OutcomeUnknownError, UnavailableError)):
             impatient.Producer().publish("unanswered", routing_key="jobs")
@@ -124,6 +134,7 @@ def test_a_task_that_outlasts_its_lease_starts_once(make_site: MakeSite, pool: s
 
 
 @nightly
+@pytest.mark.timeout(400)
 @pytest.mark.parametrize(
     ("pool", "how", "queue"),
     [("prefork", "worker", "celery"), ("prefork", "worker", "other"), ("solo", "memory", "celery")],
@@ -131,20 +142,18 @@ def test_a_task_that_outlasts_its_lease_starts_once(make_site: MakeSite, pool: s
 def test_a_task_that_kills_its_workers_is_the_only_dead_letter(
     make_site: MakeSite, pool: str, how: str, queue: str
 ) -> None:
-    """Until the worker has died twice, the good tasks cannot end. So they become suspects too."""
+    """The good tasks take longer than the bad one needs to kill, so each that runs beside it loses a delivery."""
     site = make_site(**LATE, broker_transport_options={"lease_ms": 3_000})
     bad = site.send("fatal", "bad", how)
-    names = [f"good-{number}" for number in range(3)]
+    names = [f"good-{number}" for number in range(2)]
     for name in names:
-        site.send("work", name, "gate", queue=queue)
+        site.send("work", name, None, 2, queue=queue)
 
     def supervise() -> Any:
         if "a" not in site.processes or site.processes["a"].poll() is not None:
-            site.start("a", options=f"--pool {pool} --queues celery,other", waits=False)
-        if site.count("start")["bad"] >= 2 or pool == "solo":
-            site.open_gate("gate")
+            site.start("a", options=f"--pool {pool} --concurrency 3 --queues celery,other", waits=False)
         counts = [site.counts(name) for name in {"celery", queue}]
-        return sum(one.done + one.given_up for one in counts if one) == 4
+        return sum(one.done + one.given_up for one in counts if one) == 3
 
     wait_until(supervise, timeout_s=280, every_s=0.2)
     assert wait_until(site.dead_ids) == [bad.id]
