@@ -1,6 +1,6 @@
 """Measures Celery's tasks a second, and the time until a task starts, on Penstock and on Redis.
 
-    python -m benchmarks.celery_tasks [--turns 6] [--tasks 1000] [--callers 1 4] [--path DIR]
+    python -m benchmarks.celery_tasks [--turns 6] [--tasks 600] [--callers 1 4] [--path DIR]
 
 It needs `redis-server`, and Linux. The brokers are one Redis with `appendfsync always`, one node, and three nodes. Each
 has a prefork worker with late acks and no result backend, and its tasks do nothing. All stay up and take turns, every
@@ -118,8 +118,8 @@ def main() -> None:
     """Entry point."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--turns", type=int, default=6)
-    parser.add_argument("--tasks", type=int, default=1000, help="for each rate")
-    parser.add_argument("--lone", type=int, default=50, help="tasks for the wait")
+    parser.add_argument("--tasks", type=int, default=600, help="for each rate")
+    parser.add_argument("--lone", type=int, default=40, help="tasks for the wait")
     parser.add_argument("--callers", type=int, nargs="+", default=[1, 4])
     parser.add_argument("--children", type=int, default=4, help="of the worker's pool")
     parser.add_argument("--prefetch", type=int, default=4, help="Celery's worker_prefetch_multiplier")
