@@ -140,6 +140,8 @@ class Broker:
             warn_once(f"some messages to topic {topic!r} are lost: {why}")
 
 
+_LOADED_IN = os.getpid()
+"""A worker loads the transport before it forks its first children, and connects only afterwards."""
 _brokers: dict[tuple[int, Settings], Broker] = {}
 """By the id of their process. Those of a parent are kept, because freeing them would call its gRPC."""
 _locks: dict[int, threading.RLock] = {}
@@ -152,7 +154,7 @@ def broker_for(settings: Settings) -> Broker:
     if (pid, settings) not in _brokers:
         with _locks.setdefault(pid, threading.RLock()):
             if (pid, settings) not in _brokers:
-                _brokers[pid, settings] = Broker(settings, is_forked=any(key[1] == settings for key in _brokers))
+                _brokers[pid, settings] = Broker(settings, is_forked=pid != _LOADED_IN)
     return _brokers[pid, settings]
 
 

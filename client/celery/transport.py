@@ -99,4 +99,4 @@ def _allow_mingle_and_gossip() -> None:
     """
     if (steps := sys.modules.get("celery.worker.consumer")) is not None:
         for name in ("Mingle", "Gossip"):
-            getattr(getattr(steps, name, None), "compatible_transports", set()).add(SCHEME)
+            getattr(getattr(steps, name, None), "compatible_transports", set[str]()).add(SCHEME)
