@@ -1,6 +1,6 @@
 """An existing cluster under chaos test, which the commands in a file control: `penstock-chaos run --cluster FILE`.
 
-Owns the format of the file (docs/chaos.md) and runs its commands. The operator writes the commands. They run in a shell
+Owns the format of the file (chaos.md) and runs its commands. The operator writes the commands. They run in a shell
 with a time limit. An exit code other than 0 is an error, except for `running`, where it means "no". Faults that need a
 command which the file does not have are skipped, with that reason.
 """

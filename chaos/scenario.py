@@ -482,7 +482,7 @@ MIRRORED = WorkloadOptions(
     ),
 ).only("senders", "transactors", "trimmers", "members")
 """Tombstones are kept for longer than a run, since a mirror that lags by more may refuse to promote (rule 68 of
-docs/replication-rules.md)."""
+docs/internals/replication-rules.md)."""
 
 
 def _of_mirrors(name: str, summary: str, options: MirrorOptions) -> Scenario:

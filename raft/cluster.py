@@ -14,7 +14,7 @@ The journal is the node's Raft state on disk; it is outdated if the disk is an o
 consensus thread. A node registers with the controller, with a start id that is random for each start of its process.
 A twin is a second process that runs with the same node id (`raft.twins`).
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 import asyncio

@@ -9,7 +9,7 @@ sends a message that depends on them. A snapshot and the truncation that it allo
 always lies within the log. If `may_vote` is false (the journal was formatted to join), it stays false until `admit` is
 called (rule 27). A failed commit is never retried: the error is raised, and the node stops.
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from pathlib import Path

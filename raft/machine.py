@@ -29,7 +29,7 @@ node's former journal. So no leader that was elected with the former journal's v
 configuration must count for this reason: a second voter that is added to a cluster of one could otherwise never vote,
 if the power failed before it received the entry.
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 import itertools

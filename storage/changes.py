@@ -11,7 +11,7 @@ batch (or the log end), so that a replica that is filled from there can append w
 batch. Sizes and record counts are exact. Below `rewritten_end` they are found by adding up blocks. Above it, where
 compaction has not rewritten anything, they are calculated from positions and offsets.
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from collections.abc import Callable, Iterator, Sequence

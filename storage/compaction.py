@@ -11,9 +11,9 @@ reach, and the next compaction continues there. A few batches are in memory as w
 
 A tombstone that is the latest record of its key is removed when a compaction first saw it as the latest at least
 `delete_retention_ms` ago, and every replica has passed it (rule 19). A replica may have been filled from elsewhere
-meanwhile and not have passed it. `CompactionStep.tombstones_below` handles that case; see docs/adr/0015.
+meanwhile and not have passed it. `CompactionStep.tombstones_below` handles that case; see docs/internals/adr/0015.
 Programs for Kafka read until they get the log's last offset. So a marker there stays until more is appended, and so
-does a tombstone that a Kafka client wrote (docs/adr/0099).
+does a tombstone that a Kafka client wrote (docs/internals/adr/0099).
 
 Transactions: only what lies below the last stable offset is read, so each of them has ended. Records of aborted ones
 count for no key and are removed at once. Committed batches are rewritten once and are not transactional afterwards, so
@@ -27,7 +27,7 @@ replica that is filled from this log knows the producer too. Such a batch is cal
 
 A row is a batch as it is stored. A step replaces a range of batches. A log's data id (`data`) prefixes its keys.
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from array import array

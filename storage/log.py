@@ -8,7 +8,7 @@ Everything that is read is checked: row checksums, and that each batch begins wh
 is wrong, the caller gets a DamagedStoreError, never wrong data. If it is only a batch or a block, that is a
 DamagedBlockError.
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 import math

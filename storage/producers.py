@@ -3,7 +3,7 @@
 The leader checks a batch before it appends it. Every replica's writer then advances the state in the append's
 transaction (rule 13). This is Kafka's idempotent producer (KIP-98), which remembers the last five batches.
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from enum import Enum
@@ -85,7 +85,7 @@ def next_sequence(state: ProducerState | None, producer_epoch: int) -> int:
 
 
 def _check_request(state: ProducerState | None, header: BatchHeader) -> Verdict:
-    """Check a batch whose producer id, epoch and sequence stand for the request_id of a Publish (docs/adr/0003)."""
+    """Check a batch whose producer id, epoch and sequence stand for the request_id of a Publish (adr/0003)."""
     if state is not None and state.producer_epoch == header.producer_epoch and state.batches:
         batch = state.batches[-1]
         if batch.base_sequence == header.base_sequence:

@@ -2,7 +2,7 @@
 
 Simulated stores refuse with the same errors.
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from penstock.storage.errors import (

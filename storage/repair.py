@@ -6,7 +6,7 @@ prefixes its keys. The store lists each aborted transaction (an "abort") under t
 
 Any thread may call the functions that take a log. They report the damage that they meet, as every read does.
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from bisect import bisect_right

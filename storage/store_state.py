@@ -5,7 +5,7 @@ never changes. Its data id prefixes the keys of its data, and changes when the l
 The state store is the LMDB database. A group is one group commit in the journal, and a sweep is a step of background
 work. A start id is a random id of one start of the node, by which the controller recognizes an old copy of the store.
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from collections import OrderedDict

@@ -8,7 +8,7 @@ Invariants: `aborted` has one row for each abort marker that has been checkpoint
 `aborted` and `aborted_known` have the same keys. A transaction counts as committed only if both say so. Otherwise a
 damaged page that hides a row would show its records.
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from collections.abc import Callable, Iterator, Mapping

@@ -1,6 +1,6 @@
 """The values that storage takes and returns. Offsets count records. Timestamps are in ms since the Unix epoch.
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from collections.abc import Hashable, Mapping

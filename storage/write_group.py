@@ -11,7 +11,7 @@ state store, and its whole log is stored with it: the memtable, the row, and the
 row names the journal's last group, so that a recovery skips what it includes. So a replay neither brings back nor
 overwrites anything.
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from collections.abc import Callable, Iterator, Sequence

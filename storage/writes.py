@@ -4,7 +4,7 @@ The journal is the store's write-ahead log. A seed is a leader's epochs and prod
 replica starts anew. A cut is a truncation, and a start id is the random id of one start of the node. The state
 store is the LMDB database. A row is a batch as it is stored, and a log's data id changes when the log is reset.
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 import struct

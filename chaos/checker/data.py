@@ -3,7 +3,7 @@
 A "spot" is the number that `Facts` gives to one partition of one topic. A "claim" is a record that a poll returned.
 Each record's value is a number that is unique in the run. A `row` is a write's index in the columns of `facts.writes`,
 and a `poll` one in `facts.polls`. A write has the flag ONCE if it is idempotent, and SURVIVES if it has acks=all.
-`anomaly` defines `Check`, `Allowance` and `at`. The numbered rules are in docs/replication-rules.md.
+`anomaly` defines `Check`, `Allowance` and `at`. The numbered rules are in docs/internals/replication-rules.md.
 """
 
 from collections import defaultdict

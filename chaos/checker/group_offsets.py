@@ -3,7 +3,7 @@
 A committed offset is visible when a member starts to read a newly assigned partition, and at the end of the run, when
 the coordinator is asked for all of them. A "share" is a pair of a group and a partition, and a "spot" is a partition's
 number in `Facts`. A "holding" is a period in which one member owned a share. A group is "drained" if it had committed
-everything at the end. The numbered rules are in docs/replication-rules.md.
+everything at the end. The numbered rules are in docs/internals/replication-rules.md.
 """
 
 from bisect import bisect_left

@@ -1,7 +1,7 @@
 """Anomalies of partition ownership in consumer groups. Those of committed offsets are in `group_offsets`.
 
 A "share" is a pair of a group and a partition. A "holding" is a period in which one member owned a share. The numbered
-rules are in docs/replication-rules.md.
+rules are in docs/internals/replication-rules.md.
 """
 
 from bisect import bisect_left

@@ -4,7 +4,7 @@ A job is a record. A worker "settles" (acknowledges) it, for example as DONE or 
 a "letter" in the dead-letter topic. Until it is done or a letter, it is "open"; afterwards a settlement is answered
 GONE. A queue is "drained" when no job is open. A "receipt" ties a settlement to one delivery; Kafka's clients have
 none. The "final reading" reads all logs at the end of the run. A "spot" is the number that `Facts` gives to one
-partition of one topic. The numbered rules are in docs/replication-rules.md.
+partition of one topic. The numbered rules are in docs/internals/replication-rules.md.
 """
 
 from collections.abc import Iterator, Sequence

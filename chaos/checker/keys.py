@@ -1,7 +1,7 @@
 """Checks compacted topics: the latest record of a key must stay, and a deleted key must not come back.
 
 A "spot" is the number that `Facts` gives to one partition of one topic. The "final reading" reads every partition at
-the end of a run, after all faults are healed. The numbered rules are in docs/replication-rules.md.
+the end of a run, after all faults are healed. The numbered rules are in docs/internals/replication-rules.md.
 """
 
 from collections.abc import Iterator

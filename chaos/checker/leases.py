@@ -6,7 +6,7 @@ so the earliest possible time is assumed. A worker that is frozen or killed hold
 
 A `Delivery`'s lease began between `since` and `at`, and was held until `end`; `number` is the job's delivery count. A
 "receipt" ties a settlement to one delivery; Kafka's clients have none. The answer GONE says that the job was finished
-before. An "ordered" queue gives out one job of a key at a time. The numbered rules are in docs/replication-rules.md.
+before. An "ordered" queue gives out one job of a key at a time. The numbered rules are in replication-rules.md.
 """
 
 import math

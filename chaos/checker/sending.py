@@ -3,7 +3,7 @@
 A process is one client with one producer for each kind of acks. It passes records to the producer in the order of their
 invocations. After an unknown outcome it continues under a new name. An "append" is a write of one atomic batch. A
 "spot" is the number that `Facts` gives to one partition of one topic. The numbered rules are in
-docs/replication-rules.md.
+docs/internals/replication-rules.md.
 """
 
 from collections.abc import Iterator

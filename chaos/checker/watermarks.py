@@ -10,7 +10,7 @@ a higher one (rule 12 too). So an answer is compared with what was known when it
 
 An answer counts as known if it was completed before the request began. A "spot" is the number that `Facts` gives to one
 partition of one topic. The "final reading" reads every partition at the end of a run, after all faults are healed. The
-numbered rules are in docs/replication-rules.md.
+numbered rules are in docs/internals/replication-rules.md.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Helpers of the faults that move replicas: they call the controller as nodes do (docs/adr/0011-reassignment.md).
+"""Helpers of the faults that move replicas: they call the controller as nodes do (ADR 11).
 
 A request whose answer was lost is repeated: asking for the same target twice is one reassignment.
 """

@@ -1,6 +1,6 @@
 """Decides whether a reader that has stopped at an offset of a compacted log has the state of its keys. Pure.
 
-See rule 110 of docs/replication-rules.md. A reader asks the leader before it begins, and again when it has arrived.
+See rule 110 of replication-rules.md. A reader asks the leader before it begins, and again when it has arrived.
 """
 
 from typing import NamedTuple

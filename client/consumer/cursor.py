@@ -104,7 +104,7 @@ class PartitionCursor:
     def is_stale(self, consumed: consumer_service_pb2.ConsumedPartition) -> bool:
         """Return whether this response comes from a leader with a lower epoch than one already seen.
 
-        See rule 12 of docs/replication-rules.md.
+        See rule 12 of docs/internals/replication-rules.md.
         """
         return consumed.leader_epoch < self.leader_epoch
 

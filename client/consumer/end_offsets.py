@@ -1,4 +1,4 @@
-"""The offsets at which a reader stops, moved on where compaction passes them (rule 110 of docs/replication-rules.md).
+"""The offsets at which a reader stops, moved on where compaction passes them (rule 110 of replication-rules.md).
 
 Invariants: an end only rises, never above its limit, and at most MAX_MOVES times. It stays once it was reached. No
 leader is asked about a topic that is not compacted.

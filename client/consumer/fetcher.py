@@ -3,7 +3,7 @@
 Owns the cursors (the position and the fetched batches of each partition), one stream to each broker, and a recovery
 task for each partition that has failed. After an error it continues at the new leader, tries again after a wait,
 continues at another offset if the settings allow that, or hands the error to the application. After any error of a
-follower it only continues at the leader (rule 88 of docs/replication-rules.md).
+follower it only continues at the leader (rule 88 of docs/internals/replication-rules.md).
 
 A broker sends only as many bytes as the consumer has granted it as *credit*. So the credit of each batch must be given
 back when the batch is given out or dropped.

@@ -31,7 +31,7 @@ class EpochRun:
 def runs_of(batches: Iterable[StoredBatch], offset: int) -> list[EpochRun]:
     """Return the runs of batches that continue a log which ends at `offset`. Raises InvalidBatchError.
 
-    Only a gap before a batch is filled (rule 60 of docs/replication-rules.md). It counts as a part of that
+    Only a gap before a batch is filled (rule 60 of docs/internals/replication-rules.md). It counts as a part of that
     batch's epoch.
     """
     runs: list[EpochRun] = []

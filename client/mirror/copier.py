@@ -164,7 +164,7 @@ class RecordCopier:
             if source is not None and not source.problem:
                 partition.core.tombstone_retention_ms = tombstone_retention_ms(source)
             elif source is not None and partition.core.tombstone_retention_ms is None:
-                # Rule 68 of docs/replication-rules.md holds without the source's settings too.
+                # Rule 68 of docs/internals/replication-rules.md holds without the source's settings too.
                 last_known = replace(source, config=present.config)
                 partition.core.tombstone_retention_ms = tombstone_retention_ms(last_known)
 

@@ -1,7 +1,7 @@
 """Compares a mirror's copies with their source's end offsets, and decides when group offsets may be copied.
 
 "Here" is the target cluster. The *bounds* of a log are its start, last stable offset and high watermark.
-See rules 61, 78 and 110 of docs/replication-rules.md.
+See rules 61, 78 and 110 of docs/internals/replication-rules.md.
 """
 
 from collections.abc import Collection, Iterable, Mapping

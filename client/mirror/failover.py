@@ -140,7 +140,7 @@ class ForcedPromotionJob:
     async def _ask_ends(self) -> None:
         """Ask with the new token, so that the ends are committed and no former mirror adds to them.
 
-        See rule 64 of docs/replication-rules.md.
+        See rule 64 of docs/internals/replication-rules.md.
         """
         target = self._target
         target.watch(self._topics)

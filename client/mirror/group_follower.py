@@ -1,7 +1,7 @@
 """Keeps copying the committed offsets of consumer groups that still run at a mirror's source.
 
 An offset is raised only after the group's *outputs*, the records that it wrote before that commit, are copied too (rule
-78 of docs/replication-rules.md). "Here" is the target cluster. A group has *moved* once it was handed over to the
+78 of replication-rules.md). "Here" is the target cluster. A group has *moved* once it was handed over to the
 target with its final offsets. An offset's `origin` here says who wrote it: the mirror, a move (FINAL), or a consumer.
 The mirror never overwrites the last two kinds (KEPT_ORIGINS).
 """

@@ -4,7 +4,7 @@ The running mirror uses this, and so do a *move* (`move-group` hands one group o
 *promotion* (the copied topics become writable).
 
 An offset is copied only if the partition has not diverged from the source, which is checked after the offset was read
-(rule 61 of docs/replication-rules.md). It is capped at the end of the copy (rule 65). An offset that was committed at
+(rule 61 of replication-rules.md). It is capped at the end of the copy (rule 65). An offset that was committed at
 the target is never overwritten (rule 66). An offset is lowered or deleted at once, but raised only after the output
 that its consumer had written is copied too (rule 78).
 

@@ -51,7 +51,7 @@ async def move_group(
     """Wait until the group has stopped at the source and the copy has reached its offsets. Then copy them exactly.
 
     With `has_outputs` it also waits for all mirrored topics, because they may hold records that the group has written
-    (rule 78 of docs/replication-rules.md). `tell` gets each new reason to wait. Raises MirrorError and PenstockError.
+    (rule 78 of replication-rules.md). `tell` gets each new reason to wait. Raises MirrorError and PenstockError.
     It may be repeated.
     """
     deadline_ms, last_reason = target.clock.monotonic_ms() + timeout_ms, ""

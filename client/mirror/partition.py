@@ -5,7 +5,7 @@ sequence of batches of one *source epoch*, a leader epoch of the source. A *stop
 and a *trouble* only delays it. A *gap* is a range of offsets that the source deleted before they were copied.
 
 Invariants: the target's log and the queue together are a prefix of one history of the source (rule 61 of
-docs/replication-rules.md). The target has stored a source epoch before it gets a batch of it (rule 62). There is one
+replication-rules.md). The target has stored a source epoch before it gets a batch of it (rule 62). There is one
 request to the target at a time. After any failure the queue is dropped and the target is asked for its end again, so
 nothing depends on what a failed request has done.
 """

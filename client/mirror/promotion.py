@@ -4,7 +4,7 @@ A mirrored topic accepts writes only with the token in its `mirror` setting. A p
 running mirror by replacing that token. It copies the rest of each kind of state (see `state_kinds`), checks the source
 a last time, and removes the setting. If it refuses to promote, it gives the topics back. It may be repeated.
 "Here" means the target cluster. A group has *moved* if it was handed over to the target earlier. Its *outputs* are the
-records that it wrote before a commit. Rule numbers refer to docs/replication-rules.md.
+records that it wrote before a commit. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import contextlib

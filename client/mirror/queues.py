@@ -5,7 +5,7 @@ all records are still to do, and the *open* (unfinished) jobs below it. Below th
 retried. A queue *follows* if its copy is kept up to date. Progress is copied only after the jobs' *outputs*, the
 records that their workers wrote, are copied too; an OutputBarrier checks that.
 
-"Here" is the target, "there" the source. Rule numbers refer to docs/replication-rules.md.
+"Here" is the target, "there" the source. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import contextlib

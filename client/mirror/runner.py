@@ -4,7 +4,7 @@ A mirrored topic accepts writes only with its fencing token. A mirror "takes" a 
 own (rule 63). At its start, it takes each existing topic once, even from another mirror. Later it takes only topics
 that have no owner or are already its own. So of two mirrors the later one wins, and the earlier one ends. A *promotion*
 takes a topic to make it writable for producers. "Here" is the target cluster.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections import Counter

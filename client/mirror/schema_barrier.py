@@ -1,6 +1,6 @@
 """Makes a mirror wait with copying records until the target cluster has their schemas (rule 67).
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

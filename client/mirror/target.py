@@ -2,7 +2,7 @@
 
 The token is a part of the topic's `mirror` setting, and names the one process that may write. To "promote" a topic is
 to end its mirroring and make it writable. `_caller.version` is the newest metadata version that this client has seen.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections.abc import Collection, Iterable, Sequence

@@ -3,7 +3,7 @@
 "Here" is the target cluster. A "promoted" topic is a former copy that was made writable, and is no longer mirrored.
 A copy's "origin" is the source topic that it copies. Besides the names of explicitly set settings, a topic's list
 `explicit` has "entries" of the form KEY=VALUE. A mirror uses these to store its selection and a topic's promotion.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import contextlib

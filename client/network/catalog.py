@@ -2,7 +2,7 @@
 
 It learns from metadata and from the hints in NOT_LEADER errors. Invariants: metadata with a lower version than seen
 before is ignored. A lower leader epoch never replaces a higher one of the same topic id (rule 12). A topic that was
-deleted and created again is another topic (rule 24). Rule numbers refer to docs/replication-rules.md.
+deleted and created again is another topic (rule 24). Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections import Counter

@@ -14,12 +14,15 @@ from pathlib import Path
 
 FRONT_PAGE = Path("docs/README.md")
 API = Path("docs/reference/python.md")
-DECISIONS = Path("docs/adr")
+INTERNALS = Path("docs/internals")
+"""The pages for contributors. The search leaves them out."""
+DECISIONS = INTERNALS / "adr"
 PICTURES = {".png", ".svg"}
 _CODE_OR_LINK = re.compile(r"^ *(`{3,}).*?^ *\1|`[^`\n]+`|\]\((?![a-z]+:)(?P<path>[^)#\s]+)", re.MULTILINE | re.DOTALL)
 _DIAGRAM = re.compile(r"^```mermaid\n(.*?)^```", re.MULTILINE | re.DOTALL)
 _LEFT_OUT = re.compile(r"^\.|_pb2|^__init__")
 """Of a folder's files: hidden ones, generated stubs, and the marks of packages."""
+_NOT_SEARCHED = "---\nnosearch: true\n---\n"
 _NOT_LISTED = "---\norphan: true\nnosearch: true\n---\n"
 
 
@@ -63,7 +66,8 @@ class Sources:
         text = _CODE_OR_LINK.sub(lambda found: self._relinked(path, found), self._read(path))
         text = _DIAGRAM.sub(lambda found: f'<pre class="mermaid">\n{html.escape(found[1])}</pre>', text)
         is_in_manual = path.parts[0] == "docs" or len(path.parts) == 1
-        return ("" if is_in_manual else "---\norphan: true\n---\n") + text + self._navigation(path)
+        head = "" if is_in_manual else "---\norphan: true\n---\n"
+        return (_NOT_SEARCHED if path.is_relative_to(INTERNALS) else head) + text + self._navigation(path)
 
     def _relinked(self, page: Path, found: re.Match[str]) -> str:
         if not found["path"]:

@@ -17,7 +17,7 @@ Three things keep an outdated agreement from overruling a right clock:
 
 A timestamp that is too old would let other nodes delete records early. So `corrected` also stays no more than the
 tolerance behind the latest word of the controller, which is the disputed median if no majority ever agreed.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections.abc import Callable

@@ -2,7 +2,7 @@
 
 A fenced node does not count: it serves nobody, and it has applied the change before it serves again (rule 26). So the
 change holds everywhere as soon as each other node has said that it has applied it.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

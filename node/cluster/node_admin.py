@@ -1,6 +1,6 @@
 """Administration of nodes: checks before a downtime, permanent removal, and changes of voters. Any node answers.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import uuid

@@ -1,4 +1,4 @@
-"""How far one log may be compacted, and how far it may have been (rule 110 of docs/replication-rules.md). Pure.
+"""How far one log may be compacted, and how far it may have been (rule 110 of replication-rules.md). Pure.
 
 Compaction removes a record because of a later one. A reader that stops between the two gets no value for their key. So
 readers ask for an offset above all such later records, and a backup takes a lease that keeps compaction below its end.

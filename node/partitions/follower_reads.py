@@ -1,7 +1,7 @@
 """The reads of consumers at a follower (rules 84 to 89).
 
 A follower serves only what is certainly committed. In every other case it raises NOT_LEADER, so that the leader alone
-judges a consumer's position. Loop thread only. Rule numbers refer to docs/replication-rules.md.
+judges a consumer's position. Loop thread only. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from penstock.node.partitions.replication.follower import FollowerCore

@@ -5,7 +5,7 @@ the coordinator that this partition is in the transaction, which Kafka's clients
 gives the transaction's `standing`. Two things wait here: the results of batches, for that answer, and requests to end a
 transaction, for their marker. Each is answered once: when its wait is over, at its deadline, or when the leadership
 ends. Loop thread only.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections.abc import Callable, Iterable

@@ -6,7 +6,7 @@ performs its effects. Runs in the loop thread only, without an await between a c
 The *durable end* is the offset up to which this replica has the log on disk. `core.acted_epoch` is the latest leader
 epoch that it has durably recorded, so on a leader it is its own. To *trim* is Kafka's DeleteRecords. `new` builds a
 named tuple, only faster.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

@@ -2,7 +2,7 @@
 
 Combines the durable state in the log with the batches that were appended but are not durable yet.
 Invariant: a state that includes a batch above the durable end is removed only by `clear`.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

@@ -6,7 +6,7 @@ A node's *registration* with the controller is numbered by its `node_epoch`, lik
 Owns the lifecycle of the partitions. Invariants: a replica acts only on metadata that includes this node's current
 registration (rule 26). Data is deleted only when the removal of its topic's id has been applied, or at a registration
 after the partition has moved to other nodes; logs of unknown topics are kept and listed as *strays* (rule 28). Runs in
-the loop thread only. Rule numbers refer to docs/replication-rules.md.
+the loop thread only. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

@@ -30,7 +30,7 @@ class AppendRequest(NamedTuple):
     timestamp_type: int = common_pb2.TIMESTAMP_TYPE_CREATE
     is_named: bool = False
     """Whether the producer will list this partition in its request to end the batch's transaction (rule 33 of
-    docs/replication-rules.md)."""
+    docs/internals/replication-rules.md)."""
     continues_sequence: bool = False
     """Whether the producer keeps its sequence in a new epoch (node/listeners/kafka/records/sequences.py)."""
 

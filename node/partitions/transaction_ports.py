@@ -1,7 +1,7 @@
 """The messages between transaction coordinators and participants, on one node or between nodes. Pure.
 
 A transaction is one producer id in one epoch. Its participants are partitions, and consumer groups.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections.abc import Awaitable, Callable

@@ -13,7 +13,7 @@ A transaction is undecided until its marker is below the high watermark (rule 38
 The last stable offset is reliable only once the high watermark has reached the start of this leader epoch (rule 12).
 Until then, markers from earlier epochs may still be above the high watermark.
 
-`local` is always a PartitionTransaction: this partition's part of a transaction. Rules: docs/replication-rules.md.
+`local` is always a PartitionTransaction: this partition's part of a transaction. Rules: replication-rules.md.
 """
 
 from bisect import bisect_right

@@ -1,6 +1,6 @@
 """Asks a node's subsystems for their conditions, and connects that with the service that reports the cluster's health.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence

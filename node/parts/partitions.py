@@ -1,6 +1,6 @@
 """Connects a node's replicas with what keeps their logs: retention, tiers, compaction, repair and the scrubber.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

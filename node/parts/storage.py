@@ -2,7 +2,7 @@
 
 Each run of the process draws a random "start id". The store keeps the recent ones and the node registers with them, so
 that the controller can tell a restart from a store that was put back to an older state (rule 27 of
-docs/replication-rules.md). The store's "room" is its disk space.
+docs/internals/replication-rules.md). The store's "room" is its disk space.
 """
 
 from collections.abc import Callable, Iterable, Sequence

@@ -2,7 +2,7 @@
 
 At durability `commit` that is always so. At `interval` and `os`, a clean stop writes a mark file, which the next start
 removes. A node that starts without the mark may have lost appends, and therefore is removed from the ISRs.
-Rule 9 is in docs/replication-rules.md.
+Rule 9 is in docs/internals/replication-rules.md.
 """
 
 import logging

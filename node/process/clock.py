@@ -32,7 +32,7 @@ def wall_ms() -> int:
     """Return milliseconds since the Unix epoch, for times that are stored or shown.
 
     On a node's loop this is the cluster's time while the machine's clock is known to be wrong (rule 30 of
-    docs/replication-rules.md). Where no majority of clocks has agreed, it errs to the later side.
+    docs/internals/replication-rules.md). Where no majority of clocks has agreed, it errs to the later side.
     """
     corrections = _corrections.get(asyncio._get_running_loop())  # noqa: SLF001  public, and None in other threads
     return machine_ms() if corrections is None else corrections[0](machine_ms(), monotonic_ms())

@@ -57,7 +57,7 @@ class StoreUsage:
     state: "common_pb2.StoreState.ValueType"
     retention_paused: bool
     """Whether retention by time is paused, because the node's clock may be wrong (rule 30 of
-    docs/replication-rules.md)."""
+    docs/internals/replication-rules.md)."""
     checked_ms: int = 0
 
 

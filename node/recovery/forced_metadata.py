@@ -54,7 +54,7 @@ def forced(
         return _partition(info, own.node_id, eligible(info, own.node_id, lost, has_log=has_log))
 
     nodes = {
-        # Below durability `commit`, an unclean stop removes a node from the ELR (rule 9 of docs/replication-rules.md).
+        # Below durability `commit`, an unclean stop removes a node from the ELR (rule 9 of replication-rules.md).
         # A survivor must stay eligible, since no better replica is left.
         node_id: replace(node, fenced=True, voter=node is own, may_vote=node is own, durability=DURABILITY_COMMIT)
         for node_id, node in {**image.nodes, own.node_id: own}.items()

@@ -132,7 +132,7 @@ def _commit_logs(image: MetadataImage, store: Store, lost: Collection[int]) -> I
     """Yield the writes that move the high watermark to the log end in each log that this node will lead.
 
     As a leader with fewer than min_insync_replicas, the node could not advance it (rule 8 of
-    docs/replication-rules.md).
+    docs/internals/replication-rules.md).
     """
     for log in store.logs():
         info = image.partition(*log.key)

@@ -2,7 +2,7 @@
 
 Invariants: the former store is never deleted. A crash leaves the former store, no store, or the new one in place, and
 the replacement can be repeated in each case. The new store has a new id, so the node is removed from all ISRs and ELRs
-(rule 27 of docs/replication-rules.md).
+(rule 27 of docs/internals/replication-rules.md).
 """
 
 import contextlib

@@ -2,7 +2,7 @@
 
 Such a topic is "closed": it refuses a producer's batches. But the producer still lists the partition when it aborts its
 transaction, and a marker would take an offset that belongs to a record of the source cluster or the backup.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections.abc import Awaitable, Callable

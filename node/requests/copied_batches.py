@@ -6,7 +6,7 @@ topic's settings, fences former mirror processes.
 Invariant: there is no await between a check of the token and the append or the move that it allows (rule 63). Long
 requests are spread over turns of the event loop, so the token is checked for each step. Loop thread only.
 
-`twin` has the public messages, with batches as bytes. Rule numbers refer to docs/replication-rules.md.
+`twin` has the public messages, with batches as bytes. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

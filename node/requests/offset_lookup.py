@@ -92,7 +92,7 @@ class LocalOffsetLookup:
         return 0, 0
 
     async def _find(self, query: pb.OffsetQuery, isolation: int, deadline: float) -> TimestampAndOffset:
-        """Find one offset. Waits until a new leader knows its log end (rule 12 of docs/replication-rules.md)."""
+        """Find one offset. Waits until a new leader knows its log end (rule 12 of replication-rules.md)."""
         while True:
             partition = self._locator.leader_of(query.topic_id, query.partition)
             progress = asyncio.Event()

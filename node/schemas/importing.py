@@ -5,7 +5,7 @@ A mirror can lock this registry, which then assigns no ids of its own until Rele
 An existing id never gets other content. A version gets other content only if it was copied, the registry is locked, and
 the source has used its number again. Modes and compatibility do not restrict an import: the source has checked its
 schemas, and records name them. For the same reason a text that this registry cannot parse is stored as it is. Every
-step may be repeated, also by two mirrors at once. Rule 67 is in docs/replication-rules.md.
+step may be repeated, also by two mirrors at once. Rule 67 is in docs/internals/replication-rules.md.
 
 A "level" is a compatibility level, except in `check_level`, which checks that all nodes support mirrors.
 """

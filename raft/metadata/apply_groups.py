@@ -26,7 +26,7 @@ The invariants of groups are checked here, so that even a faulty coordinator can
 `draft` is the next metadata image, `index` the command's Raft index. A change "puts" a member to add or replace it. A
 share is a member's partitions (in a record, those of one topic); it has nothing to do with Kafka's share groups.
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

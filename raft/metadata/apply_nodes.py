@@ -8,7 +8,7 @@ A node's store holds its partitions, and its journal its Raft state; each gets a
 start of the node writes a random start id to the store. A registration lists those since the last answered one, so an
 old copy of the store lacks the start id that the metadata has.
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from collections.abc import Iterable, Sequence

@@ -4,7 +4,7 @@ This is a part of the metadata state machine. The ELR are a partition's eligible
 in a command is compared with the current partition_epoch, and applied or refused separately. `draft` is the next
 metadata image. A node_epoch is Kafka's broker epoch. A machine is a host, which may run several nodes.
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from collections.abc import Callable, Iterable
@@ -185,7 +185,7 @@ def _alter_replicas(draft: MetadataImageBuilder, change: pb.ReplicasChange) -> P
 #                                                             not in the target, a new one in a new leader epoch
 #
 # So all replicas that leave do so in one command, and the remaining ISR is large enough. Everything else (catching
-# up, joining the ISR) is ordinary replication. docs/adr/0011-reassignment.md explains why this is safe.
+# up, joining the ISR) is ordinary replication. docs/internals/adr/0011-reassignment.md explains why this is safe.
 
 
 def reassign_partitions(draft: MetadataImageBuilder, command: pb.ReassignPartitions, index: int) -> pb.MetadataResult:

@@ -4,7 +4,7 @@ A partition's tier is the part of its log that is kept in remote storage. The me
 with the tier's offsets and the name of its index. It also has one `TierLocationState`, which names the last catalog.
 Topic settings that contradict a tier are refused here too.
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from copy import copy

@@ -3,7 +3,7 @@
 Checks only what the state's invariants need. The controller checks what users may request before it proposes a command.
 `draft` is the next metadata image, and `index` the command's Raft index.
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from collections.abc import Iterable

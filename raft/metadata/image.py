@@ -6,7 +6,7 @@ reassignment is a subset of the replicas, and empty if nothing is being reassign
 change of a partition, and the leader_epoch with every change of its leadership. An image never changes;
 `raft.metadata.draft` builds the next one. A field that is described as "v1.X" holds a value of that enum of the API.
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from collections.abc import Callable, Collection, Mapping

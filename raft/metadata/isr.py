@@ -6,7 +6,7 @@ at or above it             do not enter the ELR      do not enter the ELR    lea
 
 The size of an ISR is `PartitionInfo.copies`.
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from collections.abc import Collection, Mapping

@@ -2,7 +2,7 @@
 
 The topic setting `mirror` names the source, and has the token of the one process that may write (rule 63). Pure.
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from functools import lru_cache

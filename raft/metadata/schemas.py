@@ -8,7 +8,7 @@ A mirror copies another cluster's registry, its source, into this one. To match 
 the invariants. It may add a second id for a schema, which gets its own fingerprint (`fingerprint_for_id`). It may
 also give a version another schema; the former one then moves to another subject (`replaced_subject`).
 
-The numbered rules are those of docs/replication-rules.md.
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from collections.abc import Collection, Iterator, Mapping

@@ -21,7 +21,7 @@ CLI = "".join(path.read_text() for path in ROOT.glob("docs/cli/*.md"))
 COMMANDS = (ROOT / "docs" / "reference" / "commands.md").read_text()
 ARCHITECTURE = (ROOT / "ARCHITECTURE.md").read_text()
 GUARANTEE = (ROOT / "docs" / "guarantee.md").read_text()
-CHAOS = (ROOT / "docs" / "chaos.md").read_text()
+CHAOS = (ROOT / "docs" / "internals" / "chaos.md").read_text()
 CONFIGURATION = (ROOT / "docs" / "operations" / "configuration.md").read_text()
 MONITORING = (ROOT / "docs" / "operations" / "monitoring.md").read_text()
 DISASTERS = (ROOT / "docs" / "operations" / "disasters.md").read_text()
@@ -125,12 +125,13 @@ def missing_documents(path: Path, text: str) -> set[str]:
     Found are `name.md`, `ADR 18` and `adr/0018`, and a name in capitals with a section or rule, as `NAME section 6`.
     """
     text = re.sub(r"https?://\S+|tmp_path / \S+", "", text)
-    folders = [path.parent, ROOT, ROOT / "docs"]
+    folders = [path.parent, ROOT, ROOT / "docs", ROOT / "docs" / "internals"]
     names = set(re.findall(r"(?<![\w./*-])[\w./-]*\w\.md\b", text))
     names |= {f"{name}.md" for name in re.findall(r"\b([A-Z]{4,})(?: §|,? (?:sections?|rules?) \d)", text)}
     missing = {name for name in names if not any((folder / name).is_file() for folder in folders)}
     records = {int(number) for number in re.findall(r"\b(?:ADRs? |adr/)(\d+)", text)}
-    return missing | {f"ADR {number}" for number in records if not list(ROOT.glob(f"docs/adr/{number:04}-*.md"))}
+    folder = ROOT / "docs/internals/adr"
+    return missing | {f"ADR {number}" for number in records if not list(folder.glob(f"{number:04}-*.md"))}
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""docs/replication-rules.md is whole: each rule that is cited is there, and what it names as code and guards exists."""
+"""replication-rules.md is whole: each rule that is cited is there, and what it names as code and guards exists."""
 
 import re
 from pathlib import Path
@@ -7,10 +7,10 @@ import pytest
 
 from tests.docs.repository import ROOT, texts
 
-PAGE = (ROOT / "docs" / "replication-rules.md").read_text()
+PAGE = (ROOT / "docs" / "internals" / "replication-rules.md").read_text()
 SECTIONS = {
     int(rule): text
-    for path in ROOT.glob("docs/replication-rules/*.md")
+    for path in ROOT.glob("docs/internals/replication-rules/*.md")
     for rule, text in re.findall(r"^## Rule (\d+): [^\n]+\n(.*?)(?=^## |\Z)", path.read_text(), re.M | re.S)
 }
 PARTS = ["Rule", "Why", "Code", "Tests", "Mutants"]

@@ -1,5 +1,6 @@
 """The manual builds into a site in which every link leads somewhere, and a broken one fails the build."""
 
+import json
 import re
 import subprocess
 import sys
@@ -43,6 +44,10 @@ def test_the_manual_builds_whole(tmp_path: Path) -> None:
     assert not [name for name in [*penstock.client.__all__, *methods] if f"penstock.client.{name}" not in documented]
     assert "The Penstock manual" in pages[tmp_path / "index.html"]
     assert "diagrams.js" in pages[tmp_path / "docs/concepts.html"]
+    index = json.loads((tmp_path / "searchindex.js").read_text().removeprefix("Search.setIndex(").removesuffix(")"))
+    found = {index["docnames"][page] for pages in index["terms"].values() if isinstance(pages, list) for page in pages}
+    assert "docs/backup" in found
+    assert not [name for name in found if name.startswith("docs/internals/")]
     assert "Scorer.score = " in (tmp_path / "_static/language_data.js").read_text()
 
 

@@ -100,7 +100,7 @@ def test_every_record_is_of_a_listed_release() -> None:
 
 
 def test_the_manual_lists_every_release() -> None:
-    manual = (Path(__file__).parents[2] / "docs/releasing.md").read_text()
+    manual = (Path(__file__).parents[2] / "docs/internals/releasing.md").read_text()
     assert tuple(re.findall(r"^\| [\d.]+ \| `(\w+)` \|", manual, re.MULTILINE)) == RELEASES
 
 

@@ -1,6 +1,6 @@
 """Scripts and workers of released versions meet the same defaults, exit codes and exceptions today.
 
-Each program in the folder `programs` exits with 0 if all was as it expects. docs/releasing.md explains its header.
+Each program in the folder `programs` exits with 0 if all was as it expects. releasing.md explains its header.
 """
 
 import contextlib

@@ -1,4 +1,4 @@
-"""Backups of simulated clusters whose logs or leaders change at the worst moment (docs/replication-rules/backups.md).
+"""Backups of simulated clusters whose logs or leaders change at the worst moment (replication-rules/backups.md).
 
 Each script stages one hazard that random faults hardly ever meet, and looks at what the backup has and says.
 """

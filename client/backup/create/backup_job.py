@@ -1,6 +1,6 @@
 """Makes a backup: reads the cluster, writes what the repository does not have yet, and the manifest last.
 
-The order of the reads makes the backup consistent (docs/replication-rules/backups.md). Committed offsets of groups and
+The order of the reads makes the backup consistent (replication-rules/backups.md). Committed offsets of groups and
 the states of queues are read first, then the ends of all partitions (see `restore_point`), then the schemas, and
 finally the records (see `log_saver`). A queue's job that was given up is in the queue's saved state, or in the
 dead-letter topic, or in both. If a log no longer has what it had at its end, the backup begins again, and reuses what

@@ -1,7 +1,7 @@
 """Saves the logs of a backup: reads each up to its end, writes its segments, and checks that the log has not changed.
 
 Owns what was saved of each log, so that a later attempt reuses it. A log is saved as it was at the given end, or the
-caller is told why not (docs/replication-rules/backups.md). Never chooses the ends, and never writes a manifest.
+caller is told why not (replication-rules/backups.md). Never chooses the ends, and never writes a manifest.
 """
 
 from collections.abc import AsyncGenerator, Callable, Iterable

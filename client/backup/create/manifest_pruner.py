@@ -1,6 +1,6 @@
 """Deletes the manifests that `expiry` gives up, and tells which objects may go with them.
 
-Invariants (docs/replication-rules/backups.md): nothing is deleted on the word of a listing that is known to be short
+Invariants (replication-rules/backups.md): nothing is deleted on the word of a listing that is known to be short
 (rule 121). A backup that gets a lease or a hold while it is deleted is written back (rule 120).
 """
 

@@ -1,6 +1,6 @@
 """Saves the committed offsets of groups and the states of queues, and fits them to the records that a backup has.
 
-What cannot be read is saved as the former backup has it. Rules are numbered as in docs/replication-rules/backups.md.
+What cannot be read is saved as the former backup has it. Rules are numbered as in replication-rules/backups.md.
 """
 
 from collections.abc import Mapping, Sequence

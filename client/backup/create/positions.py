@@ -1,6 +1,6 @@
 """Fits the positions of groups and queues to the records that a backup has, so that no work is skipped. Pure.
 
-Rules are numbered as in docs/replication-rules/backups.md.
+Rules are numbered as in docs/internals/replication-rules/backups.md.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,7 @@
 """Finds the offsets at which a backup ends: a restore point if one can be had, or else ends that skip no work.
 
 At a restore point, each transaction is whole or absent. The caller has read the positions of groups and queues before.
-Rules are numbered as in docs/replication-rules/backups.md.
+Rules are numbered as in docs/internals/replication-rules/backups.md.
 """
 
 from collections.abc import Callable, Mapping, Sequence

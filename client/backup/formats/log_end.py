@@ -1,6 +1,6 @@
 """Where a backup of one log ends, and which batches below that it leaves out. Pure.
 
-Rules are numbered as in docs/replication-rules/backups.md.
+Rules are numbered as in docs/internals/replication-rules/backups.md.
 """
 
 from collections.abc import Mapping

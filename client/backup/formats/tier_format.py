@@ -3,7 +3,7 @@
 A partition's "tier" is its segments in the backup's object store. A large segment is an object of its own, and small
 ones share a "pack". An index lists a partition's segments, or further indexes. Backups write them, and nodes use them
 to read old records. All numbers are big-endian. An object's name has the sequence number of the first catalog that will
-need it (rule 97 in docs/replication-rules/tiers.md).
+need it (rule 97 in docs/internals/replication-rules/tiers.md).
 """
 
 import re

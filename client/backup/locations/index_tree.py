@@ -1,7 +1,7 @@
 """Reads and writes the tree of index objects that has a partition's older segments.
 
 An object of the tree is never changed. New segments replace only its root, so neither a run nor a node needs the whole.
-Each object is written twice (rule 113 in docs/replication-rules/tiers.md).
+Each object is written twice (rule 113 in docs/internals/replication-rules/tiers.md).
 """
 
 from collections import OrderedDict

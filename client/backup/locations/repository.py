@@ -1,7 +1,7 @@
 """The backups in an object store: lists, reads, verifies, and protects them from pruning.
 
 The store's address is the "location". If nodes use it as tiered storage, it also holds their "tiers", and only one
-cluster, the owner, may write there. Rules are numbered as in docs/replication-rules/tiers.md.
+cluster, the owner, may write there. Rules are numbered as in docs/internals/replication-rules/tiers.md.
 
 A location may also hold other locations and other programs' objects. `names` and `objects` leave those out.
 

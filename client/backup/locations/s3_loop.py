@@ -5,7 +5,7 @@ request's future, passes the result to the future's loop, and may still be there
 such a thread with pthread_exit, which aborts the process in Rust's frames. The library cannot be shut down.
 
 So the exit cancels all requests, and waits until those threads have left Python. It never waits for a store. This takes
-a loop that makes the futures itself, and that still runs then (docs/adr/0051).
+a loop that makes the futures itself, and that still runs then (docs/internals/adr/0051).
 """
 
 import asyncio

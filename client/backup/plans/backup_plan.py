@@ -1,7 +1,7 @@
 """Plans what a new backup can reuse from the previous one, and finds the objects that no backup needs. Pure.
 
 A "tier" is a partition's segments in tiered storage, listed by an index object. The cluster's metadata has a "pointer"
-to each tier's current index, with a sequence number. Rules are numbered as in docs/replication-rules/tiers.md.
+to each tier's current index, with a sequence number. Rules are numbered as in replication-rules/tiers.md.
 """
 
 import re

@@ -2,7 +2,7 @@
 
 A backup replaces an older one only for what it contains, and only if it is of the same cluster or of a successor. So
 the options are applied as restic applies them to groups of snapshots: to the backups of each cluster, and to those of
-each topic. A backup stays if any of these series keeps it (rules 118 and 119 in docs/replication-rules/backups.md).
+each topic. A backup stays if any of these series keeps it (rules 118 and 119 in replication-rules/backups.md).
 
 Nothing expires by the clock alone: only later backups of a series move its hours and days on.
 """

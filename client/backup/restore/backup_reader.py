@@ -1,7 +1,7 @@
 """Reads one backup for a restore: checks that it is complete, and returns its batches or what is left of them.
 
 A service may prune the backup meanwhile if the restore cannot write a hold. Logs that are not compacted only grow, so
-the same records are then read from the latest backup (rule 116 in docs/replication-rules/tiers.md).
+the same records are then read from the latest backup (rule 116 in docs/internals/replication-rules/tiers.md).
 """
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Sequence

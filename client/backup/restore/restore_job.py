@@ -5,7 +5,7 @@ done, a topic has the setting `restoring`, with which it refuses producers and d
 setting's value is the "mark": the backup's name, and after a space the options with which the restore began.
 
 A "tier" is a partition's segments in tiered storage. A restore can "attach" it instead of copying its records: the
-cluster then reads them from the backup's location. Rules are numbered as in docs/replication-rules/tiers.md.
+cluster then reads them from the backup's location. Rules are numbered as in docs/internals/replication-rules/tiers.md.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Reads all that a location's backups need, while a service may replace them every few minutes.
 
 Without the right to write a lease, they may be pruned meanwhile. So an object that is gone or damaged counts if a
-backup that exists afterwards needs it, be that a later one (rule 116 in docs/replication-rules/tiers.md).
+backup that exists afterwards needs it, be that a later one (rule 116 in docs/internals/replication-rules/tiers.md).
 """
 
 from collections.abc import AsyncIterator, Sequence

@@ -1,7 +1,7 @@
 """Builds the catalog of one run: takes its rows, drops deleted records, merges packs, and writes the catalog.
 
 Invariant: a catalog names only objects of the one that it continues or of a pointer, and new ones with its own sequence
-(rule 97 in docs/replication-rules/tiers.md).
+(rule 97 in docs/internals/replication-rules/tiers.md).
 """
 
 from collections.abc import Mapping, Sequence

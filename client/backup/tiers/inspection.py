@@ -1,7 +1,7 @@
 """Looks for lost and damaged objects in a location with tiers. Each run lists a part of it, and reads a part.
 
 What it finds makes a partition a suspect, whose objects are all checked before its tier is continued (rule 114 in
-docs/replication-rules/tiers.md). The cursors are in the report that the cluster keeps from run to run.
+docs/internals/replication-rules/tiers.md). The cursors are in the report that the cluster keeps from run to run.
 """
 
 import struct

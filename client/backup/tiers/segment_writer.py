@@ -1,6 +1,6 @@
 """Writes the objects of one run to a location with tiers: segments, packs of small ones, and indexes.
 
-Invariant: each object is read back before a catalog names it (rule 95 in docs/replication-rules/tiers.md).
+Invariant: each object is read back before a catalog names it (rule 95 in docs/internals/replication-rules/tiers.md).
 """
 
 import asyncio

@@ -3,7 +3,7 @@
 A "tier" is a partition's segments in tiered storage, which is the backup's object store (the "location"). To "attach"
 an index is to make the tier's pointer in the cluster's metadata name it.
 
-Invariants (docs/replication-rules/tiers.md): a former index is kept only as far as it agrees with the log (rule 102).
+Invariants (replication-rules/tiers.md): a former index is kept only as far as it agrees with the log (rule 102).
 No record leaves the tier in any other way unless the operator asks.
 """
 

@@ -1,6 +1,6 @@
 """One run's work on a location with tiers: finds the catalog to continue, commits the next one, and attaches it.
 
-The order makes it safe (docs/replication-rules/tiers.md): objects, catalog, commit, manifest, pointers. Of two runs
+The order makes it safe (replication-rules/tiers.md): objects, catalog, commit, manifest, pointers. Of two runs
 that continue the same catalog, only one commits (rule 112). Records leave the disks only after the manifest (rule 93).
 """
 

@@ -1,7 +1,7 @@
 """Rescues the records that versions before catalogs have put into tiers after their last complete backup.
 
 They may have left the disks, so the object store (the "location") has their only copy, and no manifest names them. A
-location whose last backup has a catalog has no such records (rule 93 in docs/replication-rules/tiers.md).
+location whose last backup has a catalog has no such records (rule 93 in docs/internals/replication-rules/tiers.md).
 
 A schema id in those records keeps its meaning: its schema is rescued too, or else the id is used up.
 """

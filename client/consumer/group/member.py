@@ -2,7 +2,7 @@
 
 A member talks to its coordinator on a gRPC stream. A consumer has one `GroupMemberCore` for all its streams and
 memberships. A *hold* is the member's ownership of one partition. Invariants (the client's part of rule 21 of
-docs/replication-rules.md):
+docs/internals/replication-rules.md):
 - The member loses all partitions `session_timeout` after the *sending* of the last acknowledged heartbeat, and
   `max_poll_interval` after the application last asked for records. It loses a revoked partition at its deadline. The
   coordinator counts each time from a later moment. So when it gives a partition to another member, this one has already

@@ -6,7 +6,7 @@ A queue leases single records to workers as *jobs*, like a share group in Kafka.
 Invariants:
 
 - A job is started only while a quarter of its lease is left, by the worker's own clock (rule 48 of
-  docs/replication-rules.md).
+  docs/internals/replication-rules.md).
 - A job that is not started soon goes back untouched. So this delivery does not count against its limit, and other
   workers can have it.
 - A suspect, a job that may crash its workers, does not run together with jobs started recently or taken later. If the

@@ -5,7 +5,7 @@ unless compaction may have removed it from the other one: then the last values o
 
 Compaction goes on meanwhile. So a key counts as different only if neither side has a record of it beyond the compared
 end, and if the differing record is still there when it is read again. Otherwise a tombstone may have deleted the key,
-and been compacted away itself before the walk reached it (rule 68 of docs/replication-rules.md).
+and been compacted away itself before the walk reached it (rule 68 of docs/internals/replication-rules.md).
 """
 
 import asyncio

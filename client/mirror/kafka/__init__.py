@@ -24,7 +24,7 @@ async def open_kafka_source(
 
     `bootstrap` has addresses separated by commas; if it is empty, the file's are used. `properties` is the file that
     Kafka's tools take with --command-config. `unverified` accepts Kafka before 3.1. Divergence (rule 61 of
-    docs/replication-rules.md) is then detected only as far as the source reports topic ids and leader epochs.
+    docs/internals/replication-rules.md) is then detected only as far as the source reports topic ids and leader epochs.
     """
     if find_spec("kafka") is None or find_spec("cryptography") is None:
         raise MirrorError(f"a mirror of Kafka needs libraries that are not installed: {install_command('kafka')}")

@@ -1,7 +1,7 @@
 """Turns a partition's part of a Fetch response into the batches that a mirror stores. Pure.
 
 Markers and aborted batches become empty batches, and the others lose their producer fields (rule 59 of
-docs/replication-rules.md). All batches of the initial copy pass through here. Only records from before Kafka 0.11 are
+replication-rules.md). All batches of the initial copy pass through here. Only records from before Kafka 0.11 are
 decompressed and parsed.
 """
 

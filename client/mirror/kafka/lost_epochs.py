@@ -1,6 +1,6 @@
 """Decides whether a Kafka partition has really diverged from a mirror's copy, by comparing their records.
 
-See rule 61 of docs/replication-rules.md.
+See rule 61 of docs/internals/replication-rules.md.
 The mirror detects divergence by leader epochs. But a new replica of a compacted partition does not know the epochs
 whose records were all compacted away. When it becomes the leader, its log seems to have diverged although it has not.
 """

@@ -259,7 +259,7 @@ class PartitionReader:
         """Add an empty batch at the log's end if compaction has removed the last batch there.
 
         Kafka before 4.0 may do that, and only an empty answer below the end proves it (rule 60 of
-        docs/replication-rules.md).
+        docs/internals/replication-rules.md).
         """
         end = read.bounds.stable_end if read.bounds else 0
         if read.position.offset >= end or not self.compacts.get(read.position.partition.topic):

@@ -1,6 +1,6 @@
 """Checks whether the logs of a mirror's Penstock source have diverged from what was read of them.
 
-See rule 61 of docs/replication-rules.md.
+See rule 61 of docs/internals/replication-rules.md.
 
 It asks leaders where earlier leader epochs end, as Kafka's OffsetForLeaderEpoch does. Penstock's Consume stream has no
 request for that. But if it is asked for an offset beyond any log, it refuses with DIVERGED, and that error contains the

@@ -1,7 +1,7 @@
 """Asks the leaders of a mirror's Penstock source for the bounds of their logs, and checks positions against them.
 
 It reads no records. The bounds come from ListOffsets, which a new leader answers only when it knows what is committed
-(rule 12 of docs/replication-rules.md). The offsets in a Consume stream may be too low until then.
+(rule 12 of docs/internals/replication-rules.md). The offsets in a Consume stream may be too low until then.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """Tracks the partition leaders of a mirror's Penstock source. Owns the task that refreshes the source's metadata.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Reads the partitions that one node of a mirror's Penstock source leads, by one Consume stream that stays open.
 
 Invariant: a partition's buffered batches all came from one leader epoch, in which its position was checked (rule 61).
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """Copies the schemas of a mirror's source with their ids, before the records that name them (rule 67).
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from penstock.client.mirror.schemas.from_penstock import PenstockSchemaCopier

@@ -6,7 +6,7 @@ levels, new versions with known ids, and ids that were imported below the highes
 
 The probe is one small request: a known schema with `fetchMaxId=true`. A registry that does not report its highest id is
 asked for the id after the highest known one, which misses a jump in the ids until the next full read. The answers are
-as new as the registry's node that gives them. Rule numbers refer to docs/replication-rules.md.
+as new as the registry's node that gives them. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

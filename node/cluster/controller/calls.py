@@ -123,7 +123,7 @@ class ControllerClient:
     _require_level = ControllerRpc(Controller.require_level, Effect.NONE)
 
     alter_partitions = ControllerRpc(Controller.alter_partitions, Effect.IDEMPOTENT)
-    """For what a leader does after OUTCOME_UNKNOWN, see rule 5 of docs/replication-rules.md."""
+    """For what a leader does after OUTCOME_UNKNOWN, see rule 5 of docs/internals/replication-rules.md."""
     reassign_partitions = ControllerRpc(Controller.reassign_partitions, Effect.UNREPEATABLE)
     """A repetition could undo a later request of another caller."""
     throttle_copies = ControllerRpc(Controller.throttle_copies, Effect.UNREPEATABLE, level=THROTTLE_LEVEL)

@@ -4,7 +4,7 @@ There is one instance for each Raft term that this node leads. It owns the time 
 nodes want to stop, and which addresses to probe. All of this is lost when the term ends. It proposes one round of
 commands at a time. Each command is decided on a metadata image that was applied, never on an expected one, and is valid
 only for that image. Whatever happens to it, the next round is decided on a newer image. Without unclean elections,
-safety does not depend on this module. Rule numbers refer to docs/replication-rules.md.
+safety does not depend on this module. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections.abc import Collection

@@ -17,7 +17,7 @@ below the minimum ISR though enough replicas live. Electing an ELR member for a 
 If a move needs a full replica in the ISR, that one is elected from the ELR, and the ISR stays (rule 122).
 A "relapse" is a node's failure soon after it got its leaderships back; each one doubles its wait for the next time.
 A "slow" suspect is one whose work as a leader waits longer than that of others. It may look well once it leads nothing.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections import defaultdict

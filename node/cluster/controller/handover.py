@@ -2,7 +2,7 @@
 
 A "suspect" is a node that has broken links or is unfit (see `links.table`). A controller with broken links would
 fence healthy nodes, so it transfers the Raft leadership to a better voter.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """What the controller knows from the nodes' heartbeats: who is alive, how full their stores are, and their clocks.
 
-None of it is replicated: it ends with the controller's term. Rule numbers refer to docs/replication-rules.md.
+None of it is replicated: it ends with the controller's term. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections.abc import Mapping

@@ -5,7 +5,7 @@ target are in sync, so the number of copies never drops. It does not wait for a 
 each one that leaves is replaced (rule 122). A cancelled one is completed when enough replicas are in sync. Only topics
 that changed are checked again, unless other nodes are full; they are compared by identity.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections.abc import Collection, Mapping

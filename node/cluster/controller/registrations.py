@@ -12,7 +12,7 @@ from penstock.raft.metadata.command import LISTENERS_LEVEL, MACHINE_LEVEL, SUPPO
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.state import apply
 
-# ---- Creates the command for a node's registration, unless the request is late (rule 27 of docs/replication-rules.md).
+# ---- Creates the command for a node's registration, unless the request is late (rule 27 of replication-rules.md).
 #
 # A request names the node's previous registration. So a delayed request of a former process, or a duplicate, cannot
 # undo what has happened since: it names an earlier registration than the present one. Nodes of version 0.1 name none.

@@ -3,7 +3,7 @@
 The metadata holds at most one reservation, without a timestamp. Each node measures the reservation's age on its own
 monotonic clock, from the moment at which it applied it. So clocks need not agree, and a new controller goes on
 counting. This module also decides who gets the reservation next. Loop thread only.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

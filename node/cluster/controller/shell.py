@@ -4,7 +4,7 @@ Each term begins with a Raft barrier, so that all decisions are based on a metad
 committed before. It ends with the leadership. One loop submits the core's decisions. Calls submit their own commands at
 the same time; compare-and-set prevents conflicts. A call is planned on the latest image. If another command was applied
 first, the plan is made again, a limited number of times. Loop thread only.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

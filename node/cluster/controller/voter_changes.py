@@ -10,7 +10,7 @@ from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.raft.metadata.image import MetadataImage, NodeInfo, PendingVoterChange
 from penstock.raft.metadata.isr import is_live
 
-# ---- Replaces the journal of a voter that came back with a new one (rule 27 of docs/replication-rules.md).
+# ---- Replaces the journal of a voter that came back with a new one (rule 27 of docs/internals/replication-rules.md).
 #
 # The voter is removed from the Raft configuration and added again with the new journal. Until then it casts no vote.
 # Each step begins only while all other voters are alive, because a smaller configuration must not lose its majority.

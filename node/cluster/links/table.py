@@ -10,7 +10,7 @@ has just started is handled by its session timeout instead. Times are monotonic 
 
 `shell` keeps one probe's connection to each peer open (the "held" connection), to see whether connections last. A
 "break" is a held connection that closed early. A "round" is the time within which all nodes notice a change.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections import Counter

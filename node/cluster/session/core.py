@@ -18,7 +18,7 @@ timeout it stops serving and sending heartbeats until it has caught up, so it is
 A node that is fenced again and again waits ever longer before it registers, unless it is needed (rule 72). Each
 such fencing soon after a registration is a "relapse", and the wait is a "rest".
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from dataclasses import dataclass

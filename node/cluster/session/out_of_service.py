@@ -1,7 +1,7 @@
 """Tells a node that has stopped serving for a moment from one that is out of service (rule 71). Pure.
 
 During an election or a restart, a call does best to wait where it is. At a node that stays without a session it would
-wait in vain, while other nodes could serve it. Rule numbers refer to docs/replication-rules.md.
+wait in vain, while other nodes could serve it. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 

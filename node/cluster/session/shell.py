@@ -2,7 +2,7 @@
 
 `core` decides. This module sends its registrations and heartbeats, watches the metadata, and reports changes.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

@@ -5,7 +5,7 @@ measurements travel with the probes of `links`. Each node judges only itself and
 elections, health and `restart-check` have the same answer on all nodes, whatever their versions.
 
 A node is "slow" if its work waits much longer than that of others. Work that "hangs" is a single long wait. A "stream"
-carries a leader's records to one follower. Times are monotonic ms. Rule numbers refer to docs/replication-rules.md.
+carries a leader's records to one follower. Times are monotonic ms. Rule numbers refer to replication-rules.md.
 """
 
 from collections import defaultdict

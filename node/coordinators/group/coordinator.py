@@ -7,7 +7,7 @@ Groups are of two kinds. `membership` manages those with server-side assignment,
 metadata and talk on a Join stream. `client_assigned` manages Kafka's classic groups, whose members are in this log.
 
 Invariant, besides those of `internal_log.coordinator`: when a group is deleted, its committed offsets are deleted
-before a new group of that name can see them. Rule numbers refer to docs/replication-rules.md.
+before a new group of that name can see them. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """This node's group coordinators. Finds the one of a group, or raises an error that says where it is.
 
-Loop thread only. Rule numbers refer to docs/replication-rules.md.
+Loop thread only. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from penstock.node.coordinators.group.client_assigned.core import ClientAssignedGroupCore

@@ -5,7 +5,7 @@ Invariants:
 - Nothing is answered before the partition has been read up to the end found at election (rules 12, 17).
 - An instance lives for one leader epoch and is closed when that ends.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

@@ -2,7 +2,7 @@
 
 Each such id belongs to a partition of an internal topic, whose leader coordinates it. Loop thread only.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

@@ -7,7 +7,7 @@ Owns the order of all writes to the partition in one leadership, and the table t
 - The table applies a whole batch at once, when the high watermark has passed it. So it always matches the log.
 - The content of a batch is decided when the batch is built, on a table that includes everything before it.
 - If the outcome of a batch is unknown, nothing more is written in this leadership, since nothing later may be decided
-  without that outcome (rule 31 of docs/replication-rules.md).
+  without that outcome (rule 31 of docs/internals/replication-rules.md).
 
 Loop thread only.
 """

@@ -6,7 +6,7 @@ The core works in steps. Each step handles the calls that have arrived, and yiel
 - The core's state has already changed when a batch is built. So a refused batch is retried unchanged, and nobody is
   served meanwhile. If its outcome is unknown, the leadership ends.
 
-Loop thread only. Rule numbers refer to docs/replication-rules.md.
+Loop thread only. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

@@ -6,7 +6,7 @@ then no other step is made, and whatever arrives waits. To "restate" is to write
 
 A job is "open", and has an `Entry`, from when the queue's cursor passes its record until it is finished. The "cache"
 holds records that were read from the topics and may still be delivered. An "operation" is an administrative call.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections import deque

@@ -3,7 +3,7 @@
 A record is needed while its job is unfinished, or has a dead letter ("letter") that can still be retried. The
 dead-letter topic is scanned in ranges of offsets, whose results are cached. Loop thread only.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

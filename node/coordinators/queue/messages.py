@@ -2,7 +2,7 @@
 
 A queue is Kafka's share group, a worker its consumer, a job an acquired record, and a settlement an acknowledgement.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import struct

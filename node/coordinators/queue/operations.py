@@ -6,7 +6,7 @@ finished. It is "dying" while it is given up and its dead letter is unwritten. T
 
 A "letter" is a dead letter, and a retry opens its job again. `dlq` is a partition of the dead-letter topic, and
 `Queue.retried[dlq]` its retry position: the letters below it were retried. A letter that must not be retried is
-"retired" by a "note": a further row in `Queue.retried`. Rule numbers refer to docs/replication-rules.md.
+"retired" by a "note": a further row in `Queue.retried`. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import struct

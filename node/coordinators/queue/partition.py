@@ -14,7 +14,7 @@ memory; an entry may outlive its content, which is then read again. To "offer" a
 Invariants:
 
 - Below the cursor, a record without an entry is settled. The cursor passes a record in the step that writes its entry
-  (rule 50 of docs/replication-rules.md).
+  (rule 50 of docs/internals/replication-rules.md).
 - Each change of an entry is noted in `changed`, so it is written in the same step (one log write, see `core`).
 - Each entry that may be delivered is in `_ready` or `lacking`. These also hold offsets that are no longer deliverable.
 """

@@ -5,7 +5,7 @@ round of `core`, whose changes are one log write. A queue "starts in" or "meets"
 partition's "cursor" is its next offset to hand out. A call "yields" when it stops waiting early, because partitions
 that it did not ask for have jobs. Dicts with None values are ordered sets.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections import deque

@@ -64,7 +64,7 @@ class QueueRead(NamedTuple):
 
 
 class ReadResult(NamedTuple):
-    """What a read has found. Only committed records are in it (rule 58 of docs/replication-rules.md)."""
+    """What a read has found. Only committed records are in it (rule 58 of docs/internals/replication-rules.md)."""
 
     log_start_offset: int
     end_offset: int

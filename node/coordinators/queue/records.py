@@ -1,7 +1,7 @@
 """The log records of the internal topic __queues: writes what one step of a coordinator changed, and replays it. Pure.
 
 A record holds absolute values, never differences. So a replay may start at any offset after which the whole state was
-written again, and gives the same result (rule 55 of docs/replication-rules.md).
+written again, and gives the same result (rule 55 of docs/internals/replication-rules.md).
 
 A partition's "cursor" is the next offset to hand out, and its "floor" the offset of the last purge. An "entry" is the
 state of an open job: one below the cursor that is not finished. A "parcel" is a batch of dead letters. A job is

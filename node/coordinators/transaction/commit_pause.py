@@ -1,4 +1,4 @@
-"""Pauses the commits of this node's transaction coordinators for a backup (rule 106 of docs/replication-rules.md).
+"""Pauses the commits of this node's transaction coordinators for a backup (rule 106 of replication-rules.md).
 
 There is one pause at a time, it is never extended, and it ends by itself. Loop thread only.
 """

@@ -8,7 +8,7 @@ keep one epoch for all their transactions; `kept` is the key that they send. If 
 without its request, the key is `unnoticed`: it is refused until the client aborts too, or renews its epoch. An
 "instance" is one producer that has used a transactional id. "Decided" means that the commit or abort is in the log.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

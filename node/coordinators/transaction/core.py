@@ -9,7 +9,7 @@ request, which comes back with the reply. Invariants:
 - Participants are told of a decision only after it is committed (rule 35), and until all of them show it.
 - An id that is idle has nothing here but its state in the table.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections.abc import Callable

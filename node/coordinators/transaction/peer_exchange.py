@@ -5,7 +5,7 @@ coordinator sends a marker request, like Kafka's WriteTxnMarkers. The protobuf m
 them, call these three "question", "standing" and "end". This module has the client and server of
 TransactionPeerService (internal/v1/transactions.proto), and a router that skips them within one node. Loop thread only.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

@@ -171,7 +171,7 @@ class TransactionStateTable:
         """Yield the ids that may be forgotten before they expire, least recently used first.
 
         They have no unfinished transaction, and have never had a second instance. The record of any other id is all
-        that keeps a replaced instance from beginning again (rule 40 of docs/replication-rules.md).
+        that keeps a replaced instance from beginning again (rule 40 of docs/internals/replication-rules.md).
         """
         return iter(self._dispensable.items())
 

@@ -1,6 +1,6 @@
 """What the coordinator keeps for each transactional id, and what it is asked to do. Pure.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from enum import Enum

@@ -2,7 +2,7 @@
 
 A request is decided on the committed state alone. If it changes the state, it is evaluated again once the change is
 committed, and only then answered. So nothing is reported before it is committed (rules 32, 35), and a request that
-comes again is answered like the first one. Rule numbers refer to docs/replication-rules.md.
+comes again is answered like the first one. Rule numbers refer to docs/internals/replication-rules.md.
 
 Each transaction has its own producer epoch. It is "decided" when its commit or abort is in the log, and has "ended"
 when all its participants (partitions and groups) have their markers. An "instance" is one producer that uses the id,

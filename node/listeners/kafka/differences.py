@@ -2,7 +2,7 @@
 
 A new refusal, made-up answer or trusted field needs a row here, and stays only if its safety cannot be had without the
 client's help (ADR 98). `make reference` writes the manual's list from this table, so the texts are Markdown. The suite
-`programs` tolerates only what a row explains. Rule numbers refer to docs/replication-rules.md.
+`programs` tolerates only what a row explains. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from dataclasses import dataclass

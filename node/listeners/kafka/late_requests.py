@@ -6,7 +6,7 @@ request stuck in the old one may still arrive. So a request is refused once if i
 connection, or may have done so without this coordinator's knowledge. It is accepted when it is retried on the same
 connection. A late request is never retried, since its client has closed that connection.
 
-Loop thread only. Rule numbers refer to docs/replication-rules.md.
+Loop thread only. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections import OrderedDict

@@ -5,7 +5,7 @@ after an EndTxn on it was sent for a later transaction. So a request there is no
 followed this EndTxn is the present one. That holds whichever nodes have coordinated or led meanwhile.
 
 A connection remembers one producer. If several share it, the others are checked as if it had carried nothing.
-Loop thread only. Rule numbers refer to docs/replication-rules.md.
+Loop thread only. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from typing import NamedTuple

@@ -7,7 +7,7 @@ those themselves, so AddPartitionsToTxn and AddOffsetsToTxn only check that the 
 A request is *late* if it was stuck in a connection that its client has given up. The *fence* of late_requests.py
 remembers each caller's newest connection (`hear`), and refuses once a request that may be late (`check`). Most
 requests need no such check, because their connection shows that they are not late (producer_progress.py).
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

@@ -3,7 +3,7 @@
 Settings are read from the metadata every time, so a change takes effect at once. The cleaner remembers for each log
 at which time or log size its first batch must be deleted, so that most checks cost almost nothing. A *tier*
 is a partition's records in tiered storage; `local_start` is the first offset on the disks.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

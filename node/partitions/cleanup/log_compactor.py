@@ -8,7 +8,7 @@ never in the content of a record. A tombstone is removed only when every replica
 
 Steps are written in small groups with pauses between them, so that appends are hardly delayed. Runs in the loop thread
 only. A compaction may be interrupted at any time (the node stops, the log is reset); the next one starts from the
-beginning. Rule numbers refer to docs/replication-rules.md.
+beginning. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

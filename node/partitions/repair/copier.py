@@ -3,7 +3,7 @@
 Nothing of the log is replaced before the whole range is there (rule 75). Replicas are compacted independently, and a
 log's *stage* says how far. Batches that could bring a deleted key back are not taken (sources.py). If their node is
 *ahead*, having removed tombstones that this log needs, the log *takes over* all its earlier batches from it too.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections.abc import Callable, Sequence

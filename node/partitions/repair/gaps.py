@@ -1,7 +1,7 @@
 """Makes placeholders for damaged records that an operator has given up: empty batches, and lost markers (rule 77).
 
 This replica knows how its transactions have ended. But a replica that copies from it learns that only from commit and
-abort markers, so those must be recreated. Rule numbers refer to docs/replication-rules.md.
+abort markers, so those must be recreated. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

@@ -3,7 +3,7 @@
 A log with damage has one task, which works in rounds. A *suspect* is an offset range that may be damaged. Each round
 reads the suspects again, so a readable batch never counts as damaged. The list is not persisted: the scrubber, which
 reads the store in the background, reports the damage again after a restart. A *block* is the store's unit of batches.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

@@ -3,7 +3,7 @@
 Logs that were never compacted have the same batches wherever their leader epochs agree. Compacted logs differ: one may
 have removed a tombstone, while the other still has the value that it deleted. A log that mixed parts of both would
 bring that key back. Markers of transactions are removed like tombstones, and the same holds for them.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from enum import Enum

@@ -1,7 +1,7 @@
 """The leader epochs of one log, in memory: which epoch wrote which offsets, including records that are not durable yet.
 
 Invariant: epochs and their start offsets rise. The table may hold epochs that ended below the log start; they describe
-the records that were there before. Sources: KIP-101, KIP-279. Rule numbers refer to docs/replication-rules.md.
+the records that were there before. Sources: KIP-101, KIP-279. Rule numbers refer to replication-rules.md.
 """
 
 from bisect import bisect_left, bisect_right

@@ -2,7 +2,7 @@
 
 The cores are the state machines in leader.py, follower.py and replica.py, which do no IO. Their shell (shell.py)
 performs the outputs in the order in which it gets them. An end offset is the offset after the last record.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from dataclasses import dataclass

@@ -4,7 +4,7 @@ A ReplicaFetcher, also called a *link*, runs one stream. In it, each partition h
 *slot*. After a break the link reconnects, with growing pauses and jitter, and gives each partition a new slot (rules 7,
 11). It reports when the connection is refused. Changes that arrive while a message is being written are sent together
 in the next one. Unlike in Kafka, the leader pushes batches, and a *fetch* only acknowledges how far the follower's log
-is durable. Rule numbers refer to docs/replication-rules.md.
+is durable. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

@@ -14,7 +14,7 @@ period of fetching this partition. The leader pushes batches, and a *fetch* only
 Every state changes to IDLE when the session breaks.
 
 Every batch passes through `on_batches`, `on_appended` and `on_progress`. For speed, these make few calls, and use
-comparisons instead of `min` and `max` (ADR 57). Rule numbers refer to docs/replication-rules.md.
+comparisons instead of `min` and `max` (ADR 57). Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections.abc import Sequence

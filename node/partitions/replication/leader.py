@@ -2,7 +2,7 @@
 
 A session is one follower's fetching of this partition, from its opening fetch until either side ends it. The view is
 the partition's metadata. A relapse is a follower's leaving the ISR soon after it has joined. Rule numbers refer to
-docs/replication-rules.md.
+docs/internals/replication-rules.md.
 
 Owns: the offsets that exist in this epoch, the progress of each follower, the high watermark, and the ISR change in
 progress. Invariants: the high watermark never goes back. It never passes the durable end of this log, nor the

@@ -12,7 +12,7 @@ leader epoch than the last one it acted in. A node leads only in an epoch that w
     any         IDLE            there is no leader, or it is this node in an epoch granted to another registration
 
 A node_epoch numbers a node's registration, like Kafka's broker epoch. A replica has "acted" in a leader
-epoch once it has durably recorded that it leads or follows in it. Rule numbers refer to docs/replication-rules.md.
+epoch once it has durably recorded that it leads or follows in it. Rule numbers refer to replication-rules.md.
 """
 
 from enum import Enum

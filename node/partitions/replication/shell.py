@@ -6,7 +6,7 @@ its leader. Runs in the loop thread only.
 All partitions that one node follows at another share a stream, in which each has a slot. A follower grants credit: the
 bytes that its leader may send. Cold credit is for batches read from the store, not from the tail cache, which has the
 newest batches in memory. A follower that cannot continue its log starts anew from a seed: the leader epochs and
-producer states at the leader's log start, sent in portions. Rule numbers refer to docs/replication-rules.md.
+producer states at the leader's log start, sent in portions. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import logging

@@ -7,7 +7,7 @@ of bytes that the follower allows the leader to send; hot and cold credit are se
 
 This module owns the streams and their slots, one for each partition. The replicas' state machines (`leader`,
 `follower`) implement the protocol. A seed is the state at the log start, from which a follower starts its log anew.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

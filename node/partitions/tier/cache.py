@@ -3,7 +3,7 @@
 A range is a block of batches, a segment's table of its blocks, an index of segments, or a catalog of indexes. A block
 is "held" if it is pinned for a reader that has not taken it yet. Loop thread only.
 
-Invariants (rule 99 of docs/replication-rules.md):
+Invariants (rule 99 of docs/internals/replication-rules.md):
 `get` never waits. What is loaded or being loaded fits into the limit, unless that is too small
 for two blocks. A reader pins at most WINDOW blocks against eviction, so a reader of many partitions does not evict its
 own blocks. Indexes and tables have a separate budget, since a reader needs them to find the block that is pinned for

@@ -5,7 +5,7 @@ pointer is the entry in the cluster's metadata that names this index and the par
 
 Invariant (rule 94): in a tiered partition, records are deleted by raising the start offset in its pointer, and the
 local log's start follows. Only local retention moves the log's start alone. So the records between the two starts are
-never deleted: the tier still has them. Rule numbers refer to docs/replication-rules.md.
+never deleted: the tier still has them. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

@@ -5,7 +5,7 @@ batches, and ends with a table of these blocks. The location is the bucket or fo
 
 Invariants: a record is returned only if the log and the tier have the same leader epochs up to it (rule 102). A record
 that cannot be read causes an error that clients retry; it is never skipped (rule 101). The rules are in
-docs/replication-rules.md.
+docs/internals/replication-rules.md.
 """
 
 import asyncio

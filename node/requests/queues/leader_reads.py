@@ -1,6 +1,6 @@
 """Fetches records for a queue's coordinator from a partition's leader, on this node or another. Loop thread only.
 
-A queue is Kafka's share group. Rule numbers refer to docs/replication-rules.md.
+A queue is Kafka's share group. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

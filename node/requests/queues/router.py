@@ -185,7 +185,7 @@ class QueueRouter:
 
         If the call can turn finished records into jobs again, read from each partition afterwards. A topic that
         `deletes_finished` trims what its queues have finished, and a read stops a trim that is about to delete those
-        records (rule 82 of docs/replication-rules.md).
+        records (rule 82 of docs/internals/replication-rules.md).
         """
         coordinator, until_s = self._coordinators.find(request.queue), loop_s() + 0.9 * timeout_s
         response, ask = await method.handler(coordinator, request, timeout_s), coordinator.dependencies.reader.ask

@@ -2,7 +2,7 @@
 
 Each round asks every queue for its holds: for each partition, the first offset that the queue still needs. The log
 start then moves to the lowest hold. A partition's `kept_for` is a text that says why its records are still kept.
-Loop thread only. Rule numbers refer to docs/replication-rules.md.
+Loop thread only. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

@@ -185,7 +185,7 @@ class AccessService(services.AccessServiceServicer):
     def _tokens_to_remove(self, name: str) -> list[str]:
         """Return the expired tokens to drop so that a new one fits, oldest first.
 
-        That needs a trusted clock (rule 30 of docs/replication-rules.md).
+        That needs a trusted clock (rule 30 of docs/internals/replication-rules.md).
         """
         user, now_ms = self._changes.table.users.get(name), self._wall.trusted_ms()
         if user is None or now_ms is None:

@@ -58,7 +58,7 @@ class UndrainBrokerHandler:
 
     A draining node gets no leaderships and no new partitions. That lasts as long as its registration with the
     controller. So the node registers again, as the same process, which keeps it in its ISRs (rule 27 of
-    docs/replication-rules.md).
+    docs/internals/replication-rules.md).
     """
 
     node_id: int

@@ -1,7 +1,7 @@
 """RestorePointService: the gRPC calls with which a backup finds one moment of the whole cluster.
 
 The node answers for what it leads, and names its leader epochs. The backup checks afterwards that these were the
-current ones (rule 107 of docs/replication-rules.md).
+current ones (rule 107 of docs/internals/replication-rules.md).
 """
 
 from penstock.node.coordinators.group.local_coordinators import LocalGroupCoordinators

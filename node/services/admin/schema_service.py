@@ -128,7 +128,7 @@ class SchemaService(services.SchemaServiceServicer):
     async def ExportSchemas(self, request: pb.ExportSchemasRequest, context: Context) -> pb.ExportSchemasResponse:  # noqa: N802
         """Return the subjects that have changed.
 
-        Catch up first, so that a lagging node omits none (rule 67 of docs/replication-rules.md).
+        Catch up first, so that a lagging node omits none (rule 67 of docs/internals/replication-rules.md).
         """
         del context
         await self._registrar.catch_up()

@@ -1,4 +1,4 @@
-"""Compares records that repeat a request_id with what the log has for that id (rule 25 of docs/replication-rules.md).
+"""Compares records that repeat a request_id with what the log has for that id (rule 25 of replication-rules.md).
 
 The stamp of a batch stands for the id alone, so a duplicate batch may have other records than its original. With as
 many records and the same keys, it is the same call: a caller that builds its request anew may put the time or its own

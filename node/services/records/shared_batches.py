@@ -3,7 +3,7 @@
 A call waits only for what was under way before it, never for more calls to arrive. Each keeps its own deadline, offsets
 and errors: if a shared batch is refused, each call's records are retried in their own batch. Invariant: a call that has
 ended is in no queue and no batch. So its records are neither kept nor sent. See
-docs/adr/0037-calls-that-share-a-batch.md.
+docs/internals/adr/0037-calls-that-share-a-batch.md.
 
 Nothing here has a task or a future, and a call has a timer only when its deadline is near. Loop thread only.
 """

@@ -88,7 +88,7 @@ def request_stamp(request_id: str) -> ProducerStamp:
     """Return the stamp for the single batch of a `request_id`: 109 bits of its SHA-256, with a producer id of -2 or
     below.
 
-    So the duplicate detection for producers also recognizes a repeated request (rule 25, docs/adr/0003).
+    So the duplicate detection for producers also recognizes a repeated request (rule 25, docs/internals/adr/0003).
     """
     digest = int.from_bytes(hashlib.sha256(request_id.encode()).digest(), "big")
     producer_id = -2 - digest % (2**63 - 1)

@@ -1,4 +1,4 @@
-"""Readers that stop at an end, while a real node compacts beyond it (rule 110 of docs/replication-rules.md)."""
+"""Readers that stop at an end, while a real node compacts beyond it (rule 110 of replication-rules.md)."""
 
 import asyncio
 from datetime import UTC, datetime, timedelta

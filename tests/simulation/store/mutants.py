@@ -1,4 +1,4 @@
-"""Deliberate bugs in the store, for each of its rules (docs/simulation.md). The worlds of the store must show each."""
+"""Deliberate bugs in the store, for each of its rules (simulation.md). The worlds of the store must show each."""
 
 from penstock.storage import copying, directory, env, store
 from penstock.storage.block_index import BlockIndexWriter

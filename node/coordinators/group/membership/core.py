@@ -5,7 +5,7 @@ change that is proposed to the controller. Times are monotonic milliseconds, exc
 
 - Decisions are made one at a time, on the group as the metadata has it.
 - Members are told what the metadata says, never what is only proposed.
-- No partition is taken from a member that may still believe that it owns it (rule 21 of docs/replication-rules.md).
+- No partition is taken from a member that may still believe that it owns it (rule 21 of replication-rules.md).
 - No partition changes its owner while a commit for it is in flight (rule 31).
 - This is the one place that knows who is in the group. Members with client-side assignment (see
   node/coordinators/group/client_assigned) and other members are never in a group at the same time.

@@ -33,7 +33,7 @@ class RebalanceInputs:
     updates: Mapping[str, MembershipRequest]
     """New subscriptions of members."""
     committing: Container[GroupPartition]
-    """The partitions with commits in flight (rule 31 of docs/replication-rules.md)."""
+    """The partitions with commits in flight (rule 31 of docs/internals/replication-rules.md)."""
     catalog: SubscribableTopics  # the topics that groups may read
     former_names: Mapping[bytes, str]
     """The topic names of the previous catalog, used for topics that were deleted."""

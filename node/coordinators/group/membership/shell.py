@@ -351,7 +351,7 @@ class GroupMembershipManager:
     def check_commit(
         self, group_id: str, member_id: str, generation: int, partitions: Sequence[GroupPartition]
     ) -> list[PenstockError | None]:
-        """Return for each partition why a commit is refused, or None (rule 20 of docs/replication-rules.md)."""
+        """Return for each partition why a commit is refused, or None (rule 20 of replication-rules.md)."""
         return self._core_for_query(group_id).check_commit(member_id, generation, partitions)
 
     def commit_began(self, group_id: str, partitions: Sequence[GroupPartition]) -> None:

@@ -1,4 +1,4 @@
-"""Commits the group offsets that a mirror has copied from another cluster (rules 65, 66 of docs/replication-rules.md).
+"""Commits the group offsets that a mirror has copied from another cluster (rules 65, 66 of replication-rules.md).
 
 They are handled like commits without a member. Whether one may replace a stored offset is decided when its batch is
 built, and therefore in log order. Each carries the topic's token, which fences an outdated mirror. An offset is "final"

@@ -98,7 +98,7 @@ def unknown_group(group_id: str) -> PenstockError:
     return PenstockError(Reason.UNKNOWN_GROUP, f"group {group_id!r} does not exist", {"group_id": group_id})
 
 
-# ---- Which commits are refused (rule 20 of docs/replication-rules.md).
+# ---- Which commits are refused (rule 20 of docs/internals/replication-rules.md).
 #
 # A member may commit offsets of the partitions it owns, in a generation in which it owns them. Offsets may be set
 # from outside the group only while the group has no members.

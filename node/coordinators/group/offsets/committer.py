@@ -5,7 +5,7 @@ cannot move to another member meanwhile (rule 31). Commits of one group are appe
 An offset is "settled" once it has a result. Unlike Kafka, the coordinator may ask a partition's leader for the high
 watermark (its "end"), and refuse offsets above it. Loop thread only.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

@@ -4,7 +4,7 @@ Kafka stores such a commit, so many programs keep one map of handled offsets, an
 replace the offset of the partition's owner, nor get a success while it is needed and not stored. To tell a repetition
 from new work, each committed offset has the last offsets of the members that committed before.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections.abc import Container

@@ -2,7 +2,7 @@
 
 What to delete is decided when the batch is built, from the table at that time. Offsets of deleted groups and topics
 must be deleted before any later commit is written; if the write fails, it is retried first. Otherwise a new group of
-the same name would see the old group's offsets. Loop thread only. Rule numbers refer to docs/replication-rules.md.
+the same name would see the old group's offsets. Loop thread only. Rule numbers refer to replication-rules.md.
 """
 
 from collections import Counter

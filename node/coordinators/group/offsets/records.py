@@ -2,7 +2,7 @@
 
 Equal keys have equal bytes, because compaction compares the bytes. A record without a value is a tombstone.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from functools import lru_cache

@@ -4,7 +4,7 @@ Offsets are first "staged": stored, but not visible. When their transaction ends
 dropped. The decisions are in `staging_rules`. Invariants:
 
 - A partition counts as "in flight", and so cannot move to another member, from the check of its offset until the end of
-  the transaction is committed. A new coordinator restores that from the log (rule 31 of docs/replication-rules.md).
+  the transaction is committed. A new coordinator restores that from the log (rule 31 of replication-rules.md).
 - A request is answered when its staged offsets are committed in the log, and the transaction's coordinator knows of the
   group or will (rule 33). Either this coordinator registers the group there, in place of Kafka's AddOffsetsToTxn, or
   the producer lists the group when it ends the transaction (`is_named`).

@@ -4,7 +4,7 @@ The decisions depend only on the group's log, so every coordinator of the group 
 transaction leaves a "fence" there: a record that makes the group refuse its late offsets. Each transaction has its own
 producer epoch. To "settle" staged offsets is to turn them into plain commits, or to drop them after an abort.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence

@@ -1,7 +1,7 @@
 """The in-memory table of one partition of __offsets: the committed offsets of its groups, and their other state. Pure.
 
 Invariant: the table is the replay of the log up to some offset, so every reader of the log gets the same table. Records
-are applied in log order, each after the high watermark has passed it. Rule numbers refer to docs/replication-rules.md.
+are applied in log order, each after the high watermark has passed it. Rule numbers refer to replication-rules.md.
 """
 
 from collections import Counter

@@ -1,6 +1,6 @@
 """Converts topic settings to and from Kafka's names. Pure.
 
-Every value that Kafka accepts is accepted, and reported as it was set, because tools compare the two (docs/adr/0048).
+Every value that Kafka accepts is accepted, and reported as it was set, because tools compare the two (adr/0048).
 Settings for Kafka's log files and for compression have no effect. If a value is beyond Penstock's limits, the nearest
 one within them is in effect. Kafka's text is then stored too, as is that of a setting without effect: it is sent to the
 controller as `name=text` in `explicit` (the list of what was set), and read back from `TopicConfig.foreign`.

@@ -183,7 +183,7 @@ def _partition_code(error: PenstockError) -> ErrorCode:
 
 
 async def _producers(log: Log, most: int) -> list[wire.ProducerState]:
-    """Return the producers by rising id. Negative ids stand for requests, not for producers (docs/adr/0003)."""
+    """Return the producers by rising id. Negative ids stand for requests, not for producers (adr/0003)."""
 
     def read() -> list[wire.ProducerState]:
         states = dict(log.producers(0, most)[0])

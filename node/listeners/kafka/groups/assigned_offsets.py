@@ -1,7 +1,7 @@
 """Keeps a member from replacing the offsets of partitions that its group's leader has not assigned to it (rule 20).
 
 This is `unowned_offsets.py` for groups with client-side assignment. The owners are those of the stored generation.
-Loop thread only. Rule numbers refer to docs/replication-rules.md.
+Loop thread only. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections.abc import Callable, Iterable, Set

@@ -6,7 +6,7 @@ member is the group leader, and none waits for the others (see reconciliation.py
 was delayed on a connection that the client has given up, and so arrives after newer ones. `members.heard` counts a
 request as a heartbeat.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import uuid

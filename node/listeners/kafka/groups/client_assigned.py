@@ -1,7 +1,7 @@
 """Classic groups with client-side assignment, as those of Kafka Connect, Schema Registry and Kafka Streams.
 
 The groups are implemented in node/coordinators/group/client_assigned; this module translates their messages.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from penstock.node.coordinators.group.client_assigned.core import (

@@ -6,7 +6,7 @@ assignor wants it to have. Its *removal* takes time: it stays in the group's met
 
 Loop thread only. A static member is replaced by its successor at once if its connection is closed, or if the successor
 uses the same one: then it is the same client, which has subscribed anew. Otherwise it stays a member until it leaves or
-its session times out. Rule numbers refer to docs/replication-rules.md.
+its session times out. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

@@ -2,7 +2,7 @@
 
 A request is *late* if it was stuck in a connection that its client has given up (late_requests.py). In a
 *client-assigned* group, the members assign the work themselves, not the coordinator.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections.abc import Iterable, Mapping, Sequence, Set

@@ -4,7 +4,7 @@ The coordinator's state machine, ConsumerGroupCore, computes each member's targe
 partitions. This module knows what a member has been told and what it may still read, and decides when a revoked
 partition is *released*, so that another member may get it (rule 46). None of it is stored. members.py does the IO. A
 *number* is the generation id or member epoch that a Kafka member is told (see below).
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections.abc import Collection, Container, Mapping, Sequence

@@ -3,7 +3,7 @@
 Kafka's codes for a refused commit are about the whole member: clients take them for a lost membership. So these offsets
 are skipped, stored or left to a retry, as `offsets/former_owners.py` decides. This is for groups with server-side
 assignment; `assigned_offsets.py` is for the others. Loop thread only.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections.abc import Sequence

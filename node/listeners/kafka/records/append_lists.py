@@ -2,7 +2,7 @@
 
 Each batch stays a batch of its own, with its producer's sequence, its deadline and its answer. It only gets its offsets
 a little later. A partition's list begins when what was appended before it is committed, or after MAX_WAIT_S. Nothing
-waits while a partition has few producers. See docs/adr/0037-calls-that-share-a-batch.md.
+waits while a partition has few producers. See docs/internals/adr/0037-calls-that-share-a-batch.md.
 
 Invariant: a connection has at most one batch in the lists, and that is appended before the connection's next one is
 looked at. Loop thread only.

@@ -5,7 +5,7 @@ Batches that gRPC producers wrote are converted once (`batch_formats`). Batches 
 here, so the response never lists any, and `gaps` takes the consumer past them. A consumer that names its rack may be
 sent to a follower there, and back (`fetch_redirects`). All responses of the node share a memory budget, and get fewer
 records as it fills: see shared_limits.py for the `*_RESPONSE_BYTES` limits. Rule numbers refer to
-docs/replication-rules.md.
+docs/internals/replication-rules.md.
 """
 
 import asyncio

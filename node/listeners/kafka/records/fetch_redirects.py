@@ -1,6 +1,6 @@
 """Decides to which follower a leader redirects a Kafka consumer (KIP-392), and how often (rules 90, 91). Pure.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections import OrderedDict

@@ -3,7 +3,7 @@
 A batch is *late* if it was stuck in a connection that its client has given up. One that may be late is refused once,
 and accepted when its client retries it. A `TransactionKey` is a producer id with an epoch. `client_key` is the one that
 the client sends, and `present` the one that the coordinator has given to the producer's current transaction.
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import struct

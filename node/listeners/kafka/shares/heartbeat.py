@@ -1,7 +1,7 @@
 """Handles ShareGroupHeartbeat, by which a consumer joins a share group, stays in it and leaves it.
 
 Penstock implements a share group as a *queue*. The handler creates the queue, sets its start offsets in the member's
-topics, and assigns the member all partitions of those topics. Rule numbers refer to docs/replication-rules.md.
+topics, and assigns the member all partitions of those topics. Rule numbers refer to replication-rules.md.
 """
 
 from penstock.node.guard.access.call_rules import GROUP, TOPIC

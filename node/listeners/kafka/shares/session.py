@@ -8,7 +8,7 @@ client may fetch on one and acknowledge on another. Invariants:
 - A release names the number of the lease that this session has sent, or none (rule 56). So forgetting a lease is safe:
   the job then comes again when its lease has run out.
 
-Rule numbers refer to docs/replication-rules.md.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import hashlib
