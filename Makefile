@@ -92,7 +92,7 @@ test-quick: $(VENV)/.installed-test ## less than a minute: the core of each laye
 test: $(VENV)/.installed-test $(TOXIPROXY) ## a few minutes: a first proof of each part, with real nodes: TEST_JOBS=N processes (3), PYTEST_ARGS='tests/storage -x'
 	@$(PYTEST) $(PYTEST_ARGS)
 
-test-long: $(VENV)/.installed-test $(TOXIPROXY) ## the other tests of CI, below half an hour on two cores: simulated worlds, faults, other clients: TEST_JOBS=N (4), PYTEST_ARGS
+test-long: $(VENV)/.installed-test $(TOXIPROXY) ## the other tests of CI, below half an hour on two cores: simulations, faults, other clients: TEST_JOBS=N (4), PYTEST_ARGS
 	@$(PYTEST) --long $(PYTEST_ARGS)
 
 test-nightly: $(VENV)/.installed-test $(TOXIPROXY) ## the tests that CI leaves out: searches for deliberate bugs, slow variants: TEST_JOBS=N (4), PYTEST_ARGS
@@ -120,19 +120,19 @@ chaos: $(VENV)/.installed-test $(TOXIPROXY) ## faults against real nodes: SCENAR
 bench: $(VENV)/.installed-bench ## Penstock, its ceiling and what peers can be had, below 10 minutes: SYSTEMS=a,b WORKLOADS=a,b REPEATS=N OUT=folder
 	@$(BIN)/python -m benchmarks run --quick --minutes 9.5 $(call option,systems,$(SYSTEMS)) $(call option,workloads,$(WORKLOADS)) $(call option,repeats,$(REPEATS)) $(call option,out,$(OUT))
 
-simulate: $(VENV)/.installed-test ## run simulated worlds: SEEDS=A:B WORLD=disasters|cluster|busy|threads|frail|addresses|silence|lasting|damage|consensus|replication|moving|store|members|transactions|queues|outcomes|mirror|all JOBS=N RESULTS=file
+simulate: $(VENV)/.installed-test ## run simulations: SEEDS=A:B WORLD=disasters|cluster|busy|threads|frail|addresses|silence|lasting|damage|consensus|replication|moving|store|members|transactions|queues|outcomes|mirror|all JOBS=N RESULTS=file
 	@$(RUNNER) simulate $(call option,seeds,$(SEEDS)) $(call option,world,$(WORLD)) $(call option,jobs,$(JOBS)) $(call option,results,$(RESULTS))
 
-replay: $(VENV)/.installed-test ## run one simulated world again: SEED=N WORLD=name, or PLAN=file; TRACE=file; TWICE=1 compares
+replay: $(VENV)/.installed-test ## run one simulation again: SEED=N WORLD=name, or PLAN=file; TRACE=file; TWICE=1 compares
 	@$(RUNNER) replay $(call option,seed,$(SEED)) $(call option,world,$(WORLD)) $(call option,plan,$(PLAN)) $(call option,trace,$(TRACE)) $(call option,twice,$(TWICE))
 
 shrink: $(VENV)/.installed-test ## look for a smaller plan that fails alike: SEED=N WORLD=name, or PLAN=file; TO=file SECONDS=N
 	@$(RUNNER) shrink $(call option,seed,$(SEED)) $(call option,world,$(WORLD)) $(call option,plan,$(PLAN)) $(call option,to,$(TO)) $(call option,seconds,$(SECONDS))
 
-fresh: $(VENV)/.installed-test ## run simulated worlds that nobody has run before: MINUTES=N (10; with 0, only CI's number of each kind) WORLD=name SEEDS=A:B JOBS=N
+fresh: $(VENV)/.installed-test ## run simulations that nobody has run before: MINUTES=N (10; with 0, only CI's number of each kind) WORLD=name SEEDS=A:B JOBS=N
 	@$(RUNNER) fresh $(call option,minutes,$(MINUTES)) $(call option,world,$(WORLD)) $(call option,seeds,$(SEEDS)) $(call option,jobs,$(JOBS))
 
-keep: $(VENV)/.installed-test ## keep a simulated world that failed as a test: NAME=what-it-is SHOWS='what was wrong' PLAN=file, or SEED=N WORLD=name
+keep: $(VENV)/.installed-test ## keep a simulation that failed as a test: NAME=what-it-is SHOWS='what was wrong' PLAN=file, or SEED=N WORLD=name
 	@$(RUNNER) keep --name '$(NAME)' --shows '$(SHOWS)' $(call option,seed,$(SEED)) $(call option,world,$(WORLD)) $(call option,plan,$(PLAN))
 
 fuzz: $(VENV)/.installed-test ## random input for all that the network reaches: PYTEST_ARGS='-k http'
@@ -158,11 +158,11 @@ check: $(VENV)/.installed-dev proto-check ## lint, types, import rules, generate
 	@$(BIN)/mypy -p benchmarks
 	@$(BIN)/mypy -p docs.site
 
-format: $(VENV)/.installed-dev ## format and mend what can be mended
+format: $(VENV)/.installed-dev ## format, and fix what can be fixed
 	@$(BIN)/ruff check --fix-only --quiet .
 	@$(BIN)/ruff format --quiet .
 
-proto: $(VENV)/.installed-dev ## generate the stubs, the fields of topic settings and the messages of Kafka anew
+proto: $(VENV)/.installed-dev ## regenerate the stubs, the fields of topic settings and the messages of Kafka
 	@$(BIN)/python proto/generate.py
 	@$(BIN)/python proto/generate_settings.py
 	@$(BIN)/python -m penstock.node.listeners.kafka.schemas.generate
@@ -172,13 +172,13 @@ proto-check: $(VENV)/.installed-dev ## is the committed code that of the .proto 
 	@$(BIN)/python proto/generate_settings.py --check
 	@$(BIN)/python -m penstock.node.listeners.kafka.schemas.generate --check
 
-kafka-layouts: $(VENV)/.installed-dev ## take the layouts of Kafka's messages from its pinned jar anew (needs Maven): APIS='DescribeQuorum' adds some
+kafka-layouts: $(VENV)/.installed-dev ## take the layouts of Kafka's messages from its pinned jar again (needs Maven): APIS='DescribeQuorum' adds some
 	@$(BIN)/python -m penstock.node.listeners.kafka.schemas.extract $(APIS)
 
-blocking: $(VENV)/.installed-dev ## generate the blocking client's methods anew, from those of the asyncio client
+blocking: $(VENV)/.installed-dev ## regenerate the blocking client's methods from those of the asyncio client
 	@$(BIN)/python client/blocking/generate.py
 
-reference: $(VENV)/.installed-node ## write the manual's tables of commands and settings anew, from the code
+reference: $(VENV)/.installed-node ## regenerate the manual's tables of commands and settings from the code
 	@$(BIN)/python -m docs.site.reference
 
 # Mermaid draws the diagrams in the reader's browser. The site has its own copy, if npm can fetch one.

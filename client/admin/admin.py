@@ -344,7 +344,7 @@ class Admin:
 
         Pass `reserve` if you will stop the node: after a yes, no other node may go offline until this one has restarted
         and is in sync, or `reserved_ms` are over. Nor does a second call for this node get a yes, unless it passes
-        `renew` to say that the reservation is its own. The time then starts anew. With `allow_under_min_isr`, topics
+        `renew` to say that the reservation is its own. The time then starts again. With `allow_under_min_isr`, topics
         that need all their replicas are no objection: they refuse writes meanwhile.
         """
         request = cluster_pb.CheckDowntimeRequest(
@@ -757,7 +757,7 @@ class Admin:
         return await queues.alter_queue(self._caller, name, settings, validate_only=validate_only)
 
     async def delete_queue(self, name: str, *, force: bool = False, validate_only: bool = False) -> None:
-        """Delete a queue and its record of settled jobs. Its topics stay, and a worker's next call creates it anew.
+        """Delete a queue and its record of settled jobs. Its topics stay, and a worker's next call recreates it.
 
         Raises OutcomeUnknownError if the answer was lost. Without `force`, raises QueueInUseError while the queue has
         workers, leases or unwritten dead letters.
@@ -805,7 +805,7 @@ class Admin:
         partitions: Iterable[TopicPartition] | None = None,
         validate_only: bool = False,
     ) -> list[QueueOffset]:
-        """Let a queue begin anew: all records from `to` on are jobs, and none before. Return the offsets.
+        """Let a queue start over: all records from `to` on are jobs, and none before. Return the offsets.
 
         This applies to all partitions of `topics`, and to `partitions`. Without both, it applies to all topics of the
         queue. A mapping has an offset for each partition instead. Raises QueueInUseError while the queue has workers,

@@ -24,7 +24,7 @@ from penstock.v1 import queue_service_pb2 as pb
 QueueStart: TypeAlias = Literal["earliest", "latest", "by_duration"]
 """Where a queue begins in a topic that it reads for the first time."""
 QueueResetPoint: TypeAlias = int | Literal["earliest", "latest", "forget"] | Timestamp | BeforeEnd | str
-"""Where a queue begins anew: an offset, an end of the log, the first record at or after a time, or the text of a
+"""Where a queue starts over: an offset, an end of the log, the first record at or after a time, or the text of a
 position, like "-100", "-2h" or "2026-01-31". "forget" drops the queue's state in the topics altogether."""
 
 

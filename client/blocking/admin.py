@@ -227,7 +227,7 @@ class Admin(BlockingClient):
 
         Pass `reserve` if you will stop the node: after a yes, no other node may go offline until this one has restarted
         and is in sync, or `reserved_ms` are over. Nor does a second call for this node get a yes, unless it passes
-        `renew` to say that the reservation is its own. The time then starts anew. With `allow_under_min_isr`, topics
+        `renew` to say that the reservation is its own. The time then starts again. With `allow_under_min_isr`, topics
         that need all their replicas are no objection: they refuse writes meanwhile.
         """
         return self._run(
@@ -528,7 +528,7 @@ class Admin(BlockingClient):
         )
 
     def delete_queue(self, name: str, *, force: bool = False, validate_only: bool = False) -> None:
-        """Delete a queue and its record of settled jobs. Its topics stay, and a worker's next call creates it anew.
+        """Delete a queue and its record of settled jobs. Its topics stay, and a worker's next call recreates it.
 
         Raises OutcomeUnknownError if the answer was lost. Without `force`, raises QueueInUseError while the queue has
         workers, leases or unwritten dead letters.
@@ -575,7 +575,7 @@ class Admin(BlockingClient):
         partitions: Iterable[TopicPartition] | None = None,
         validate_only: bool = False,
     ) -> list[QueueOffset]:
-        """Let a queue begin anew: all records from `to` on are jobs, and none before. Return the offsets.
+        """Let a queue start over: all records from `to` on are jobs, and none before. Return the offsets.
 
         This applies to all partitions of `topics`, and to `partitions`. Without both, it applies to all topics of the
         queue. A mapping has an offset for each partition instead. Raises QueueInUseError while the queue has workers,

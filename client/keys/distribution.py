@@ -193,7 +193,7 @@ def _uneven(spread: KeyDistribution) -> Iterator[KeySkewAdvice]:
         yield KeySkewAdvice(
             KeySkewFinding.UNEVEN,
             f"partition {top.partition} has {times:.1f} times the average, and no single key is the cause: busy keys "
-            "meet there by chance, or producers name the partition. Another number of partitions spreads the keys anew",
+            "meet there by chance, or producers name the partition. Another number of partitions moves the keys",
         )
 
 

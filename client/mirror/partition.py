@@ -31,7 +31,7 @@ PROBLEM_CHARACTERS = 1_000
 NEVER_MS = -(2**62)
 CAUSE_CHARACTERS = 500
 """The source's error text is cut to this length, so that the next step after it is not cut off."""
-_START_OVER = "Delete the topic here to copy it anew, or keep what is here with `penstock mirror promote --force`"
+_START_OVER = "Delete the topic here to copy it again, or keep what is here with `penstock mirror promote --force`"
 _NEXT_STEPS = {
     pb.MIRROR_STOP_CAUSE_DIVERGED: _START_OVER,
     pb.MIRROR_STOP_CAUSE_RECREATED: _START_OVER,

@@ -598,7 +598,7 @@ def _stale_keys(check: PartitionCheck) -> str:
     if not check.difference_count:
         return f"{name} may lack tombstones, and cannot be compared: {check.problem}"
     text = f"{name} has missed tombstones, or differs otherwise ({check.differences[0].text})"
-    return f"{text}. Delete the topic here to copy it anew, or keep those keys with --force"
+    return f"{text}. Delete the topic here to copy it again, or keep those keys with --force"
 
 
 def _not_compared(copies: Mapping[TopicPartition, PartitionCopy], partitions: Iterable[TopicPartition]) -> str:

@@ -221,11 +221,11 @@ class ClusterIdentityGuard:
 
     def _gone(self) -> ClusterGoneError:
         if self._went_back:
-            advice = "the client starts afresh" if self.may_start_afresh else "open this client again"
+            advice = "the client starts over" if self.may_start_afresh else "open this client again"
             how = "by a forced recovery, and may have" if self._successors else "as on snapshots of its disks, and has"
             text = f"the cluster went back in time, {how} lost later records: {advice}"
             return ClusterGoneError(Reason.NOT_SERVING, text, {WENT_BACK: "true"})
-        return ClusterGoneError(Reason.NOT_SERVING, f"{self._where()}: the client starts afresh with that one")
+        return ClusterGoneError(Reason.NOT_SERVING, f"{self._where()}: the client starts over with that one")
 
 
 class ClusterBoundChannel:

@@ -136,7 +136,7 @@ class ScannedTopic:
         common = [one.shared(partition, reached[one.topic_id].end) for one in self._related(reached)]
         if offset and not common:
             text = (
-                f"{name}: offset {offset} is of another topic. If this one was created anew, read it without these "
+                f"{name}: offset {offset} is of another topic. If this one was recreated, read it without these "
                 "offsets. If a command or node before 0.19 restored or mirrored it, pass plain numbers once: "
                 "{p: o[0] for p, o in offsets.items()}. Lower any that lie beyond what was restored or mirrored"
             )

@@ -70,7 +70,7 @@ class DeltaSink:
             bootstrap, topic, since=since, partitions=list(since), max_rows=max_rows, columns=self._columns
         ):
             if piece.topic_id != known.topic_id:
-                raise RuntimeError(f"topic {topic!r} was created anew just now: start again")
+                raise RuntimeError(f"topic {topic!r} was recreated just now: start again")
             if piece.lineage != known.lineage:  # it was promoted just now, so `since` may be too far
                 yield from self.catch_up(bootstrap, topic, max_rows)
                 return

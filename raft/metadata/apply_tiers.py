@@ -45,9 +45,9 @@ def _update_location(draft: MetadataImageBuilder, update: UpdateTierLocationRequ
     if is_same_catalog and former < current.sequence:
         return
     if former != current.sequence:
-        raise stale(f"the last catalog of the tiers' location has sequence {current.sequence}, not {former}")
+        raise stale(f"the last catalog in tier.location has sequence {current.sequence}, not {former}")
     if new.sequence <= former and not (is_same_catalog and new.created_ms == current.created_ms):
-        raise stale(f"another catalog of the tiers' location needs a sequence above {former}, not {new.sequence}")
+        raise stale(f"another catalog in tier.location needs a sequence above {former}, not {new.sequence}")
     draft.tier_location = copy(new)
 
 

@@ -271,7 +271,7 @@ def balance(
 def rebalance(settings: Settings, wait: Wait = False) -> int:
     """Give each partition as many machines and racks as it can have, then balance the nodes.
 
-    It mends what `penstock cluster health` reports as spread badly, even if the load is less even afterwards.
+    It fixes what `penstock cluster health` reports as spread badly, even if the load is less even afterwards.
 
     \b
     Example: penstock cluster rebalance --wait

@@ -164,7 +164,7 @@ def reset(
         bool, typer.Option("--forget", help="Take the topics out of the queue, until a worker names them again.")
     ] = False,
 ) -> int:
-    """Let a queue begin anew: all records from a position on are jobs, also those that were done, and none before.
+    """Let a queue start over: all records from a position on are jobs, also those that were done, and none before.
 
     Stop the workers first, and wait 10 s. For finished_retention_ms, earlier records count as finished.
 

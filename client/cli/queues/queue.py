@@ -331,7 +331,7 @@ def delete(
 ) -> int:
     """Delete queues with their record of finished jobs. Their topics stay.
 
-    Stop the workers first: one that starts again creates the queue anew, and may get all records again. A topic
+    Stop the workers first: one that restarts creates the queue again, and may get all records again. A topic
     with finished_retention_ms deletes what its other queues have finished.
 
     \b

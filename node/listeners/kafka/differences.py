@@ -466,7 +466,7 @@ OF_TRANSACTIONS = (
         "that has not used the id.",
         kafka="It fences that producer too, as any other after a timeout.",
         reason="Flink commits so at a restore, and gets past the commit only if it is fenced.",
-        remedy="A Java producer that has just reconnected must start anew.",
+        remedy="A Java producer that has just reconnected must be restarted.",
         errors=(_C.INVALID_PRODUCER_EPOCH, _C.PRODUCER_FENCED),
     ),
     Difference(

@@ -340,8 +340,10 @@ def tier_metrics(monitor: TierHealthMonitor, cache: TierCache) -> Iterator[Metri
     yield GaugeMetricFamily("penstock_tier_unsaved_bytes", text, sum(monitor.unsaved_bytes.values()))
     text = "Longest time that new records of a tiered partition have waited for a backup"
     yield GaugeMetricFamily("penstock_tier_unsaved_seconds", text, monitor.longest_wait_ms / 1000)
-    yield CounterMetricFamily("penstock_tier_requests", "Requests to the tiers' backup location", cache.requests)
-    text = "Failed requests to the tiers' backup location"
+    yield CounterMetricFamily(
+        "penstock_tier_requests", "Requests to the folder or bucket in tier.location", cache.requests
+    )
+    text = "Failed requests to the folder or bucket in tier.location"
     yield CounterMetricFamily("penstock_tier_failed_requests", text, cache.failed_requests)
     yield CounterMetricFamily("penstock_tier_read_bytes", "Bytes read from the tiers", cache.loaded_bytes)
 

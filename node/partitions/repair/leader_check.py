@@ -94,7 +94,7 @@ class LeaderChecks:
                 must_repeat |= start > first and (why is None or is_first_pass)
                 if why is None and not has_waited:
                     has_waited = True
-                    text = "partition %s: keeps its log until node %d can read offset %d, and is then copied anew"
+                    text = "partition %s: keeps its log until node %d can read offset %d, and is then copied again"
                     LOG.warning(text, partition.name, leader, start)
                 await asyncio.sleep(PAUSE_MS / 1000)
         return False

@@ -372,7 +372,7 @@ class Repairer:
         ):
             follower.wants_seed = await copier.is_whole(follower.leader, log.state.log_start_offset, blocked_cut)
             if follower.wants_seed:
-                text = "partition %s: cannot cut the damaged log at offset %d; it is copied anew from node %d"
+                text = "partition %s: cannot cut the damaged log at offset %d; it is copied again from node %d"
                 LOG.warning(text, partition.name, blocked_cut, follower.leader)
 
     # ---- giving up

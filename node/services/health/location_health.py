@@ -68,10 +68,10 @@ def _unpruned(report: TierServiceReport) -> str:
     """Return since when, and why, the location is not pruned. Return "" if it is, or if nobody asks for that."""
     when = f"has not been pruned since {_time(report.pruned_ms)}" if report.pruned_ms else "has never been pruned"
     if report.prune_failure:
-        return f"the location of the tiers {when}: {printable(report.prune_failure)}"
+        return f"the folder or bucket in tier.location {when}: {printable(report.prune_failure)}"
     # A backup that fails does not prune. That has a finding of its own.
     if report.pruned_ms and not report.failure and report.reported_ms - report.pruned_ms > UNPRUNED_MS:
-        return f"the location of the tiers {when}, although backups go on"
+        return f"the folder or bucket in tier.location {when}, although backups go on"
     return ""
 
 

@@ -1,4 +1,4 @@
-"""The texts of each health condition: its wording, what it means for clients, and which command mends it. Pure.
+"""The texts of each health condition: its wording, what it means for clients, and which command fixes it. Pure.
 
 Nodes send a condition's details as fields beside its message, so a change of wording changes nothing else.
 """
@@ -70,7 +70,7 @@ _ROOM = (
     "`penstock broker logs {node_id}` shows the sizes"
 )
 _LIMIT = "do what the message says. docs/operations/limits.md explains each limit"
-_MISSING = "first mend the problems of nodes and links that health also lists"
+_MISSING = "first fix the problems of nodes and links that health also lists"
 _RESTART = "restart node {node_id} when `penstock cluster restart-check {node_id}` allows it"
 _NETWORK = "the firewall, the routes, advertise.peer and the certificates"
 CONDITIONS: Mapping[str, ConditionText] = {
@@ -91,18 +91,18 @@ CONDITIONS: Mapping[str, ConditionText] = {
     ),
     "BROKER_CUT_OFF": ConditionText(
         "no effect, as long as other nodes have its partitions; one more failure may stop writes",
-        "do not start node {node_id}: it is running. It joins again when its other listed problems are mended",
+        "do not start node {node_id}: it is running. It joins again when its other listed problems are fixed",
         one="broker {node_id} runs, but is fenced",
     ),
     "LINK_BROKEN": ConditionText(
         "leaderships move to nodes that reach each other; one more failure may stop writes",
-        f"check {_NETWORK} between node {{node_id}} and the others that are named. Until that is mended, it may be "
+        f"check {_NETWORK} between node {{node_id}} and the others that are named. Until that is fixed, it may be "
         "stopped if `penstock cluster restart-check {node_id}` allows it",
     ),
     "BROKER_UNFIT": ConditionText(
         "its leaderships move to other nodes; one more failure may stop writes",
-        "mend its broken links first, if any. If records take long, look for lost packets between the nodes that are "
-        f"named. Else see its log and that of its machine; if it stays so, {_RESTART}",
+        "fix its broken links first, if any. If records take long, look for lost packets between the nodes that are "
+        f"named. Otherwise see its log and that of its machine; if it stays so, {_RESTART}",
     ),
     "BROKER_NOT_SERVING": ConditionText(
         "this node refuses their calls, so they use other nodes",
@@ -127,11 +127,11 @@ CONDITIONS: Mapping[str, ConditionText] = {
     ),
     "GROUP_STALLED": ConditionText(
         "the group gets further behind",
-        "mend or restart the member that hangs: `penstock group describe {group}` shows who has the partition",
+        "fix or restart the member that hangs: `penstock group describe {group}` shows who has the partition",
     ),
     "REBALANCE_WAITS": ConditionText(
         "nobody reads the partitions that change their owner, at most until the rebalance timeout ends",
-        "mend or stop the member that is waited for: `penstock group describe {group}` shows the members",
+        "fix or stop the member that is waited for: `penstock group describe {group}` shows the members",
     ),
     "SUBSCRIBER_STALLED": ConditionText(
         "the group commits nothing beyond these records, until the stream's acknowledge_timeout ends",
@@ -142,7 +142,7 @@ CONDITIONS: Mapping[str, ConditionText] = {
         "let the program end its transactions sooner. If it hangs: `penstock transaction abort {transactional_id}`",
     ),
     "BROKER_DRAINING": ConditionText(
-        "no effect; the node gives its leaderships away and gets no new partitions",
+        "no effect; the node hands over its leaderships and gets no new partitions",
         "nothing, if it is stopping or is to be removed. If it is to stay: `penstock broker undrain {node_id}`",
         one="broker {node_id} is draining, until it is undrained or started again",
         many="{nodes} are draining",
@@ -264,7 +264,7 @@ CONDITIONS: Mapping[str, ConditionText] = {
     "TIER_NOT_SAVED": ConditionText(
         "no record is lost, but no complete backup has the new ones, and they may fill the disks",
         "start the service that runs `penstock backup create LOCATION --every 5m`, or read its log. If it runs, let it "
-        "run more often, or mend what the message says. `penstock transaction list` shows an open transaction",
+        "run more often, or fix what the message says. `penstock transaction list` shows an open transaction",
     ),
     "TIER_BEHIND": ConditionText(
         "no effect yet, but if backups do not keep up, the disk fills, or damage in the location is found late",
@@ -278,7 +278,7 @@ CONDITIONS: Mapping[str, ConditionText] = {
     ),
     "TIER_NOT_PRUNED": ConditionText(
         "no record is lost, but the location grows, and deleted records stay in it",
-        "mend what the message says, or read the log of the service that runs `penstock backup create LOCATION`. It "
+        "fix what the message says, or read the log of the service that runs `penstock backup create LOCATION`. It "
         "needs `--keep`, and credentials that may delete",
     ),
     "TIER_WITHOUT_LOCATION": ConditionText(
@@ -288,12 +288,12 @@ CONDITIONS: Mapping[str, ConditionText] = {
     ),
     "BACKUP_FAILED": ConditionText(
         "no effect yet, but no complete backup has the new records",
-        "mend what the message says, or read the service's log; it tries again by itself. If its runs are cut off, it "
+        "fix what the message says, or read the service's log; it tries again by itself. If its runs are cut off, it "
         "may lack memory. If it is retired, stop it, and run `penstock backup unregister {location}`",
     ),
     "BACKUP_NOT_PRUNED": ConditionText(
         "no record is lost, but the location grows, and deleted records stay in it",
-        "mend what the message says; the service needs credentials that may delete. If it is retired, stop it, and "
+        "fix what the message says; the service needs credentials that may delete. If it is retired, stop it, and "
         "run `penstock backup unregister {location}`",
     ),
     "BACKUP_SERVICE_SILENT": ConditionText(
@@ -354,7 +354,7 @@ CONDITIONS: Mapping[str, ConditionText] = {
     ),
     "COORDINATOR_FAILED": ConditionText(
         "its consumer groups, queues or transactions stop for some seconds each time, and then go on with nothing lost",
-        "the log of node {node_id} has the error: report it, and install a version that mends it. Clients go on by "
+        "the log of node {node_id} has the error: report it, and install a version that fixes it. Clients go on by "
         "themselves meanwhile",
         one="the coordinator of {coordinated} has failed {times} on broker {node_id} in the last 10 minutes, "
         "because of an unexpected error",
@@ -390,7 +390,7 @@ CONDITIONS: Mapping[str, ConditionText] = {
     ),
     "DISK_SLOW": ConditionText(
         "each write to its partitions waits for this disk, also where another node leads",
-        "if nodes are overloaded too, mend that first: then commits are slow on a good disk. Otherwise "
+        "if nodes are overloaded too, fix that first: then commits are slow on a good disk. Otherwise "
         "see what else uses the disk, and whether the machine's log reports errors of it. If it stays slow, "
         "replace it (docs/operations/disasters.md); or, if other nodes can take its partitions, "
         "`penstock broker drain {node_id}`",
@@ -400,8 +400,8 @@ CONDITIONS: Mapping[str, ConditionText] = {
     ),
     "REPLICA_DAMAGED": ConditionText(
         "readers of these offsets wait while this node leads; the records have one copy less",
-        "wait while it is repairing. Else start or upgrade the nodes that are named, or make room on node {node_id}. "
-        "If they are gone for good, see docs/operations/damage.md",
+        "wait while it is repairing. Otherwise start or upgrade the nodes that are named, or make room on node "
+        "{node_id}. If they are gone for good, see docs/operations/damage.md",
         one=_UNREPAIRED,
         cases={
             "repairing": ConditionText(
@@ -469,7 +469,7 @@ CONDITIONS: Mapping[str, ConditionText] = {
     ),
     "CERTIFICATE_UNUSABLE": ConditionText(
         "no effect yet, but a restart would take these files, or fail",
-        "mend what the message names on node {node_id}, and do not restart it: `penstock certificates show {file}`",
+        "fix what the message names on node {node_id}, and do not restart it: `penstock certificates show {file}`",
         one="broker {node_id} goes on with the certificate that it read before: {why}",
         many="new certificates of {nodes} cannot be used, so the former ones are",
         each="{why}",
@@ -509,8 +509,8 @@ CONDITIONS: Mapping[str, ConditionText] = {
     ),
     "QUEUE_FULL": ConditionText(
         "workers get no new jobs of the queue until open ones are settled; producers go on",
-        "`penstock queue describe {queue}` shows what is open. If dead letters are not written, mend that first. If "
-        "jobs are put back or wait for one key, mend the workers; give long delays a queue of their own. Or allow "
+        "`penstock queue describe {queue}` shows what is open. If dead letters are not written, fix that first. If "
+        "jobs are put back or wait for one key, fix the workers; give long delays a queue of their own. Or allow "
         "more: `penstock queue alter {queue} --max-open N`",
     ),
     "QUEUE_CANNOT_WRITE": ConditionText(
@@ -524,7 +524,7 @@ CONDITIONS: Mapping[str, ConditionText] = {
     ),
     "DEAD_LETTERS_REFUSED": ConditionText(
         "jobs that are given up stay open, and nothing is lost; with 10,000 of them the queue is full",
-        "mend what the message says: create the dead-letter topic again, start its nodes, or give the user who has set "
+        "fix what the message says: create the dead-letter topic again, start its nodes, or give the user who has set "
         "it the rights to read the queue's topics and to write to it. The letters then follow by themselves. "
         "`penstock queue describe {queue}` names the topic",
     ),

@@ -264,7 +264,7 @@ async def test_clients_outlive_their_cluster(
             changes = deleter.delete_topic("t"), trimmer.trim_topic("t", "everything"), mender.undrain_broker(1)
             for error in await asyncio.gather(*changes, return_exceptions=True):
                 assert isinstance(error, UnavailableError)
-                assert "starts afresh" in error.message
+                assert "starts over" in error.message
             await admin.create_topic("u", 1, 1)
             assert {topic.name for topic in await deleter.list_topics()} == {"t", "typed", "u", "other"}
             await until(

@@ -44,7 +44,7 @@ def operator(tmp_path: Path) -> Iterator[Operator]:
     "`refuses connections`",
     "`NOT_ENOUGH_REPLICAS`",
     "`UNDER_REPLICATED`",
-    "A mended node",
+    "A repaired node",
     "[a node](#a-node) has crashed",
     "A crashed node's",
 )

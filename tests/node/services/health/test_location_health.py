@@ -64,7 +64,7 @@ def test_a_failure_does_not_count_without_tiered_topics():
 def test_pruning_that_has_stopped_is_a_warning(report, text):
     health = seen(**report)
     assert reasons(health) == ([], ["TIER_NOT_PRUNED"])
-    assert health.warnings[0].message == f"the location of the tiers {text}"
+    assert health.warnings[0].message == f"the folder or bucket in tier.location {text}"
 
 
 def test_backups_that_fail_are_not_said_to_go_on():

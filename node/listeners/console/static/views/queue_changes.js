@@ -52,7 +52,7 @@ export async function purgeQueue(queue, done) {
 
 export function removeQueue(queue) {
   const force = check("Delete it even if it has workers, leases or unwritten dead letters");
-  const text = "The queue forgets which jobs are settled. Its topics stay, but a topic with finished_retention_ms no longer keeps records for it. A worker that calls again creates it anew, with the default settings.";
+  const text = "The queue forgets which jobs are settled. Its topics stay, but a topic with finished_retention_ms no longer keeps records for it. A worker that calls again recreates it, with the default settings.";
   const { form } = confirmDelete("queue", queue, text, async () => {
     await call("DeleteQueue", { queue, force: force.querySelector("input").checked });
     notify(`Queue ${queue} is deleted.`);
