@@ -1,4 +1,4 @@
-"""The workloads, the same for every system. docs/performance.md explains the choice.
+"""The workloads, the same for every system. benchmarks/README.md explains the choice.
 
 A workload has one topic (named after it and newly created), one client process and one kind of work:
 
