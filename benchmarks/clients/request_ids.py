@@ -1,6 +1,6 @@
 """Measures records with request ids: their rate from one process, and what a node keeps for each id.
 
-    python -m benchmarks.clients.request_ids [--records 100000] [--path DIR]
+    python -m benchmarks.request_ids [--records 100000] [--path DIR]
 
 Three nodes, six partitions, and records of 100 bytes, sent a thousand at a time as the outbox of the manual does.
 """
