@@ -90,7 +90,7 @@ class Sources:
         files = sorted(file.relative_to(self._root) for file in (self._root / path).iterdir() if file.is_file())
         places = {file.name: self._add(file) for file in files if not _LEFT_OUT.search(file.name)}
         if path == DECISIONS:
-            return f"# Decisions\n{_toctree(places.values(), ':maxdepth: 1')}"
+            return f"{_NOT_SEARCHED}# Decisions\n{_toctree(places.values(), ':maxdepth: 1')}"
         links = "".join(f"- [`{name}`]({os.path.relpath(one, _place(path).parent)})\n" for name, one in places.items())
         return f"{_NOT_LISTED}# `{path}/`\n\n{links}"
 
