@@ -4,7 +4,7 @@ A mirrored topic accepts writes only with the token in its `mirror` setting. A p
 running mirror by replacing that token. It copies the rest of each kind of state (see `state_kinds`), checks the source
 a last time, and removes the setting. If it refuses to promote, it gives the topics back. It may be repeated.
 "Here" means the target cluster. A group has *moved* if it was handed over to the target earlier. Its *outputs* are the
-records that it wrote before a commit. Rule numbers refer to docs/replication-rules.md.
+records that it wrote before a commit. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import contextlib
@@ -598,7 +598,7 @@ def _stale_keys(check: PartitionCheck) -> str:
     if not check.difference_count:
         return f"{name} may lack tombstones, and cannot be compared: {check.problem}"
     text = f"{name} has missed tombstones, or differs otherwise ({check.differences[0].text})"
-    return f"{text}. Delete the topic here to copy it anew, or keep those keys with --force"
+    return f"{text}. Delete the topic here to copy it again, or keep those keys with --force"
 
 
 def _not_compared(copies: Mapping[TopicPartition, PartitionCopy], partitions: Iterable[TopicPartition]) -> str:

@@ -14,12 +14,15 @@ from pathlib import Path
 
 FRONT_PAGE = Path("docs/README.md")
 API = Path("docs/reference/python.md")
-DECISIONS = Path("docs/adr")
+INTERNALS = Path("docs/internals")
+"""The pages for contributors. The search leaves them out."""
+DECISIONS = INTERNALS / "adr"
 PICTURES = {".png", ".svg"}
 _CODE_OR_LINK = re.compile(r"^ *(`{3,}).*?^ *\1|`[^`\n]+`|\]\((?![a-z]+:)(?P<path>[^)#\s]+)", re.MULTILINE | re.DOTALL)
 _DIAGRAM = re.compile(r"^```mermaid\n(.*?)^```", re.MULTILINE | re.DOTALL)
 _LEFT_OUT = re.compile(r"^\.|_pb2|^__init__")
 """Of a folder's files: hidden ones, generated stubs, and the marks of packages."""
+_NOT_SEARCHED = "---\nnosearch: true\n---\n"
 _NOT_LISTED = "---\norphan: true\nnosearch: true\n---\n"
 
 
@@ -63,7 +66,8 @@ class Sources:
         text = _CODE_OR_LINK.sub(lambda found: self._relinked(path, found), self._read(path))
         text = _DIAGRAM.sub(lambda found: f'<pre class="mermaid">\n{html.escape(found[1])}</pre>', text)
         is_in_manual = path.parts[0] == "docs" or len(path.parts) == 1
-        return ("" if is_in_manual else "---\norphan: true\n---\n") + text + self._navigation(path)
+        head = "" if is_in_manual else "---\norphan: true\n---\n"
+        return (_NOT_SEARCHED if path.is_relative_to(INTERNALS) else head) + text + self._navigation(path)
 
     def _relinked(self, page: Path, found: re.Match[str]) -> str:
         if not found["path"]:
@@ -86,7 +90,7 @@ class Sources:
         files = sorted(file.relative_to(self._root) for file in (self._root / path).iterdir() if file.is_file())
         places = {file.name: self._add(file) for file in files if not _LEFT_OUT.search(file.name)}
         if path == DECISIONS:
-            return f"# Decisions\n{_toctree(places.values(), ':maxdepth: 1')}"
+            return f"{_NOT_SEARCHED}# Decisions\n{_toctree(places.values(), ':maxdepth: 1')}"
         links = "".join(f"- [`{name}`]({os.path.relpath(one, _place(path).parent)})\n" for name, one in places.items())
         return f"{_NOT_LISTED}# `{path}/`\n\n{links}"
 
