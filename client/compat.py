@@ -1,7 +1,7 @@
 """`PENSTOCK_COMPAT=0.12`, which gives programs for version 0.12 their former behavior (ADR 78).
 
 `Former` has every case in which a program for 0.12 and one for 0.18 cannot both get what they expect.
-docs/operations/upgrades.md shows the same table. The variable never gets a later version: a new behavior needs an
+docs/reference/versions.md shows the same table. The variable never gets a later version: a new behavior needs an
 option. An explicit argument wins over the variable. Only clients and the command line read it.
 """
 

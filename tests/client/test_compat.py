@@ -10,8 +10,8 @@ from penstock.client.compat import Former
 from tests.refusing import REFUSING
 
 
-def test_the_upgrade_page_has_the_table():
-    page = (Path(__file__).parents[2] / "docs/operations/upgrades.md").read_text()
+def test_the_page_of_versions_has_the_table():
+    page = (Path(__file__).parents[2] / "docs/reference/versions.md").read_text()
     table = page.partition("| with the variable |\n| --- | --- | --- |\n")[2].partition("\n\n")[0]
     assert table.splitlines() == [f"| {' | '.join(one.value)} |" for one in Former]
 
