@@ -5,7 +5,7 @@ has no key here, or if one of its entries has left continuous integration.
 """
 
 ROWS = "simulation/test_guarantee.py::test_the_guarantee_holds_under_the_faults_of_a_row"
-"""It plays each fault that the table names for worlds."""
+"""It plays each fault that replication-rules/faults.md names for the simulation."""
 LASTING = "simulation/test_lasting.py::test_a_world_ends_well"
 HEALED = "simulation/test_lasting.py::test_the_faults_that_show_a_deliberate_bug_are_healed_without_it"
 KILLED = "cluster/replication/test_acknowledged_survives.py"

@@ -79,7 +79,8 @@ def test_the_tier_of_a_test(monkeypatch: pytest.MonkeyPatch, test: str, mark: st
 
 
 def test_each_promise_of_the_guarantee_is_listed() -> None:
-    text = (TESTS.parent / "docs/guarantee.md").read_text().partition("## What is not covered")[0]
+    sections = (TESTS.parent / "docs/guarantee.md").read_text().split("\n## ")
+    text = "\n".join(section for section in sections if not section.startswith("What is not covered"))
     promised = re.findall(r"\*\*(.+?)\*\*", text) + re.findall(r"^\| (.+?) \|", text, re.MULTILINE)[2:]
     assert [[key for key in PROMISES if promise.startswith(key)] for promise in promised] == [[key] for key in PROMISES]
 

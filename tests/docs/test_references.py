@@ -21,6 +21,7 @@ CLI = "".join(path.read_text() for path in ROOT.glob("docs/cli/*.md"))
 COMMANDS = (ROOT / "docs" / "reference" / "commands.md").read_text()
 ARCHITECTURE = (ROOT / "ARCHITECTURE.md").read_text()
 GUARANTEE = (ROOT / "docs" / "guarantee.md").read_text()
+TESTS_OF_FAULTS = (ROOT / "docs" / "internals" / "replication-rules" / "faults.md").read_text()
 CHAOS = (ROOT / "docs" / "internals" / "chaos.md").read_text()
 CONFIGURATION = (ROOT / "docs" / "operations" / "configuration.md").read_text()
 MONITORING = (ROOT / "docs" / "operations" / "monitoring.md").read_text()
@@ -96,8 +97,14 @@ def test_links_lead_to_headings(document: Path) -> None:
     assert not [f"{path}#{anchor}" for path, anchor in targets if path.suffix == ".md" and anchor not in anchors(path)]
 
 
-def test_the_faults_that_the_guarantee_names_exist() -> None:
-    groups = re.findall(r"chaos \(([^)]*)\)", GUARANTEE)
+def test_each_fault_of_the_guarantee_has_its_tests() -> None:
+    unlinked = re.sub(r"\[([^]]+)\]\([^)]+\)", r"\1", GUARANTEE)
+    promised, tested = (re.findall(r"^\| (.+?) \|", page, re.MULTILINE) for page in (unlinked, TESTS_OF_FAULTS))
+    assert promised == tested
+
+
+def test_the_faults_that_test_the_guarantee_exist() -> None:
+    groups = re.findall(r"chaos \(([^)]*)\)", TESTS_OF_FAULTS)
     named = [name for group in groups for name in re.findall(r"`([\w-]+)`", group)]
     assert len(named) > 20
     assert not [name for name in named if name not in FAULTS]

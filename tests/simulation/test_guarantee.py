@@ -1,4 +1,4 @@
-"""Each fault that the table of docs/guarantee.md names for worlds is played, with a script for each row.
+"""Each fault that replication-rules/faults.md names for the simulation is played, with a script for each row.
 
 Drawn plans skip what the guarantee does not cover at that moment, and hardly ever come to some faults.
 """
@@ -13,7 +13,7 @@ from tests.simulation.cluster.faults import Faults
 from tests.simulation.cluster.plan import WARM_UP_S, Action, Options
 from tests.simulation.cluster.world import World
 
-TABLE = re.findall(r"\| worlds \((`[^)]*)\)", (ROOT / "docs/guarantee.md").read_text())
+TABLE = re.findall(r"\| simulation \((`[^)]*)\)", (ROOT / "docs/internals/replication-rules/faults.md").read_text())
 OWN_WORLDS = {"damage", "lasting", "silence"}
 """These are kinds of worlds, which have their own tests."""
 NAMED = [[fault for fault in re.findall(r"`(\w+)`", row) if fault not in OWN_WORLDS] for row in TABLE]
