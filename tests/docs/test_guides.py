@@ -20,7 +20,14 @@ from tests.waiting import until
 pytestmark = pytest.mark.long
 
 PATIENCE_S = 120
-SHELL_PAGES = ("questions.md", "recipes.md", "cli/consume.md", "cli/produce.md", "cli/groups.md", "cli/queues.md")
+SHELL_PAGES = (
+    "questions.md",
+    "recipes.md",
+    "cli/consume.md",
+    "cli/produce.md",
+    "cli/queues.md",
+    "operations/groups.md",
+)
 """Their `shell` blocks have pipes, or delete what other pages need, so each page gets a node of its own."""
 
 
