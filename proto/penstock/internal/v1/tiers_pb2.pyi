@@ -20,8 +20,8 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class TierIndexes(_message.Message):
-    """Format 2 of the indexes of tiers: see docs/backup.md. A catalog has the indexes of many partitions. The index object
-    of one partition has the same form, with one row.
+    """Format 2 of the indexes of tiers: see docs/reference/backups.md. A catalog has the indexes of many partitions. The
+    index object of one partition has the same form, with one row.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
