@@ -64,7 +64,7 @@ class NodeCounters:
         self.topics: dict[str, TopicTrafficCounters] = {}
         """The traffic counters by topic name."""
         self.acknowledging = DurationHistogram()
-        """The time from the arrival of a batch to its acknowledgement."""
+        """The time from the append of a batch to its acknowledgement."""
         self.replicating = DurationHistogram()
         """The time from when a batch is durable on its leader until it is on all in-sync replicas."""
         self.requests: Counter[tuple[str, str]] = Counter()

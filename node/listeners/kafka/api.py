@@ -128,7 +128,7 @@ class ConnectionState:
     is_held: bool = False
     """While a handler sets this, no other request of the connection begins, not even a `side_by_side` one."""
     may_be_listed: bool = False
-    """Whether the request that begins is the connection's only one, and no quota measures its time."""
+    """Whether the request that begins is the connection's only one, and its client has no quota."""
     may_wait: bool = True
     """Whether the current long poll has the memory to wait for as long as its client wishes."""
     rest_s: float = 0.0

@@ -184,7 +184,7 @@ def traffic_metrics(counters: NodeCounters, commits: DurationHistogram) -> Itera
     yield from _requests(counters)
     yield histogram(
         "penstock_produce_latency_seconds",
-        "Time from the arrival of a batch until it is acknowledged, for acks ALL and LEADER",
+        "Time from the append of a batch until it is acknowledged, for acks ALL and LEADER",
         counters.acknowledging,
     )
     yield histogram(

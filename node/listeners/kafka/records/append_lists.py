@@ -2,10 +2,10 @@
 
 Each batch stays a batch of its own, with its producer's sequence, its deadline and its answer. It only gets its offsets
 a little later. A partition's list begins when what was appended before it is committed, or after MAX_WAIT_S. Nothing
-waits while a partition has few producers. See docs/internals/adr/0037-calls-that-share-a-batch.md.
+waits while few batches of the partition are under way. See docs/internals/adr/0037-calls-that-share-a-batch.md.
 
 Invariant: a connection has at most one batch in the lists, and that is appended before the connection's next one is
-looked at. Loop thread only.
+looked at, or when the connection ends. Loop thread only.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ MAX_BATCH_BYTES = 8 << 10
 """A larger batch does not wait: it gains little."""
 CROWD = 4
 """A list opens only while at least this many appends to the partition wait for their acknowledgements."""
-MAX_WAIT_S = 0.05
+MAX_WAIT_S = 0.01
 """How long a list waits at most, so that a distant or stuck follower delays a producer by no more than this."""
 
 Key = tuple[bytes, int]

@@ -185,7 +185,7 @@ class _DelayedProduce:
         self, batch: _ProducedPartitionBatch, header: BatchHeader, payload: bytes, target: Target
     ) -> None:
         try:
-            self._check_client()
+            self._check_client()  # a request that loses its right is cancelled
             self._check_rights()
             if isinstance(target, PenstockError):
                 self._refuse_batch(batch, target)

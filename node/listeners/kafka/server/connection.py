@@ -336,6 +336,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._admission.close()
         self._throttle.close()
         self._waiting.clear()
+        self._shared.limits.append_lists.make_way(self.info.id)  # a batch that has arrived whole is appended
         for pending in self._running:
             if pending.future is not None:
                 pending.future.cancel()
@@ -511,7 +512,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         pending = _PendingResponse(request, is_small=self._admission.begin())
         is_metered = self._throttle.begin()
         shared, info, api = self._shared, self.info, request.api
-        info.may_be_listed = not (is_metered or self._running or self._waiting)
+        is_timed = is_metered and (shared.services.quotas.measures or self._throttle.may_hold(request.client_id))
+        info.may_be_listed = not (is_timed or self._running or self._waiting)
         self._running.append(pending)
         shared.counts.begin(api.name)
         try:

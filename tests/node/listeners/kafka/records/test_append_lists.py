@@ -29,6 +29,7 @@ from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
 from penstock.protocol.payload import to_kafka
 from penstock.raft.metadata.command import KAFKA_LEVEL
 from penstock.raft.metadata.image import MetadataImage, PartitionInfo, TopicConfig, TopicInfo
+from penstock.raft.metadata.quotas import QuotaEntity
 from penstock.v1 import common_pb2
 from tests.mutation import SourceMutant
 from tests.node.listeners.kafka.generated import both_ways
@@ -45,6 +46,7 @@ class Node:
     def __init__(self, **config: Any) -> None:
         self.replica = Replica()
         self.view = SimpleNamespace()
+        self.quotas: dict[QuotaEntity, dict[str, float]] = {}
         self.configure(**config)
         limits = NodeLimits()
         used = {
@@ -52,7 +54,7 @@ class Node:
             "view": self.view,
             "locator": locator_of(1, self.view, SimpleNamespace(find=lambda _: self.replica.partition)),
             "access": SimpleNamespace(audit=NoAuditLog(), authorizer=SimpleNamespace(enforces=False)),
-            "quotas": QuotaManager(dict),
+            "quotas": QuotaManager(lambda: dict(self.quotas)),
             "in_flight": InFlightLimit(limits.produce_node_bytes),
             "state": HandlerState(),
         }
@@ -94,7 +96,7 @@ class Producer(asyncio.Transport):
         payload = to_kafka(batch.SerializeToString(), 0).run()
         data = PartitionProduceData(0, [kafka_prefix(0, 0, len(payload)), payload])
         out = WriteBuffer()
-        out += struct.pack(">hhih", 0, VERSION, self.sent, 0)
+        out += struct.pack(">hhih3s", 0, VERSION, self.sent, 3, b"app")
         topics = [TopicProduceData(name="t", partition_data=[data])]
         both_ways("ProduceRequest").writers[VERSION](out, ProduceRequest(None, acks, 30_000, topics))
         body = b"".join(out.buffers())
@@ -137,7 +139,7 @@ def lists_wait_for_commits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(append_lists, "MAX_WAIT_S", NEVER_S)
 
 
-async def test_few_producers_never_wait() -> None:
+async def test_nothing_waits_while_few_batches_are_under_way() -> None:
     node = Node()
     node.crowd()
     assert node.end == CROWD
@@ -190,14 +192,25 @@ async def test_a_connections_next_batch_does_not_overtake_and_does_not_wait() ->
     assert producer.offsets == [CROWD, CROWD + 1]
 
 
-async def test_the_batch_of_a_client_that_has_left_is_not_appended() -> None:
+async def test_the_batch_of_a_client_that_leaves_is_appended_at_once_and_only_once() -> None:
+    """Programs may end without waiting for their last answer."""
     node = Node()
     node.crowd()
     Producer(node).send().leave()
+    assert node.end == CROWD + 1
     other = Producer(node).send()
     await node.replicate()
     await node.replicate()
-    assert (other.offsets, node.end) == ([CROWD], CROWD + 1)
+    assert (other.offsets, node.end) == ([CROWD + 1], CROWD + 2)
+
+
+@pytest.mark.parametrize(("client_id", "waits"), [("other", True), ("app", False)])
+async def test_only_a_clients_own_quota_keeps_it_out_of_lists(client_id: str, waits: bool) -> None:
+    node = Node()
+    node.crowd()
+    node.quotas[QuotaEntity(None, client_id)] = {"producer_byte_rate": 1e9}
+    Producer(node).send()
+    assert node.end == CROWD + (not waits)
 
 
 async def test_the_end_of_the_leadership_answers_a_list_at_once() -> None:
@@ -255,10 +268,10 @@ async def test_random_schedules_acknowledge_each_batch_once_in_its_order_and_onl
             "pass",
         ),
         (
-            test_the_batch_of_a_client_that_has_left_is_not_appended,
-            _DelayedProduce,
-            "_append_listed",
-            "self._check_client()",
+            test_the_batch_of_a_client_that_leaves_is_appended_at_once_and_only_once,
+            KafkaConnection,
+            "_end",
+            "self._shared.limits.append_lists.make_way(self.info.id)",
             "pass",
         ),
         (
