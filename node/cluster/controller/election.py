@@ -1,22 +1,19 @@
-"""Leader elections: which partitions need one, and who wins it (rule 9, KIP-966). The controller proposes them.
+"""Leader elections: which partitions need one, and who wins it (rule 9, KIP-966). Pure: the controller proposes them.
 
-The first match in this order leads; within each group, the first in the list of replicas:
+A partition needs an election in four cases:
 
-1. a live ISR member that is not stopping and not leaving by a reassignment
-2. any live ISR member
-3. a live member of the ELR (the eligible leader replicas)
-4. if the topic allows unclean elections: any live replica that was not just added by a reassignment. It may lack
-acknowledged records.
+- It has no live leader. `choose_leader` picks one.
+- Another in-sync replica should lead: the preferred one is back, or the leader is about to stop, has a full store, or
+  is a suspect (rule 70). `better_leader` picks it.
+- It is stalled: it stays below its minimum ISR although enough replicas are live, so the fault may be the leader's.
+  `rescuer` picks a member of the ELR (the eligible leader replicas) to try instead. That election is a rescue.
+- Its reassignment cannot end without a full node in the ISR (rule 122). `full_leader_for_move` picks that node.
 
-A "suspect" is a node that has broken links or is unfit (see `links.table`). In each group, nodes with a full
-store come last, and suspects just before them. If the new leader has room, nodes with a full store are left out of the
-ISR, since they would only block appends.
+A suspect is a node that has broken links or is unfit to lead (see `links.table`). A full node is one whose store is
+full, so that it refuses appends.
 
-A live leader is replaced if it cannot lead (rule 70): it is a suspect, or its partition is "stalled", that is, stays
-below the minimum ISR though enough replicas live. Electing an ELR member for a stalled partition is a "rescue".
-If a move needs a full replica in the ISR, that one is elected from the ELR, and the ISR stays (rule 122).
-A "relapse" is a node's failure soon after it got its leaderships back; each one doubles its wait for the next time.
-A "slow" suspect is one whose work as a leader waits longer than that of others. It may look well once it leads nothing.
+The module has three parts: those choices, each for one partition; `PendingElectionTracker`, which follows the metadata
+and says when each election is due; and the elections that a restart, an operator or a leader asks for.
 Rule numbers refer to docs/internals/replication-rules.md.
 """
 
@@ -25,6 +22,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from itertools import zip_longest
 from types import MappingProxyType
+from typing import NamedTuple
 
 from penstock.internal.v1 import controller_pb2 as controller
 from penstock.internal.v1 import metadata_pb2 as pb
@@ -39,6 +37,9 @@ Suspects = Mapping[int, int]
 NO_SUSPECTS: Suspects = MappingProxyType({})
 
 
+# ---- The choice of a leader for one partition.
+
+
 @dataclass(frozen=True, slots=True)
 class LeaderChoice:
     """A leader and the ISR with which it starts. `leader` NO_LEADER: no replica can lead."""
@@ -46,6 +47,17 @@ class LeaderChoice:
     leader: int
     isr: tuple[int, ...]
     unclean: bool = False
+
+
+class _Drawbacks(NamedTuple):
+    """What speaks against an in-sync replica as the leader. Tuples compare from the left, so the first weighs most."""
+
+    is_full: bool
+    is_avoided: bool
+    is_stopping: bool
+    suspect_weight: int
+    is_leaving: bool
+    """A reassignment removes this replica."""
 
 
 def choose_leader(
@@ -56,32 +68,45 @@ def choose_leader(
     avoid: Collection[int] = (),
     suspects: Suspects = NO_SUSPECTS,
 ) -> LeaderChoice | None:
-    """Return the next leader, or None if no replica can lead. Nodes in `avoid` lead only if no other can."""
-    live = [node_id for node_id in info.replicas if is_live(nodes, node_id)]
-    in_sync = [node_id for node_id in live if node_id in info.isr]
-    if in_sync:
+    """Return the next leader, or None if no replica can lead. Only live replicas count, in this order:
+
+    1. the ISR member with the least `_Drawbacks`. To be in `avoid` is one of them
+    2. a member of the ELR
+    3. if `unclean_allowed`: any replica that was not just added by a reassignment. It may lack acknowledged records
+
+    In 2 and 3, full nodes come last, and suspects just before them. Among equals, the first in `info.replicas` wins.
+    """
+    live = [node for node in info.replicas if is_live(nodes, node)]
+    if in_sync := [node for node in live if node in info.isr]:
         leaving = info.removing
-        # Tuples compare from the left, so the first drawback weighs most.
-        cost = {
-            node: (is_full(nodes, node), node in avoid, nodes[node].draining, suspects.get(node, 0), node in leaving)
-            for node in in_sync
-        }
-        leader = min(in_sync, key=cost.__getitem__)
+
+        def drawbacks(node: int) -> _Drawbacks:
+            return _Drawbacks(
+                is_full=is_full(nodes, node),
+                is_avoided=node in avoid,
+                is_stopping=nodes[node].draining,
+                suspect_weight=suspects.get(node, 0),
+                is_leaving=node in leaving,
+            )
+
+        leader = min(in_sync, key=drawbacks)
         return LeaderChoice(leader, initial_isr(leader, in_sync, nodes))
-    live.sort(key=lambda node_id: (is_full(nodes, node_id), suspects.get(node_id, 0)))
-    for node_id in live:
-        if node_id in info.elr:
-            return LeaderChoice(node_id, (node_id,))
-    for node_id in live:
-        if unclean_allowed and node_id not in info.adding:  # those may still be empty
-            return LeaderChoice(node_id, (node_id,), unclean=True)
+    live.sort(key=lambda node: (is_full(nodes, node), suspects.get(node, 0)))
+    for node in live:
+        if node in info.elr:
+            return LeaderChoice(node, (node,))
+    for node in live:
+        if unclean_allowed and node not in info.adding:  # an added replica may still be empty
+            return LeaderChoice(node, (node,), unclean=True)
     return None
 
 
 def initial_isr(leader: int, members: Iterable[int], nodes: Mapping[int, NodeInfo]) -> tuple[int, ...]:
-    """Return the ISR with which this member starts to lead."""
-    all_stay = is_full(nodes, leader)  # otherwise members with a full store are left out
-    return tuple(sorted(node_id for node_id in members if all_stay or not is_full(nodes, node_id)))
+    """Return the ISR with which this member starts to lead.
+
+    A leader with room starts without the full members, since they would only block its appends.
+    """
+    return tuple(sorted(members if is_full(nodes, leader) else _with_room(members, nodes)))
 
 
 def needs_leader(info: PartitionInfo, nodes: Mapping[int, NodeInfo]) -> bool:
@@ -96,27 +121,32 @@ def better_leader(info: PartitionInfo, nodes: Mapping[int, NodeInfo], suspects: 
     store is full, any other replica will do. If the leader is a suspect, any less suspect replica will do. A node with
     a full store replaces only a leader that stops.
     """
-    leaving = info.removing
-    ranked = [
-        node_id
-        for node_id in sorted(
-            info.replicas, key=lambda node_id: (is_full(nodes, node_id), suspects.get(node_id, 0), node_id in leaving)
-        )
-        if node_id in info.isr and is_live(nodes, node_id) and not nodes[node_id].draining
+    leader, leaving = info.leader, info.removing
+    candidates = [
+        node for node in info.replicas if node in info.isr and is_live(nodes, node) and not nodes[node].draining
     ]
-    if not ranked or info.leader in ranked[:1] or info.leader == NO_LEADER:
+    if not candidates or leader == NO_LEADER:
         return None
-    leader_stops = info.leader in nodes and nodes[info.leader].draining
-    if is_full(nodes, ranked[0]) and not leader_stops:
+    best = min(candidates, key=lambda node: (is_full(nodes, node), suspects.get(node, 0), node in leaving))
+    if best == leader:
         return None
-    gives_way = leader_stops or is_full(nodes, info.leader) or suspects.get(info.leader, 0) > suspects.get(ranked[0], 0)
-    return ranked[0] if gives_way or (ranked[0] == info.replicas[0] and ranked[0] not in suspects) else None
+    if leader in nodes and nodes[leader].draining:
+        return best
+    if is_full(nodes, best):
+        return None
+    if is_full(nodes, leader) or suspects.get(leader, 0) > suspects.get(best, 0):
+        return best
+    # The leader can go on, so only the preferred replica is worth an election.
+    return best if best == info.replicas[0] and best not in suspects else None
 
 
 def rescuer(
     info: PartitionInfo, elr: Collection[int], minimum: int, nodes: Mapping[int, NodeInfo], suspects: Suspects
 ) -> int | None:
-    """Return a member of the ELR that might gather the minimum of in-sync replicas, which the live leader lacks."""
+    """Return a member of `elr` that might gather the `minimum` of in-sync replicas, which the live leader lacks.
+
+    Return None if too few replicas are live and have room, since no leader could gather the minimum then.
+    """
     with_room = [node for node in info.replicas if is_live(nodes, node) and not is_full(nodes, node)]
     leader_weight = suspects.get(info.leader, 0)
     eligible = [
@@ -132,9 +162,10 @@ def rescuer(
 def full_leader_for_move(
     info: PartitionInfo, elr: Collection[int], minimum: int, nodes: Mapping[int, NodeInfo], suspects: Suspects
 ) -> int | None:
-    """Return a full member of the ELR without which a move cannot end: too few of its target have room (rule 122).
+    """Return a full member of `elr` that must lead so that a reassignment can end, or None (rule 122).
 
-    A full node enters the ISR only as its leader. It must do so before an added replica does, which empties the ELR.
+    If fewer than `minimum` of the target's replicas have room, the ISR needs a full one. A full node enters the ISR
+    only as its leader. It must do so before an added replica enters, because that empties the ELR.
     """
     if info.copies(_with_room(info.target, nodes)) >= minimum:
         return None
@@ -143,9 +174,10 @@ def full_leader_for_move(
 
 
 def leads_until_moved(info: PartitionInfo, minimum: int, nodes: Mapping[int, NodeInfo], suspects: Suspects) -> bool:
-    """Return whether a full leader stays while its partition moves (rule 122).
+    """Return whether a full leader stays until its partition's reassignment has ended (rule 122).
 
-    A successor with room could not take appends either, and would start without the full members that the move needs.
+    It does if fewer than `minimum` ISR members have room. A successor with room could not take appends either, and
+    would start without the full members that the reassignment needs.
     """
     if not info.target or not is_full(nodes, info.leader) or not _is_steady(info.leader, nodes, suspects):
         return False
@@ -161,10 +193,22 @@ def _is_steady(node: int, nodes: Mapping[int, NodeInfo], suspects: Suspects) -> 
     return is_live(nodes, node) and not nodes[node].draining and not suspects.get(node, 0)
 
 
-# ---- Finds the partitions that need another leader, and creates their elections.
-#
-# Only partitions that changed, or that have a replica on a node that changed, are checked again. They are compared by
-# identity, since images share what a command did not change.
+def election(topic_id: bytes, info: PartitionInfo, choice: LeaderChoice, nodes: Mapping[int, NodeInfo]) -> pb.Election:
+    """Return the choice as part of a command. It is valid only for this partition_epoch and the leader's node_epoch."""
+    result = pb.Election(
+        topic_id=topic_id,
+        partition=info.partition,
+        partition_epoch=info.partition_epoch,
+        isr=choice.isr,
+        unclean=choice.unclean,
+    )
+    if choice.leader != NO_LEADER:
+        result.leader = choice.leader
+        result.leader_node_epoch = nodes[choice.leader].node_epoch
+    return result
+
+
+# ---- Which partitions need an election, and when.
 
 ELECTIONS_PER_COMMAND = 1_000
 """Nodes apply a command without yielding, so a larger one would delay their heartbeats."""
@@ -179,255 +223,371 @@ STALL_MS = 9_000
 MOST_RESCUE_DOUBLINGS = 6
 """The wait before a rescue doubles with each one that did not help, at most this many times."""
 MOST_DOUBLINGS = 9
-"""The maximum number of doublings of the delay after which a preferred leader leads again."""
+"""The wait before a preferred leader leads again doubles with each of its relapses, at most this many times.
+
+A relapse is a node's failure soon after it got its leaderships back.
+"""
 STALL_RELAPSES = 4
-"""Slowness, or a stall that no probe explains, counts as this many relapses (failures soon after a node regained
-leaderships), because only leading again may show whether the fault persists."""
+"""Slowness, or a stall that no probe explains, counts as this many relapses. Such a node may look well once it leads
+nothing, and only leading again shows whether the fault persists."""
 FORGIVEN_DELAYS = 30
-"""A node's relapses are forgotten once it has led for this many such delays."""
+"""A node's relapses are forgotten once it has led for this many times the delay for preferred leaders."""
 
 Key = tuple[bytes, int]
 """A partition: its topic id and its number."""
 
 
+@dataclass(frozen=True, slots=True)
+class _LeaderMove:
+    """A planned change of the leader to another in-sync replica."""
+
+    successor: int
+    """The `better_leader`."""
+    since_ms: int
+    """Since when this node has been the successor. Another successor starts the wait again."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Rescue:
+    """A planned change of a stalled partition's leader to a member of the ELR."""
+
+    successor: int
+    """The `rescuer`."""
+    since_ms: int
+    """Since when the partition has had a rescuer in `leader_epoch`. Each new leader gets the whole wait."""
+    leader_epoch: int
+
+
+@dataclass(frozen=True, slots=True)
+class _Pending:
+    """The reasons for which one partition needs an election. It may have several, and `due` chooses among them."""
+
+    is_leaderless: bool = False
+    move: _LeaderMove | None = None
+    rescue: _Rescue | None = None
+    """Always None if `is_leaderless`."""
+    full_leader: int | None = None
+    """The `full_leader_for_move`. Always None if `is_leaderless`."""
+
+
+_NOTHING_PENDING = _Pending()
+
+
+@dataclass(slots=True)
+class _BelowMinIsr:
+    """The history of a partition since it fell below its minimum ISR. It is kept across changes of the leader."""
+
+    since_version: int
+    """The version of the metadata in which the tracker first saw it so."""
+    rescues: int = 0
+    """How many other leaders it has tried since, without success. Each doubles the wait for the next."""
+
+
+@dataclass(frozen=True, slots=True)
+class _NodeStatus:
+    """What decides whether a node should lead. When it changes, the node's partitions are checked again."""
+
+    is_fenced: bool
+    is_stopping: bool
+    is_full: bool
+    suspect_weight: int | None
+    """None if it is no suspect. That differs from 0: see `Suspects`."""
+
+    @property
+    def is_fit(self) -> bool:
+        """Whether it may keep its leaderships."""
+        return not (self.is_fenced or self.is_stopping or self.is_full or self.suspect_weight)
+
+
+@dataclass(slots=True)
+class _NodeHistory:
+    """What the tracker remembers of a node's past. A new controller starts without it."""
+
+    relapses: Relapses
+    start_epoch: int = 0
+    """The first node_epoch of its present process, or 0 if that started before this controller's term."""
+    slow_until_ms: int | None = None
+    """If it has been slow: until when it counts as no better than another slow node."""
+
+    def was_recently_slow(self, now_ms: int) -> bool:
+        return self.slow_until_ms is not None and now_ms < self.slow_until_ms
+
+
 class PendingElectionTracker:
-    """The pending elections, based on the image and the suspects last given to `update`."""
+    """The pending elections, based on the image and the suspects last given to `update`.
+
+    A cluster may have very many partitions. So `update` checks only those that changed, or that have a replica on a
+    node that changed. It compares them by identity, since images share what a command did not change.
+    """
 
     def __init__(self, preferred_leader_delay_ms: int, stall_ms: int = STALL_MS) -> None:
         self._preferred_leader_delay_ms = preferred_leader_delay_ms
         self._stall_ms = stall_ms
+        self._forgiven_ms = forgiven_ms = FORGIVEN_DELAYS * preferred_leader_delay_ms
         self._image = MetadataImage()
         self._suspects = NO_SUSPECTS
-        self._leaderless: set[Key] = set()
-        self._movable: dict[Key, tuple[int, int]] = {}
-        """Partitions with a live leader and a better one in sync: since when, and which one."""
-        self._stalled: dict[Key, tuple[int, int, int]] = {}
-        """Partitions that have a `rescuer`: since when, in which leader epoch, and which one."""
-        self._for_moves: dict[Key, int] = {}
-        """Moving partitions that have a `full_leader_for_move`, and which one."""
-        self._rescues: dict[Key, int] = {}
-        """How many leaders a partition has tried without success since it last had its minimum ISR."""
-        self._short_since: dict[Key, int] = {}
-        """Partitions below their minimum ISR (they have an ELR), and since which version of the metadata."""
-        self._started: dict[int, int] = {}
-        """The first node_epoch of each node's present process, if the process started in this controller's term."""
-        self._relapses: defaultdict[int, Relapses] = defaultdict(
-            lambda: Relapses(FORGIVEN_DELAYS * preferred_leader_delay_ms)
-        )
-        """For each node, how often it has failed soon after it got its leaderships back."""
-        self._slow_until: dict[int, int] = {}
-        """The nodes that were slow, and until when they count as no better than another slow one."""
-        self._giving_way: set[int] = set()
-        """Nodes that should not lead: they are about to stop, or their store is full."""
-        self._fit: set[int] = set()
-        """The live nodes that may keep leading: they are not stopping, full or suspect."""
-        self._standings: set[tuple[int, bool, bool, bool, int]] = set()
-        """For each node, the properties that `needs_leader` and `better_leader` read, to detect changes."""
+        self._pending: dict[Key, _Pending] = {}
+        """Only the partitions that need an election, so that `due` and `rest_ms` need not pass over the others."""
+        self._below_min_isr: dict[Key, _BelowMinIsr] = {}
+        """The partitions that have an ELR, whether or not an election could help them."""
+        self._statuses: dict[int, _NodeStatus] = {}
+        """Exactly the nodes of `_image`."""
+        self._histories = defaultdict[int, _NodeHistory](lambda: _NodeHistory(Relapses(forgiven_ms)))
         self._returned_ms = -PREFERRED_PAUSE_MS
         """When leaderships last returned to preferred leaders."""
 
     def update(self, image: MetadataImage, now_ms: int, suspects: Suspects = NO_SUSPECTS) -> None:
         """Use a newer image."""
-        old, self._image, suspects = self._image, image, self._with_formerly_slow(suspects, now_ms)
-        is_unchanged, self._suspects = image.nodes is old.nodes and suspects == self._suspects, suspects
-        changed = set() if is_unchanged else self._follow_nodes(old.nodes, image.nodes, now_ms)
-        if image.topics is old.topics and not changed:
+        old_image, old_suspects = self._image, self._suspects
+        self._image, self._suspects = image, self._with_formerly_slow(suspects, now_ms)
+        changed_nodes: set[int] = set()
+        if image.nodes is not old_image.nodes or self._suspects != old_suspects:
+            changed_nodes = self._follow_nodes(old_image.nodes, image.nodes, now_ms)
+        if image.topics is old_image.topics and not changed_nodes:
             return
-        for topic_id in old.topics.keys() - image.topics.keys():
-            self._forget(old.topics[topic_id])
+        for topic_id in old_image.topics.keys() - image.topics.keys():
+            for info in old_image.topics[topic_id].partitions:
+                self._forget((topic_id, info.partition))
         for topic_id, topic in image.topics.items():
-            old_topic = old.topics.get(topic_id)
-            if changed or old_topic is not topic:
+            old_topic = old_image.topics.get(topic_id)
+            if changed_nodes or old_topic is not topic:
                 for info, old_info in zip_longest(topic.partitions, old_topic.partitions if old_topic else ()):
-                    if info is not old_info or not changed.isdisjoint(info.replicas):
+                    if info is not old_info or not changed_nodes.isdisjoint(info.replicas):
                         self._look_at((topic_id, info.partition), info, now_ms)
 
     def rest_ms(self, now_ms: int) -> int | None:
         """Return the time until an election is due, unless the image changes. None means that none is pending."""
-        if self._leaderless or self._for_moves:
+        if any(pending.is_leaderless or pending.full_leader is not None for pending in self._pending.values()):
             return 0
-        due = [*map(self._move_due_ms, self._movable), *map(self._rescue_due_ms, self._stalled)]
-        return max(0, min(due) - now_ms) if due else None
+        due_ms = [self._move_due_ms(key, move) for key, move in self._moves().items()]
+        due_ms += [self._rescue_due_ms(key, rescue) for key, rescue in self._rescues().items()]
+        return max(0, min(due_ms) - now_ms) if due_ms else None
 
     def movable_from(self, node_id: int) -> int:
         """Return how many partitions the node leads that another in-sync replica should lead."""
-        return sum(self._info(key).leader == node_id for key in self._movable)
+        return sum(self._info(key).leader == node_id for key in self._moves())
 
     def due(self, now_ms: int, moved: Collection[Key] = ()) -> list[pb.Election]:
         """Return the elections to hold now, at most one for a partition. Partitions without a candidate get none.
 
         The reassignments of `moved` can be completed. A full leader stays for that, as it may be needed in the ISR.
+        The caller is expected to propose the elections: they count towards the waits before later ones.
         """
-        waiting = {key for key in moved if is_full(self._image.nodes, self._info(key).leader)} | self._for_moves.keys()
-        rescued = {key for key in self._stalled if self._rescue_due_ms(key) <= now_ms}
-        moves = sorted(key for key in self._movable if self._gives_way(key)) + self._returning(now_ms)
-        elections = [self._elect(key) for key in sorted(self._leaderless)]
-        elections += [self._rescue(key, now_ms) for key in sorted(rescued)]
-        elections += [self._elect_for_move(key) for key in sorted(self._for_moves.keys() - rescued)]
-        elections += [self._move(key) for key in moves if key not in rescued and key not in waiting]
+        leaderless = [key for key, pending in self._pending.items() if pending.is_leaderless]
+        rescues = {key: one for key, one in self._rescues().items() if self._rescue_due_ms(key, one) <= now_ms}
+        full_leaders = {key: one.full_leader for key, one in self._pending.items() if one.full_leader is not None}
+        moves = self._moves()
+        urgent = sorted(key for key, move in moves.items() if self._is_urgent(key, move))
+        returning = self._next_returns(moves, now_ms)
+        keeps_full_leader = {key for key in moved if is_full(self._image.nodes, self._info(key).leader)}
+        not_to_move = rescues.keys() | full_leaders.keys() | keeps_full_leader
+
+        elections = [self._elect(key) for key in sorted(leaderless)]
+        elections += [self._rescue(key, rescues[key], now_ms) for key in sorted(rescues)]
+        elections += [self._elect_full(key, full_leaders[key]) for key in sorted(full_leaders) if key not in rescues]
+        elections += [self._move(key, moves[key]) for key in urgent + returning if key not in not_to_move]
         return [election for election in elections if election is not None]
 
+    # ---- Following the nodes.
+
     def _with_formerly_slow(self, suspects: Suspects, now_ms: int) -> Suspects:
-        """While a node is slow, add those that were. Else a load that makes any leader slow would go round for ever."""
+        """While a node is slow, count those that recently were as slow too.
+
+        Otherwise a load that makes any leader slow would pass the leaderships from node to node for ever.
+        """
         if not any(map(_is_slow, suspects.values())):
             return suspects
-        former = [node for node, until_ms in self._slow_until.items() if now_ms < until_ms]
+        former = [node for node, history in self._histories.items() if history.was_recently_slow(now_ms)]
         return {**suspects, **{node: max(suspects.get(node, 0), SLOW_WEIGHT) for node in former}}
 
     def _follow_nodes(self, old: Mapping[int, NodeInfo], nodes: Mapping[int, NodeInfo], now_ms: int) -> set[int]:
-        """Return the nodes whose change may matter to elections."""
-        old_standings, suspects = self._standings, self._suspects
-        self._standings = {
-            (node, info.fenced, info.draining, is_full(nodes, node), suspects.get(node, -1))
+        """Renew the nodes' statuses and histories. Return the nodes whose status has changed, come or gone."""
+        before = self._statuses
+        self._statuses = after = {
+            node: _NodeStatus(info.fenced, info.draining, is_full(nodes, node), self._suspects.get(node))
             for node, info in nodes.items()
         }
-        self._giving_way = {node for node, info in nodes.items() if info.draining or is_full(nodes, node)}
-        was_fit, self._fit = self._fit, {node for node in nodes if is_live(nodes, node)} - self._giving_way
-        self._fit -= {node for node, weight in suspects.items() if weight}
         for node in nodes.keys() & old.keys():
             if nodes[node].start_id != old[node].start_id:
-                self._started[node] = nodes[node].node_epoch
-        for node in was_fit & nodes.keys():
-            if nodes[node].draining:  # a planned stop is no failure
-                self._relapses.pop(node, None)
-                self._slow_until.pop(node, None)
-            elif _is_slow(suspects.get(node, 0)) and now_ms >= self._slow_until.get(node, now_ms):
-                self._relapses[node].on_failed(now_ms, STALL_RELAPSES)
-                self._slow_until[node] = now_ms + self._return_delay_ms(node)
-            elif node not in self._fit or nodes[node].node_epoch != old[node].node_epoch:
-                self._relapses[node].on_failed(now_ms)
-        return {standing[0] for standing in old_standings ^ self._standings}
+                self._histories[node].start_epoch = nodes[node].node_epoch
+            if before[node].is_fit:  # a node that was unfit already has had its failure counted
+                self._count_failure(node, now_ms, has_registered=nodes[node].node_epoch != old[node].node_epoch)
+        return {node for node in before.keys() | after.keys() if before.get(node) != after.get(node)}
 
-    def _forget(self, topic: TopicInfo) -> None:
-        for info in topic.partitions:
-            key = (topic.topic_id, info.partition)
-            self._leaderless.discard(key)
-            for pending in (self._movable, self._stalled, self._for_moves, self._rescues, self._short_since):
-                pending.pop(key, None)
+    def _count_failure(self, node: int, now_ms: int, *, has_registered: bool) -> None:
+        """Note whether a node that was fit has failed. If it `has_registered` again, it was away in between."""
+        status, history = self._statuses[node], self._histories[node]
+        if status.is_stopping:  # a planned stop is no failure, and the node starts afresh
+            history.relapses, history.slow_until_ms = Relapses(self._forgiven_ms), None
+        elif _is_slow(status.suspect_weight or 0) and not history.was_recently_slow(now_ms):
+            history.relapses.on_failed(now_ms, STALL_RELAPSES)
+            history.slow_until_ms = now_ms + self._return_delay_ms(node)
+        elif not status.is_fit or has_registered:
+            history.relapses.on_failed(now_ms)
+
+    # ---- Finding what a partition needs.
 
     def _look_at(self, key: Key, info: PartitionInfo, now_ms: int) -> None:
-        # A new controller looks at all partitions, and nearly all have a fit leader that is also the preferred one.
-        needs_nothing = info.leader == info.replicas[0] and info.leader in self._fit and not info.target
-        if not needs_nothing and needs_leader(info, self._image.nodes):
-            self._leaderless.add(key)
+        """Renew what is pending for a partition."""
+        # A shortcut: a new controller looks at all partitions, and nearly all have a fit, preferred leader.
+        status = self._statuses.get(info.leader)
+        if info.leader == info.replicas[0] and status and status.is_fit and not info.target and not info.elr:
+            self._forget(key)
+            return
+        is_leaderless = needs_leader(info, self._image.nodes)
+        move = self._plan_move(key, info, now_ms)
+        rescue, full_leader = self._plan_from_elr(key, info, now_ms)
+        pending = _Pending(is_leaderless, move, rescue, full_leader)
+        if pending == _NOTHING_PENDING:
+            self._pending.pop(key, None)
         else:
-            self._leaderless.discard(key)
-        if not needs_nothing and (better := self._better_leader(key, info)) is not None:
+            self._pending[key] = pending
+
+    def _forget(self, key: Key) -> None:
+        self._pending.pop(key, None)
+        self._below_min_isr.pop(key, None)
+
+    def _plan_move(self, key: Key, info: PartitionInfo, now_ms: int) -> _LeaderMove | None:
+        successor = self._better_leader(key, info)
+        if successor is None:
+            return None
+        if self._is_leader_worse(key, than=successor):
             # A suspect leader may not have checked the log of a node that has restarted. So among equally good
             # successors, prefer the one whose process has run longest.
-            if self._started and self._is_outranked(key, better):
-                oldest_process_first = replace(
-                    info, replicas=tuple(sorted(info.replicas, key=lambda one: self._started.get(one, 0)))
-                )
-                better = better_leader(oldest_process_first, self._image.nodes, self._suspects) or better
-            since_ms, previous_choice = self._movable.get(key, (now_ms, better))
-            self._movable[key] = (since_ms if previous_choice == better else now_ms, better)
-        else:
-            self._movable.pop(key, None)
-        if info.elr or self._short_since:
-            self._look_for_stall(key, info, now_ms)
+            oldest_first = tuple(sorted(info.replicas, key=lambda node: self._histories[node].start_epoch))
+            if oldest_first != info.replicas:
+                reordered = replace(info, replicas=oldest_first)
+                successor = better_leader(reordered, self._image.nodes, self._suspects) or successor
+        planned = self._pending.get(key, _NOTHING_PENDING).move
+        return planned if planned and planned.successor == successor else _LeaderMove(successor, since_ms=now_ms)
 
     def _better_leader(self, key: Key, info: PartitionInfo) -> int | None:
-        nodes, minimum = self._image.nodes, self._image.topics[key[0]].config.min_insync_replicas
-        stays = leads_until_moved(info, minimum, nodes, self._suspects)
-        return None if stays else better_leader(info, nodes, self._suspects)
+        nodes = self._image.nodes
+        if leads_until_moved(info, self._topic(key).config.min_insync_replicas, nodes, self._suspects):
+            return None
+        return better_leader(info, nodes, self._suspects)
 
-    def _look_for_stall(self, key: Key, info: PartitionInfo, now_ms: int) -> None:
-        """Check for a stall, and for a move that needs a full leader. Only a partition below its minimum has an ELR.
+    def _plan_from_elr(self, key: Key, info: PartitionInfo, now_ms: int) -> tuple[_Rescue | None, int | None]:
+        """Return the two ways in which an ELR member may replace a live leader: a rescue, and a full leader."""
+        if not info.elr:  # only a partition below its minimum ISR has an ELR
+            self._below_min_isr.pop(key, None)
+            return None, None
+        below = self._below_min_isr.setdefault(key, _BelowMinIsr(since_version=self._image.version))
+        nodes, minimum = self._image.nodes, self._topic(key).config.min_insync_replicas
+        if needs_leader(info, nodes):
+            return None, None
+        # A member that has restarted since the ISR shrank may run on an old copy of its disk, which would make it slow
+        # to catch up. So it replaces only a leader that is known to be in a worse state. A node_epoch is the metadata
+        # version of a registration, so the two can be compared.
+        trusted = [
+            node
+            for node in info.elr
+            if self._histories[node].start_epoch < below.since_version or self._is_leader_worse(key, than=node)
+        ]
+        rescue = None
+        if (successor := rescuer(info, trusted, minimum, nodes, self._suspects)) is not None:
+            planned = self._pending.get(key, _NOTHING_PENDING).rescue
+            since_ms = planned.since_ms if planned and planned.leader_epoch == info.leader_epoch else now_ms
+            rescue = _Rescue(successor, since_ms, info.leader_epoch)
+        return rescue, full_leader_for_move(info, trusted, minimum, nodes, self._suspects)
 
-        An ELR member that has restarted since the ISR shrank may run on an old copy of its disk, which would make it
-        slow to catch up. So it replaces only a leader that is known to be in a worse state.
-        """
-        since_ms, epoch, _ = self._stalled.pop(key, (now_ms, info.leader_epoch, 0))
-        self._for_moves.pop(key, None)
-        if not info.elr:
-            self._rescues.pop(key, None)
-            self._short_since.pop(key, None)
-            return
-        version, image = self._short_since.setdefault(key, self._image.version), self._image
-        # A node_epoch is the metadata version of a registration, so it can be compared with `version`.
-        trusted = tuple(one for one in info.elr if self._started.get(one, 0) < version or self._is_outranked(key, one))
-        minimum = image.topics[key[0]].config.min_insync_replicas
-        if key in self._leaderless:
-            return
-        if (node := rescuer(info, trusted, minimum, image.nodes, self._suspects)) is not None:
-            self._stalled[key] = (since_ms if epoch == info.leader_epoch else now_ms, info.leader_epoch, node)
-        if (node := full_leader_for_move(info, trusted, minimum, image.nodes, self._suspects)) is not None:
-            self._for_moves[key] = node
+    # ---- Deciding when an election is due.
 
-    def _info(self, key: Key) -> PartitionInfo:
-        return self._image.topics[key[0]].partitions[key[1]]
+    def _is_urgent(self, key: Key, move: _LeaderMove) -> bool:
+        """Return whether the leader should be replaced at once. Any other move is a return to the preferred leader."""
+        status = self._statuses.get(self._info(key).leader)
+        must_hand_over = status is not None and (status.is_stopping or status.is_full)
+        return must_hand_over or self._is_leader_worse(key, than=move.successor)
 
-    def _is_outranked(self, key: Key, by: int) -> bool:
-        """Return whether the partition's leader is a worse suspect than the node `by`."""
-        return self._suspects.get(self._info(key).leader, 0) > self._suspects.get(by, 0)
-
-    def _gives_way(self, key: Key) -> bool:
-        """Return whether the leader should be replaced at once."""
-        return self._info(key).leader in self._giving_way or self._is_outranked(key, self._movable[key][1])
-
-    def _move_due_ms(self, key: Key) -> int:
-        since_ms, node = self._movable[key]
-        return since_ms if self._gives_way(key) else since_ms + self._return_delay_ms(node)
+    def _move_due_ms(self, key: Key, move: _LeaderMove) -> int:
+        if self._is_urgent(key, move):
+            return move.since_ms
+        return move.since_ms + self._return_delay_ms(move.successor)
 
     def _return_delay_ms(self, node: int) -> int:
-        return self._preferred_leader_delay_ms << min(self._relapses[node].count, MOST_DOUBLINGS)
+        """Return how long a preferred leader must be ready before it leads again."""
+        doublings = min(self._histories[node].relapses.count, MOST_DOUBLINGS)
+        return self._preferred_leader_delay_ms << doublings
 
-    def _rescue_due_ms(self, key: Key) -> int:
-        since_ms, _, node = self._stalled[key]
-        delay_ms = self._stall_ms << min(self._rescues.get(key, 0), MOST_RESCUE_DOUBLINGS)
-        return since_ms if self._is_outranked(key, node) else since_ms + delay_ms
+    def _rescue_due_ms(self, key: Key, rescue: _Rescue) -> int:
+        if self._is_leader_worse(key, than=rescue.successor):  # the cause of the stall is known, so do not wait
+            return rescue.since_ms
+        doublings = min(self._below_min_isr[key].rescues, MOST_RESCUE_DOUBLINGS)
+        return rescue.since_ms + (self._stall_ms << doublings)
 
-    def _returning(self, now_ms: int) -> list[Key]:
-        """Return partitions that go back to their preferred leader now: a few at a time."""
+    def _next_returns(self, moves: Mapping[Key, _LeaderMove], now_ms: int) -> list[Key]:
+        """Return the partitions that go back to their preferred leader now, a few at a time, and note that they do."""
         if self._returned_ms < now_ms < self._returned_ms + PREFERRED_PAUSE_MS:
             return []
-        due = sorted(key for key in self._movable if self._move_due_ms(key) <= now_ms and not self._gives_way(key))
-        for key in due[:PREFERRED_AT_ONCE]:
+        due = [
+            key
+            for key, move in moves.items()
+            if self._move_due_ms(key, move) <= now_ms and not self._is_urgent(key, move)
+        ]
+        returning = sorted(due)[:PREFERRED_AT_ONCE]
+        for key in returning:
             self._returned_ms = now_ms
-            self._relapses[self._movable[key][1]].on_back(now_ms)
-        return due[:PREFERRED_AT_ONCE]
+            self._histories[moves[key].successor].relapses.on_back(now_ms)
+        return returning
+
+    # ---- Creating the elections.
 
     def _elect(self, key: Key) -> pb.Election | None:
-        topic, info, nodes = self._image.topics[key[0]], self._info(key), self._image.nodes
-        is_unclean = topic.config.unclean_leader_election
-        choice = choose_leader(info, nodes, unclean_allowed=is_unclean, suspects=self._suspects)
-        return None if choice is None else election(key[0], info, choice, nodes)
+        """Elect a leader for a partition that has none, if a replica can lead."""
+        unclean_allowed = self._topic(key).config.unclean_leader_election
+        choice = choose_leader(
+            self._info(key), self._image.nodes, unclean_allowed=unclean_allowed, suspects=self._suspects
+        )
+        return None if choice is None else self._election(key, choice)
 
-    def _move(self, key: Key) -> pb.Election:
-        info, nodes, leader = self._info(key), self._image.nodes, self._movable[key][1]
-        return election(key[0], info, LeaderChoice(leader, initial_isr(leader, info.isr, nodes)), nodes)
+    def _move(self, key: Key, move: _LeaderMove) -> pb.Election:
+        isr = initial_isr(move.successor, self._info(key).isr, self._image.nodes)
+        return self._election(key, LeaderChoice(move.successor, isr))
 
-    def _elect_for_move(self, key: Key) -> pb.Election:
-        info, leader = self._info(key), self._for_moves[key]
-        return election(key[0], info, LeaderChoice(leader, tuple(sorted((*info.isr, leader)))), self._image.nodes)
+    def _elect_full(self, key: Key, leader: int) -> pb.Election:
+        """Elect a full ELR member. It joins the ISR, whose members all stay (rule 122)."""
+        isr = tuple(sorted((*self._info(key).isr, leader)))
+        return self._election(key, LeaderChoice(leader, isr))
 
-    def _rescue(self, key: Key, now_ms: int) -> pb.Election:
+    def _rescue(self, key: Key, rescue: _Rescue, now_ms: int) -> pb.Election:
         """Elect an ELR member as the only ISR member. The former ISR enters the ELR, as if it were fenced (rule 9)."""
-        info, leader = self._info(key), self._stalled[key][2]
-        if not self._is_outranked(key, leader):
-            self._rescues[key] = self._rescues.get(key, 0) + 1
-            self._relapses[info.leader].on_failed(now_ms, STALL_RELAPSES)
-        return election(key[0], info, LeaderChoice(leader, (leader,)), self._image.nodes)
+        if not self._is_leader_worse(key, than=rescue.successor):
+            # Nothing explains the stall, so this is a guess. The next one, and this leader's return, wait longer.
+            self._below_min_isr[key].rescues += 1
+            self._histories[self._info(key).leader].relapses.on_failed(now_ms, STALL_RELAPSES)
+        return self._election(key, LeaderChoice(rescue.successor, (rescue.successor,)))
+
+    def _election(self, key: Key, choice: LeaderChoice) -> pb.Election:
+        topic_id, _ = key
+        return election(topic_id, self._info(key), choice, self._image.nodes)
+
+    # ---- Lookups.
+
+    def _topic(self, key: Key) -> TopicInfo:
+        topic_id, _ = key
+        return self._image.topics[topic_id]
+
+    def _info(self, key: Key) -> PartitionInfo:
+        topic_id, partition = key
+        return self._image.topics[topic_id].partitions[partition]
+
+    def _moves(self) -> dict[Key, _LeaderMove]:
+        return {key: pending.move for key, pending in self._pending.items() if pending.move}
+
+    def _rescues(self) -> dict[Key, _Rescue]:
+        return {key: pending.rescue for key, pending in self._pending.items() if pending.rescue}
+
+    def _is_leader_worse(self, key: Key, *, than: int) -> bool:
+        """Return whether the partition's leader is a worse suspect than another node."""
+        return self._suspects.get(self._info(key).leader, 0) > self._suspects.get(than, 0)
 
 
 def _is_slow(weight: int) -> bool:
+    """Return whether this is the weight of a node whose work as a leader waits longer than that of others."""
     return SLOW_WEIGHT <= weight < UNFIT_WEIGHT
 
 
-def election(topic_id: bytes, info: PartitionInfo, choice: LeaderChoice, nodes: Mapping[int, NodeInfo]) -> pb.Election:
-    """Return the choice as part of a command. It is valid only for this partition_epoch and the leader's node_epoch."""
-    result = pb.Election(
-        topic_id=topic_id,
-        partition=info.partition,
-        partition_epoch=info.partition_epoch,
-        isr=choice.isr,
-        unclean=choice.unclean,
-    )
-    if choice.leader != NO_LEADER:
-        result.leader = choice.leader
-        result.leader_node_epoch = nodes[choice.leader].node_epoch
-    return result
+# ---- Elections on request: for a node that has restarted, an operator, or a leader that resigns.
 
 
 def successions(image: MetadataImage, node_id: int, suspects: Suspects = NO_SUSPECTS) -> Iterator[pb.Election]:

@@ -8,7 +8,7 @@ import pytest
 
 from benchmarks.metadata.metadata_steps import large_image
 from penstock.node.cluster.controller import placement
-from penstock.node.cluster.controller.election import PendingElectionTracker, needs_leader
+from penstock.node.cluster.controller.election import PendingElectionTracker, _LeaderMove, _Pending, needs_leader
 from penstock.protocol.topology import ClusterTopology
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.raft.metadata.isr import is_full
@@ -21,17 +21,16 @@ class PlainTracker(PendingElectionTracker):
     def update(self, image: MetadataImage, now_ms: int) -> None:
         old, self._image, nodes = self._image, image, image.nodes
         infos = {(key, info.partition): info for key, topic in image.topics.items() for info in topic.partitions}
-        self._leaderless = {key for key, info in infos.items() if needs_leader(info, nodes)}
         self._follow_nodes(old.nodes, nodes, now_ms)
-        movable = {key: one for key, info in infos.items() if (one := self._better_leader(key, info)) is not None}
-        self._movable = {
-            key: self._movable[key] if self._movable.get(key, (0, 0))[1] == better else (now_ms, better)
-            for key, better in movable.items()
-        }
-        self._stalled = {key: stall for key, stall in self._stalled.items() if key in infos}
-        self._for_moves = {}
+        moves, pending = self._moves(), {}
         for key, info in infos.items():
-            self._look_for_stall(key, info, now_ms)
+            move = moves.get(key)
+            if (better := self._better_leader(key, info)) is None:
+                move = None
+            elif move is None or move.successor != better:
+                move = _LeaderMove(better, now_ms)
+            pending[key] = _Pending(needs_leader(info, nodes), move, *self._plan_from_elr(key, info, now_ms))
+        self._pending = {key: one for key, one in pending.items() if one != _Pending()}
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -41,7 +40,7 @@ def test_elections_are_those_of_a_look_at_everything(seed: int) -> None:
         now_ms = 400 * image.version
         tracker.update(image, now_ms)
         plain.update(image, now_ms)
-        assert (tracker._leaderless, tracker._movable) == (plain._leaderless, plain._movable)
+        assert tracker._pending == plain._pending
         assert (tracker.rest_ms(now_ms), tracker.due(now_ms)) == (plain.rest_ms(now_ms), plain.due(now_ms))
 
 
