@@ -1,19 +1,26 @@
 """The part of a mirror that copies job queues from a Penstock source: their settings and their progress (rule 80).
 
-A queue hands the records of its topics to workers, as jobs. Its progress in a partition is a *cursor*, from which on
-all records are still to do, and the *open* (unfinished) jobs below it. Below the *floor*, no dead letter can be
-retried. A queue *follows* if its copy is kept up to date. Progress is copied only after the jobs' *outputs*, the
-records that their workers wrote, are copied too; an OutputBarrier checks that.
+A queue hands the records of its topics to workers, as jobs. Its progress in a partition has three parts:
 
-"Here" is the target, "there" the source. Rule numbers refer to docs/internals/replication-rules.md.
+- the cursor: all records from this offset on are still to do;
+- the open jobs: those below the cursor that are not finished;
+- the floor: no dead letter below this offset can be retried.
+
+A job must not count as finished at the target before its outputs, the records that its worker wrote, are copied. If the
+source were lost then, nobody would write them again. So each round of `QueueFollower` reads the progress at the source,
+holds it back until an OutputBarrier says that the outputs have arrived, and only then writes it to the target.
+
+"Here" is the target, "there" the source. A queue "follows" if its copy here is kept up to date.
+Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import contextlib
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from dataclasses import asdict, replace
+from dataclasses import asdict, dataclass, replace
 from itertools import pairwise
+from typing import NamedTuple
 
-from penstock.client.admin.queues import QueueSummary
+from penstock.client.admin.queues import QueueSettings, QueueSummary
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.plans.queue_plan import LOG_START, PAGE_JOBS, pages_of
@@ -36,84 +43,236 @@ from penstock.v1 import queue_service_pb2 as pb
 OLD_TARGET = "queues do not follow until all nodes of this cluster are upgraded"
 ONLY_HERE = "is only here. If it reads a copy, it gives all of its jobs: delete it if it is old"
 SAME_CLUSTER = "does not follow within one cluster. In the copy it begins where its setting `start` says"
-Names = Mapping[str, str]  # topic names: from those of one cluster to those of the other
+
+Names = Mapping[str, str]
+"""The names of topics in one cluster, by their names in the other."""
 Listing = dict[str, QueueSummary]
-Progress = dict[TopicPartition, pb.QueuePartitionState]  # of one queue, by the names of its topics at the source
+"""The summaries of queues, by the queues' names."""
+Progress = dict[TopicPartition, pb.QueuePartitionState]
+"""The progress of one queue. The keys have the topics' names at the source, also for progress that was read here."""
 Queues = dict[str, Progress]
+"""The progress of queues, by the queues' names."""
 
 
-async def read_queues(admin: BackupAdmin, selection: GroupSelection, origins: Names) -> tuple[Listing, Queues]:
-    """Return the chosen queues, and their progress in the topics of `origins`, which maps names to the source's."""
-    listed, queues = Listing(), Queues()
+# ---- Reading a cluster's queues.
 
-    async def read(name: str) -> None:
-        with contextlib.suppress(UnknownQueueError):
-            pages = await admin.read_queue_state(name)
-            for one in (one for page in pages for one in page.partitions if one.topic in origins):
-                merged = queues.setdefault(name, {}).setdefault(TopicPartition(origins[one.topic], one.partition), one)
-                merged.jobs.extend(() if merged is one else one.jobs)
+
+class ClusterQueues(NamedTuple):
+    """The selected queues of one cluster."""
+
+    summaries: Listing
+    progress: Queues
+    """Only of those queues that have progress in a topic that was asked for."""
+
+
+async def read_queues(admin: BackupAdmin, selection: GroupSelection, origins: Names) -> ClusterQueues:
+    """Return the selected queues, and their progress in the topics of `origins`, which maps names to the source's."""
+    summaries, queues = Listing(), Queues()
+
+    async def read_progress(name: str) -> None:
+        with contextlib.suppress(UnknownQueueError):  # it was deleted after the listing
+            if progress := _progress_in(await admin.read_queue_state(name), origins):
+                queues[name] = progress
 
     with contextlib.suppress(UnknownCallError):  # the cluster's version has no queues
-        listed = {one.name: one for one in await admin.list_queues() if selection.wants(one.name)}
-    await for_each([at for at, one in listed.items() if one.error or origins.keys() & one.topics], read, GROUPS_AT_ONCE)
-    return listed, queues
+        summaries = {queue.name: queue for queue in await admin.list_queues() if selection.wants(queue.name)}
+    # A summary with an error does not name the queue's topics, so that queue may read any of them.
+    relevant = [name for name, queue in summaries.items() if queue.error or origins.keys() & queue.topics]
+    await for_each(relevant, read_progress, GROUPS_AT_ONCE)
+    return ClusterQueues(summaries, queues)
+
+
+def _progress_in(pages: Iterable[pb.QueueStatePage], origins: Names) -> Progress:
+    """Join the pages of a queue's state, leaving out the topics that are not in `origins`."""
+    progress = Progress()
+    for page in pages:
+        for state in page.partitions:
+            if state.topic not in origins:
+                continue
+            partition = TopicPartition(origins[state.topic], state.partition)
+            if partition in progress:  # its open jobs go on from the page before
+                progress[partition].jobs.extend(state.jobs)
+            else:
+                progress[partition] = state
+    return progress
+
+
+# ---- Calculations on progress. They do no IO.
 
 
 def first_jobs(queues: Queues) -> dict[str, dict[TopicPartition, int]]:
-    """Return for each queue the offsets of its first unfinished jobs."""
+    """Return for each queue the offset of its first unfinished job in each partition."""
     return {
-        name: {at: one.jobs[0].offset if one.jobs else max(0, one.cursor) for at, one in progress.items()}
+        name: {partition: _first_job(state) for partition, state in progress.items()}
         for name, progress in queues.items()
     }
 
 
+def _first_job(state: pb.QueuePartitionState) -> int:
+    return state.jobs[0].offset if state.jobs else max(0, state.cursor)  # the cursor LOG_START is negative
+
+
 def held_back(newest: Progress, other: Progress, ends: Mapping[TopicPartition, int]) -> Progress:
-    """Return the progress that both have reached, up to `ends`. A job whose dead letter is not written stays open."""
-    common = {at: pb.QueuePartitionState(partition=at.partition, source=newer.source) for at, newer in newest.items()}
-    for at, state in common.items():
-        newer, older = newest[at], other.get(at, pb.QueuePartitionState(cursor=LOG_START))
-        jobs = {job.offset: job for job in (*older.jobs, *newer.jobs)}
-        state.cursor = min(newer.cursor, older.cursor, ends.get(at, newer.cursor))
+    """Return the progress in which a job is finished only if it is in both, for the partitions of `newest`.
+
+    No cursor lies beyond its partition's offset in `ends`, if it has one. The result is new, and has only the fields
+    that a mirror copies.
+    """
+    common = Progress()
+    for partition, newer in newest.items():
+        older = other.get(partition, pb.QueuePartitionState(cursor=LOG_START))
+        state = pb.QueuePartitionState(partition=partition.partition, source=newer.source)
+        state.cursor = min(newer.cursor, older.cursor, ends.get(partition, newer.cursor))
         state.floor = min(newer.floor, older.floor, max(0, state.cursor))
-        state.jobs.extend(jobs[offset] for offset in sorted(jobs) if offset < state.cursor)
+        open_jobs = {job.offset: job for job in (*older.jobs, *newer.jobs)}  # of a job in both, the newer one counts
+        state.jobs.extend(open_jobs[offset] for offset in sorted(open_jobs) if offset < state.cursor)
         for job in state.jobs:
-            job.ClearField("give_up_reason")
+            job.ClearField("give_up_reason")  # its dead letter is not written yet, so here it is an ordinary open job
+        common[partition] = state
     return common
 
 
 def first_page(progress: Progress) -> Progress:
     """Cut each partition's progress to its first page of open jobs, which a single call can write atomically."""
-    cuts = {at: one.jobs[PAGE_JOBS].offset for at, one in progress.items() if len(one.jobs) > PAGE_JOBS}
-    return held_back(progress, progress, cuts) if cuts else progress
+    page_ends = {
+        partition: state.jobs[PAGE_JOBS].offset for partition, state in progress.items() if len(state.jobs) > PAGE_JOBS
+    }
+    return held_back(progress, progress, page_ends) if page_ends else progress
 
 
 def cut_short(queues: Queues) -> Iterator[str]:
     """Yield a sentence for each queue here that may have only the first page of its open jobs."""
-    for name in sorted(name for name, some in queues.items() if any(len(at.jobs) == PAGE_JOBS for at in some.values())):
+    for name in sorted(queues):
+        if not any(len(state.jobs) == PAGE_JOBS for state in queues[name].values()):
+            continue
         yield f"queue {name!r} gives all jobs again that lie behind the first {PAGE_JOBS:,} open ones of a partition"
 
 
 def copy_pages(states: Iterable[pb.QueuePartitionState]) -> list[pb.QueueStatePage]:
-    """Split states into pages, each safe without the later ones: no cursor passes jobs of a following page."""
+    """Split states into pages, each of which is safe even if the later ones are never written."""
     pages = list(pages_of(states, ()))
-    for page, following in pairwise(pages):  # `continued`: a partition's jobs go on from the page before
-        if following.partitions[0].continued:
+    for page, next_page in pairwise(pages):
+        rest = next_page.partitions[0]
+        if rest.continued:
+            # The next page has more open jobs of this page's last partition. Below the cursor, they would count as
+            # finished until that page is written.
             last = page.partitions[-1]
-            last.cursor = following.partitions[0].jobs[0].offset
+            last.cursor = rest.jobs[0].offset
             last.floor = min(last.floor, last.cursor)
     return pages
 
 
 def _only(queues: Queues, keeps: Callable[[pb.QueuePartitionState], bool]) -> Queues:
-    kept = {name: {at: one for at, one in progress.items() if keeps(one)} for name, progress in queues.items()}
-    return {name: held_back(progress, progress, {}) for name, progress in kept.items() if progress}
+    """Return the states that `keeps` accepts, without the queues that then have none.
+
+    They pass through `held_back`, which drops the fields that differ between clusters. So the two sides' can be equal.
+    """
+    result = Queues()
+    for name, progress in queues.items():
+        if kept := {partition: state for partition, state in progress.items() if keeps(state)}:
+            result[name] = held_back(kept, kept, {})
+    return result
 
 
-def _origins(topic: TargetTopic) -> list[str]:
-    """Return the source's name for a topic that is mirrored or was promoted. The list is empty for other topics."""
+def _was_copied(state: pb.QueuePartitionState) -> bool:
+    """Return whether a mirror wrote this state, as opposed to a queue that began to read the topic in this cluster."""
+    # `source` is the id by which dead letters name the topic. It ends with the id that the topic has in the cluster
+    # where the queue began to read it.
+    return not state.source.endswith(state.topic_id)
+
+
+# ---- What one round of copying works with.
+
+
+@dataclass(frozen=True, slots=True)
+class _HeldProgress:
+    """Progress that was read at the source, and may be copied once its jobs' outputs are here."""
+
+    read_ms: int
+    barrier: OutputBarrier
+    """It first looked at the source after `queues` was read, so it covers the outputs of all their finished jobs."""
+    queues: Queues
+
+
+@dataclass(frozen=True, slots=True)
+class _TopicCopies:
+    """What the target has of the source's topics."""
+
+    followed: Names
+    """The topics whose queues this round copies: their names here, by their names at the source."""
+    names: Names
+    """The same for all topics that are mirrored or were promoted. A followed topic that is not here yet has ""."""
+    promoted: frozenset[str]
+    """The names here of those that are no longer mirrored."""
+    ends: Mapping[TopicPartition, int]
+    """The high watermarks here, of the partitions whose logs at the source are known to continue their copies."""
+
+
+@dataclass(frozen=True, slots=True)
+class _QueueCopy:
+    """One queue, as both clusters have it."""
+
+    name: str
+    there: QueueSummary | None
+    """None if the source does not list it. Then `source_progress` is empty."""
+    here: QueueSummary | None
+    """None if the target does not list it. Then `copied_progress` is empty."""
+    source_progress: Progress
+    copied_progress: Progress
+    """What a mirror has written here before."""
+    safe_progress: Progress
+    """Progress whose jobs' outputs are known to be here."""
+
+    def progress_to_write(self, ends: Mapping[TopicPartition, int]) -> Progress:
+        """Return the progress that the target should have now, or nothing if it has it already."""
+        if self.source_progress == self.copied_progress:
+            return {}
+        wanted = held_back(self.source_progress, self.safe_progress, ends)
+        return {} if wanted == self.copied_progress else wanted
+
+    def dropped_topics(self, copies: _TopicCopies) -> set[str]:
+        """Return the names here of the topics in which the queue has copied progress, but none at the source."""
+        copied = {copies.followed[partition.topic] for partition in self.copied_progress if partition in copies.ends}
+        return copied - {copies.followed[partition.topic] for partition in self.source_progress}
+
+    def foreign_topics(self, copies: _TopicCopies) -> set[str]:
+        """Return the topics that the queue reads here, and that the source's queue does not account for."""
+        if self.here is None or self.there is None:
+            return set()
+        listed = {copies.names.get(topic) for topic in self.there.topics}
+        begun = {copies.followed[partition.topic] for partition in (*self.copied_progress, *self.source_progress)}
+        return set(self.here.topics) - copies.promoted - listed - begun
+
+
+def _topic_copies(followed: Names, present: Mapping[str, TargetTopic], barrier: OutputBarrier) -> _TopicCopies:
+    """Collect the copies among the target's `present` topics, with the ends that `barrier` has last seen."""
+    names = {origin: topic.name for topic in present.values() for origin in _origins(topic)}
+    names |= {origin: name if name in present else "" for origin, name in followed.items()}
+    return _TopicCopies(
+        followed=followed,
+        names=names,
+        promoted=frozenset(name for name in names.values() if name in present and not present[name].mirror),
+        ends={partition: copy.end for partition, copy in barrier.copies.items() if copy.bounds},
+    )
+
+
+def _origins(topic: TargetTopic) -> Iterator[str]:
+    """Yield the source's name for a topic that is mirrored or was promoted, and nothing for other topics."""
     config_entries = [promoted_from(topic.setting.origin)] if topic.mirror else topic.explicit
-    # After its prefix, the entry is "<topic id> <topic name> <cluster id>".
-    return [one.split(" ")[1] for one in config_entries if one.startswith(PROMOTED_FROM) and " " in one]
+    for entry in config_entries:
+        if entry.startswith(PROMOTED_FROM) and " " in entry:
+            _prefix_and_topic_id, name, *_cluster_id = entry.split(" ")
+            yield name
+
+
+def _only_here_notes(there: Listing, here: Listing, names: Names) -> list[str]:
+    """Return a note for each queue that only the target has, and that reads a copy or may do so later."""
+    copies = set(names.values())
+    return [
+        f"queue {queue.name!r} {ONLY_HERE}"
+        for queue in here.values()
+        if queue.name not in there and (not queue.topics or copies.intersection(queue.topics))
+    ]
 
 
 class QueueFollower:
@@ -125,36 +284,51 @@ class QueueFollower:
         """A running mirror passes `topics`. A promotion does not: then all open jobs are copied, not only one page."""
         self.complete_ms = NEVER_MS
         """The jobs that were finished at this time are finished here, except for the queues in `left_out`."""
-        # `left_out` says which queues are not copied, and why. `there` is the queues' progress at the source.
-        self.left_out, self.there = list[str](), Queues()
+        self.left_out: list[str] = []
+        """Sentences that say which queues are not copied, and why."""
+        self.there = Queues()
+        """The queues' progress at the source, as last read."""
         self.working: list[str] = []
         """Queues that have workers at the source."""
         self.notes: list[str] = []
         """Notes on queues that are not copied, and do not block a promotion."""
-        self._source, self._target, self._selection, self._topics = source, target, own, topics
-        self._waiting: tuple[int, OutputBarrier, Queues] | None = None
-        """The progress that waits for its outputs: when it was read, its barrier, and the progress itself."""
-        self._refusals, self._troubles, self._tokens = set[str](), list[str](), dict[str, str]()
+        self._source = source
+        self._target = target
+        self._queue_selection = own
+        self._topic_selection = topics
+        self._held: _HeldProgress | None = None
+        """What an earlier round could not copy. Newer progress does not replace it, or on a busy source the outputs
+        would never catch up."""
+        self._refusals: set[str] = set()
+        """This round's errors that will not pass by themselves."""
+        self._temporary_errors: list[str] = []
+        """This round's other errors."""
+        self._tokens: dict[str, str] = {}
+        """The tokens that allow this round to write, by the topics' names here. A dry run has none."""
 
     async def follow(self, topics: Collection[TargetTopic], planned: Names | None = None) -> str:
-        """Copy the queues of `topics`. Return why that is incomplete, or "".
+        """Copy the queues of `topics`, in one round. Return why that is incomplete, or "".
 
         A dry run passes no `topics`, but `planned`: the topics' names here, by their names at the source.
         """
-        self._refusals, self._troubles, read_ms = set(), [], self._target.clock.monotonic_ms()
-        self._tokens = {one.name: one.setting.token for one in topics}
-        names = planned or {one.setting.origin.topic: one.name for one in topics}
+        self._refusals, self._temporary_errors = set(), []
+        read_ms = self._target.clock.monotonic_ms()
+        self._tokens = {topic.name: topic.setting.token for topic in topics}
+        names = planned or {topic.setting.origin.topic: topic.name for topic in topics}
         with self._noting("queues are left out"):
             if isinstance(self._source, PenstockSource) and names:
                 if await self._is_target():
-                    _, found = await read_queues(self._target, self._selection, {one: one for one in names})
-                    self.notes = [f"queue {name!r} {SAME_CLUSTER}" for name in sorted(found)]
+                    found = await read_queues(self._target, self._queue_selection, {name: name for name in names})
+                    self.notes = [f"queue {name!r} {SAME_CLUSTER}" for name in sorted(found.progress)]
                 else:
                     read_ms = await self._follow(self._source, names, topics, read_ms)
-            self.left_out = []
-        self.left_out = sorted(self._refusals) or self.left_out
-        self.complete_ms = self.complete_ms if self._troubles else read_ms
-        return "".join(self._troubles[:1])
+            self.left_out = []  # not reached after an error: a round that broke off does not clear earlier refusals
+        if self._refusals:
+            self.left_out = sorted(self._refusals)
+        if self._temporary_errors:
+            return self._temporary_errors[0]
+        self.complete_ms = read_ms
+        return ""
 
     async def _is_target(self) -> bool:
         """Return whether the source is the target cluster, in which a queue would follow itself."""
@@ -163,66 +337,80 @@ class QueueFollower:
 
     @contextlib.contextmanager
     def _noting(self, what: str) -> Iterator[None]:
-        """Catch an error of the block, and record it: in `_troubles` if it is temporary, else in `_refusals`."""
+        """Catch an error of the block, and record it: in `_temporary_errors` or in `_refusals`."""
         try:
             yield
         except (MirrorError, PenstockError) as error:
             if isinstance(error, MirrorError | UnknownQueueError) or may_pass(error):
-                self._troubles.append(f"{what} for now: {error}")
+                self._temporary_errors.append(f"{what} for now: {error}")
             else:
                 self._refusals.add(OLD_TARGET if error.reason is Reason.UNSUPPORTED else f"{what}: {error.message}")
 
     async def _follow(self, source: PenstockSource, names: Names, topics: Collection[TargetTopic], now_ms: int) -> int:
         """Copy the progress once its jobs' output records are here (rule 78). Return when that progress was read."""
-        listed, self.there = await read_queues(source.admin, self._selection, {one: one for one in names})
-        existing, target_progress = await read_queues(
-            self._target, self._selection, {new: old for old, new in names.items()}
-        )
-        self.working = sorted(name for name in self.there if listed[name].workers)
-        only_here = (one for one in existing.values() if one.name not in listed)
-        maybe_stale = (one.name for one in only_here if not one.topics or {*names.values()} & {*one.topics})
-        self.notes = [f"queue {name!r} {ONLY_HERE}" for name in maybe_stale]
-        partitions = {(one.setting.origin.topic_id, index) for one in topics for index in range(one.partitions)}
-        there = _only(self.there, lambda one: not topics or (one.topic_id, one.partition) in partitions)
-        there = {name: first_page(one) if self._topics else one for name, one in there.items()}
-        # `source` is the id by which dead letters name the topic. It ends with the topic's id in the cluster where the
-        # queue began to read it. So this keeps only the progress that was copied.
-        here = _only(target_progress, lambda one: not one.source.endswith(one.topic_id))
-        read_ms, barrier, oldest = self._waiting or (now_ms, OutputBarrier(source, self._target, self._topics), there)
-        waiting = {name: held_back(there[name], one, {}) for name, one in oldest.items() if name in there}
-        if missing_outputs := await barrier.settle(topics) if topics and there != here else "":
-            self._troubles.append(f"queues wait for the outputs of their jobs: {missing_outputs}")
-        self._waiting = (read_ms, barrier, waiting) if missing_outputs else None
-        ends = {at: one.end for at, one in barrier.copies.items() if one.bounds}
-        present = await self._target.topics() if there else {}
-        copy_names = {origin: one.name for one in present.values() for origin in _origins(one)}
-        copy_names |= {origin: name if name in present else "" for origin, name in names.items()}
+        there = await read_queues(source.admin, self._queue_selection, {name: name for name in names})
+        self.there = there.progress
+        origins = {name: origin for origin, name in names.items()}
+        here = await read_queues(self._target, self._queue_selection, origins)
+        self.working = sorted(name for name in there.progress if there.summaries[name].workers)
+        self.notes = _only_here_notes(there.summaries, here.summaries, names)
 
-        async def follow(name: str) -> None:
-            progress, copied = there.get(name, {}), here.get(name, {})
-            with_outputs = (
-                copied if missing_outputs else {at: one for at, one in waiting.get(name, {}).items() if at in ends}
+        newest = self._progress_to_copy(there.progress, topics)
+        copied = _only(here.progress, _was_copied)
+        held = self._hold(source, newest, now_ms)
+        # A dry run writes nothing, and unchanged progress has no new outputs. So neither waits.
+        missing_outputs = await held.barrier.settle(topics) if topics and newest != copied else ""
+        if missing_outputs:
+            self._temporary_errors.append(f"queues wait for the outputs of their jobs: {missing_outputs}")
+        self._held = held if missing_outputs else None
+        copies = _topic_copies(names, await self._target.topics() if newest else {}, held.barrier)
+
+        async def follow_queue(name: str) -> None:
+            if missing_outputs:  # no further job is finished here, but one that the source has reopened is reopened
+                safe = copied.get(name, {})
+            else:
+                safe = {at: state for at, state in held.queues.get(name, {}).items() if at in copies.ends}
+            queue = _QueueCopy(
+                name,
+                there=there.summaries.get(name),
+                here=here.summaries.get(name),
+                source_progress=newest.get(name, {}),
+                copied_progress=copied.get(name, {}),
+                safe_progress=safe,
             )
-            wanted = copied if progress == copied else held_back(progress, with_outputs, ends)
             with self._noting(f"queue {name!r} is left out"):
-                if dropped := {names[at.topic] for at in copied if at in ends} - {names[at.topic] for at in progress}:
-                    await self._drop(source.admin, existing[name], dropped, is_listed=name in listed)
-                if progress:
-                    read_topics = set(existing[name].topics if name in existing else ())
-                    promoted = {topic for topic in read_topics & {*copy_names.values()} if not present[topic].mirror}
-                    followed = {
-                        *map(copy_names.get, listed[name].topics),
-                        *(names[at.topic] for at in (*copied, *progress)),
-                    }
-                    if extra := sorted(read_topics - promoted - followed):
-                        raise PenstockError(
-                            Reason.QUEUE_EXISTS, f"another queue of its name reads topic {extra[0]} here"
-                        )
-                    changed = {} if wanted == copied else wanted
-                    await self._copy(listed[name], existing.get(name), changed, copy_names, is_live=bool(promoted))
+                await self._follow_queue(source, queue, copies)
 
-        await for_each(sorted(here | there), follow, GROUPS_AT_ONCE)
-        return read_ms
+        await for_each(sorted(copied | newest), follow_queue, GROUPS_AT_ONCE)
+        return held.read_ms
+
+    def _progress_to_copy(self, queues: Queues, topics: Collection[TargetTopic]) -> Queues:
+        """Return the part of the source's progress that this round is to copy."""
+        # Ids are compared, since a topic that was created again at the source is not the one that was copied. A dry run
+        # has no copies yet, and keeps everything.
+        partitions = {(topic.setting.origin.topic_id, index) for topic in topics for index in range(topic.partitions)}
+        kept = _only(queues, lambda state: not topics or (state.topic_id, state.partition) in partitions)
+        if not self._topic_selection:  # a promotion
+            return kept
+        return {name: first_page(progress) for name, progress in kept.items()}
+
+    def _hold(self, source: PenstockSource, newest: Queues, now_ms: int) -> _HeldProgress:
+        """Return the progress whose outputs this round checks: an earlier round's that still waits, or `newest`."""
+        held = self._held or _HeldProgress(now_ms, OutputBarrier(source, self._target, self._topic_selection), newest)
+        # The source may have reopened jobs or deleted queues since.
+        queues = {name: held_back(newest[name], older, {}) for name, older in held.queues.items() if name in newest}
+        return replace(held, queues=queues)
+
+    async def _follow_queue(self, source: PenstockSource, queue: _QueueCopy, copies: _TopicCopies) -> None:
+        """Bring one queue here up to date. Raises both clusters' errors."""
+        if queue.here and (dropped := queue.dropped_topics(copies)):
+            await self._drop(source.admin, queue.here, dropped, is_listed=queue.there is not None)
+        if queue.there and queue.source_progress:
+            if foreign := queue.foreign_topics(copies):
+                raise PenstockError(Reason.QUEUE_EXISTS, f"another queue of its name reads topic {min(foreign)} here")
+            is_live = queue.here is not None and not copies.promoted.isdisjoint(queue.here.topics)
+            progress = queue.progress_to_write(copies.ends)
+            await self._copy(queue.there, queue.here, progress, copies.names, is_live=is_live)
 
     async def _copy(
         self, queue: QueueSummary, here: QueueSummary | None, progress: Progress, names: Names, *, is_live: bool
@@ -231,29 +419,46 @@ class QueueFollower:
 
         The progress goes first: a queue that is in use here refuses it, and a new one must not start at the log end.
         """
-        name, dead_letters, is_dry_run = queue.name, queue.settings.dead_letter_topic or "", not self._tokens
-        settings = replace(queue.settings, dead_letter_topic=names.get(dead_letters, dead_letters) or None)
+        is_dry_run = not self._tokens
+        dead_letter_topic = queue.settings.dead_letter_topic or ""
+        settings = replace(queue.settings, dead_letter_topic=names.get(dead_letter_topic, dead_letter_topic) or None)
         if here is None:
-            with contextlib.suppress(UnknownQueueError):  # raises another error if the node is too old for the call
-                await self._target.copy_queue_state(pb.CopyQueueStateRequest(queue=name))
-            at_start = replace(settings, start="earliest", start_duration_ms=None)
-            await self._target.create_queue(name, validate_only=is_dry_run, **asdict(at_start))
+            await self._create(queue.name, settings, is_dry_run=is_dry_run)
+            if is_dry_run:  # the queue was not created, so there is nothing to check the other calls against
+                return
         elif here.error is not None:  # its topics are not known
             raise here.error
         elif here.settings.ordered != settings.ordered:
             raise PenstockError(Reason.QUEUE_EXISTS, "it is ordered on one side only: delete it here")
-        for at, one in progress.items():
-            one.topic = names[at.topic]
-        for page in copy_pages(one for one in progress.values() if one.topic) if here or not is_dry_run else ():
+        await self._write_progress(queue.name, progress, names, is_dry_run=is_dry_run)
+        if here is None or (here.settings != settings and not is_live):
+            changes = asdict(settings)
+            del changes["ordered"]  # it cannot be altered
+            changes["dead_letter_topic"] = settings.dead_letter_topic or ""  # None would leave it as it is
+            await self._target.alter_queue(queue.name, validate_only=is_dry_run, **changes)
+
+    async def _create(self, name: str, settings: QueueSettings, *, is_dry_run: bool) -> None:
+        """Create a queue that starts at the log start, so that it skips no job if its progress never arrives."""
+        # A node that is too old to take progress raises another error for this empty call. Then no queue is created.
+        with contextlib.suppress(UnknownQueueError):
+            await self._target.copy_queue_state(pb.CopyQueueStateRequest(queue=name))
+        from_start = replace(settings, start="earliest", start_duration_ms=None)
+        await self._target.create_queue(name, validate_only=is_dry_run, **asdict(from_start))
+
+    async def _write_progress(self, name: str, progress: Progress, names: Names, *, is_dry_run: bool) -> None:
+        """Write a queue's progress under the topics' names here. Topics that are not here yet are left out."""
+        for partition, state in progress.items():
+            state.topic = names[partition.topic]
+        for page in copy_pages(state for state in progress.values() if state.topic):
             request = pb.CopyQueueStateRequest(queue=name, state=page, tokens=self._tokens, validate_only=is_dry_run)
             await self._target.copy_queue_state(request)
-        if (here.settings != settings and not is_live) if here else not is_dry_run:
-            changes = {key: one for key, one in asdict(settings).items() if key != "ordered"}
-            changes["dead_letter_topic"] = settings.dead_letter_topic or ""
-            await self._target.alter_queue(name, validate_only=is_dry_run, **changes)
 
     async def _drop(self, source: BackupAdmin, queue: QueueSummary, topics: set[str], *, is_listed: bool) -> None:
-        """Delete or reset a queue that the source has deleted or reset. An unlisted queue may only be hidden there."""
+        """Forget a queue's progress in `topics`, as the source has. Delete the queue if it is gone and reads no others.
+
+        `is_listed`: the source lists the queue.
+        """
+        # A queue is also missing from the list if the mirror's user may not describe it. Its copy must stay then.
         with contextlib.suppress(UnknownQueueError):
             if not is_listed and await source.read_queue_state(queue.name):
                 raise PenstockError(Reason.ACCESS_DENIED, "the mirror's user may not describe it at the source")
