@@ -1,13 +1,18 @@
-"""The shapes of JSON values: what a JSON Schema declares, and what the values add to that. Pure.
+"""Finds the Arrow type for JSON values, from their JSON Schema if they have one, and from the values themselves. Pure.
 
-A shape has an Arrow type, and also knows what that type cannot say: whether a value of another type contradicts the
-schema, and whether its integers are too large for floats. Shapes learn from one value at a time, so the result does not
-depend on how the values are divided into pieces.
+A table's column has one type, but JSON values need not agree on one. So the type is found in steps, as a `Shape`. It
+starts as OPEN (nothing is known) or as the `declared_shape` of a schema. `learned` then widens it for each value that
+does not fit: from integer to number, from an object to one with more fields, and to text if nothing else holds both.
+
+A shape knows more than its Arrow type: whether a value of another type contradicts the schema, and whether its integers
+are too large for floats. Shapes are immutable, and learn from one value at a time. So the result does not depend on
+how the values are divided into pieces.
 """
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import date, datetime
 from functools import reduce
 from types import MappingProxyType
@@ -30,7 +35,15 @@ from penstock.client.tables.arrow_types import (
 Form: TypeAlias = Literal[
     "open", "boolean", "integer", "long", "decimal", "number", "string", "date", "date-time", "object", "map", "array"
 ]
-"""A "long" has integers that a float would round. A "string" holds anything: what is no string, as JSON text."""
+"""The kind of a shape. Most are named as in JSON Schema. The others:
+
+- "open": nothing is known yet, since there was no value but null
+- "long": 64-bit integers, some of which a float would round. Unlike "integer", it cannot widen to "number"
+- "decimal": declared integers, some of which need more than 64 bits
+- "map": an object whose schema gives one type for all of its values, and no names
+
+A "string" holds any value: what is not a string is kept as JSON text.
+"""
 _SCALARS = {
     "open": pa.null(),
     "boolean": pa.bool_(),
@@ -44,6 +57,9 @@ _SCALARS = {
 }
 _INTEGERS: tuple[Form, ...] = ("integer", "long", "decimal", "string")
 """The forms for integers. Each holds those before it."""
+_MIN_INT64, _MAX_INT64 = -(2**63), 2**63 - 1
+_ITEM = ""
+"""The key in `Shape.fields` under which an array or a map has the shape of its items."""
 
 
 class Shape(NamedTuple):
@@ -51,35 +67,56 @@ class Shape(NamedTuple):
 
     form: Form
     is_declared: bool = False
+    """Whether a schema names the type. Otherwise it was inferred from values."""
     is_strict: bool = False
     """Whether a value that does not fit contradicts the schema. Otherwise the shape widens."""
     fields: "Mapping[str, Shape]" = MappingProxyType({})
     """The fields of an object. An array or a map has one for its items, whose name is empty."""
     names: int = 1
-    """The number of undeclared fields that have none themselves, on all levels."""
+    """How many undeclared leaf fields it has on all levels, or is itself. See `bounded`."""
+
+    @property
+    def item(self) -> "Shape":
+        """The shape of an array's items, or of a map's values."""
+        return self.fields[_ITEM]
 
     def having(self, fields: "Mapping[str, Shape]") -> "Shape":
         """Return this shape with other fields."""
-        return self._replace(fields=fields, names=sum(one.names for one in fields.values()) if fields else 1)
+        return self._replace(fields=fields, names=sum(field.names for field in fields.values()) if fields else 1)
+
+    def having_item(self, item: "Shape") -> "Shape":
+        """Return this array or map with another shape for its items."""
+        return self.having({_ITEM: item})
 
     def arrow_type(self, empty: pa.DataType = EMPTY_OBJECT) -> pa.DataType:
         """Return the type of the values. `empty` is that of an object without fields."""
-        kinds = {name: one.arrow_type(empty) for name, one in self.fields.items()}
         if self.form == "object":
-            return pa.struct(kinds) if kinds else empty
+            field_types = {name: field.arrow_type(empty) for name, field in self.fields.items()}
+            return pa.struct(field_types) if field_types else empty
         if self.form == "map":
-            return pa.map_(TEXT, kinds[""])
-        return pa.list_(kinds[""]) if self.form == "array" else _SCALARS[self.form]
+            return pa.map_(TEXT, self.item.arrow_type(empty))
+        if self.form == "array":
+            return pa.list_(self.item.arrow_type(empty))
+        return _SCALARS[self.form]
 
 
-OPEN, ANY_TEXT, OBJECT = Shape("open"), Shape("string"), Shape("object")
+OPEN = Shape("open")
+OBJECT = Shape("object")
+ANY_TEXT = Shape("string")
 DECLARED_TEXT = Shape("string", is_declared=True, is_strict=True, names=0)
 _ONLY_NULL = Shape("open", is_strict=True)
-_ARRAY = Shape("array").having({"": OPEN})
+"""What the type "null" declares. Unlike OPEN, it allows nothing more when it is one of several alternatives."""
+_ARRAY = Shape("array").having_item(OPEN)
+
+
+# ---- Learning from values.
 
 
 def learned(shape: Shape, value: Any, depth: int = 0) -> Shape:
-    """Return a shape that also holds this value: the same object if it does. Raises ValueError for a contradiction."""
+    """Return a shape that also holds this value. Raises ValueError if the value contradicts the schema.
+
+    If `shape` holds it already, that very object is returned, so callers can detect a change with `is`.
+    """
     form, kind = shape.form, type(value)
     if value is None or form == "string":
         return shape
@@ -87,53 +124,67 @@ def learned(shape: Shape, value: Any, depth: int = 0) -> Shape:
         return learned(OBJECT if kind is dict else _ARRAY, value, depth) if depth < MAX_DEPTH else ANY_TEXT
     if kind is dict and form == "object":
         return _learned_fields(shape, value, depth + 1)
-    if (kind is list and form == "array") or (kind is dict and form == "map"):
-        item = before = shape.fields[""]
-        for one in value if kind is list else value.values():
-            item = learned(item, one, depth + 1)
-        return shape if item is before else shape.having({"": item})
+    if kind is list and form == "array":
+        return _learned_items(shape, value, depth + 1)
+    if kind is dict and form == "map":
+        return _learned_items(shape, value.values(), depth + 1)
+    # Either the value or the shape is a scalar, or they are containers of different kinds.
     wider = _declared_form(form, value) if shape.is_declared else _inferred_form(form, value)
-    if wider is None and shape.is_strict and form != "open":
-        raise ValueError(f"{json_text(value):.50} is no {shape.arrow_type()}")
     if wider == form:
         return shape
-    return Shape(wider or "string", shape.is_declared, shape.is_strict and form != "open", names=min(shape.names, 1))
+    is_strict = shape.is_strict and form != "open"  # a schema that names no type but null is not held against values
+    if wider is None and is_strict:
+        raise ValueError(f"{json_text(value):.50} is no {shape.arrow_type()}")
+    return Shape(wider or "string", shape.is_declared, is_strict, names=min(shape.names, 1))
 
 
 def _learned_fields(shape: Shape, value: dict[str, Any], depth: int) -> Shape:
     known, changed = shape.fields, {}
-    for name, item in value.items():
+    for name, field_value in value.items():
         before = known.get(name)
         if before is None and "\0" in name:  # DuckDB and Polars would cut the name there
             raise ValueError("the name of a field has a zero byte")
-        if (after := learned(before or OPEN, item, depth)) is not before:
+        after = learned(before or OPEN, field_value, depth)
+        if after is not before:
             changed[name] = after
     return shape.having({**known, **changed}) if changed else shape
 
 
+def _learned_items(shape: Shape, values: Iterable[Any], depth: int) -> Shape:
+    item = before = shape.item
+    for value in values:
+        item = learned(item, value, depth)
+    return shape if item is before else shape.having_item(item)
+
+
 def _inferred_form(form: Form, value: Any) -> Form | None:
     """Return the form that holds the former values and this one exactly, or None if only text does."""
-    kind = type(value)
+    kind = type(value)  # not `isinstance`, for which a bool is an int
     if kind is int and abs(value) <= MAX_EXACT_INTEGER:
-        return "integer" if form == "open" else form if form in ("integer", "long", "number") else None
-    if kind is int:
-        return "long" if form in ("open", "integer", "long") and -(2**63) <= value < 2**63 else None
+        if form == "open":
+            return "integer"
+        return form if form in ("integer", "long", "number") else None
+    if kind is int:  # a float would round it, so it cannot share a column with floats
+        return "long" if form in ("open", "integer", "long") and _MIN_INT64 <= value <= _MAX_INT64 else None
     if kind is float:
         return "number" if form in ("open", "integer", "number") else None
     return "boolean" if kind is bool and form in ("open", "boolean") else None
 
 
 def _declared_form(form: Form, value: Any) -> Form | None:
-    """Return the form for a value that is of the declared type, or None for any other. Integers have no limit."""
+    """Return the form for a value that is of the declared type, or None for any other."""
     kind = type(value)
+    # In JSON Schema, 1.0 is an integer too, and integers have no limit. So a large one widens even a strict shape.
     if form in _INTEGERS and (kind is int or (kind is float and value.is_integer())):
-        needed: Form = "decimal" if abs(value) < 10**MAX_DECIMAL_DIGITS else "string"
-        return form if -(2**63) <= value < 2**63 else needed
+        if _MIN_INT64 <= value <= _MAX_INT64:
+            return form
+        return "decimal" if abs(value) < 10**MAX_DECIMAL_DIGITS else "string"
     if kind is str and form in ("date", "date-time"):
         with suppress(ValueError):
             parsed_time(value, is_date=form == "date")
             return form
-    return form if (form == "number" and kind in (int, float)) or (form == "boolean" and kind is bool) else None
+    fits = (form == "number" and kind in (int, float)) or (form == "boolean" and kind is bool)
+    return form if fits else None
 
 
 def parsed_time(text: str, *, is_date: bool) -> date:
@@ -141,65 +192,83 @@ def parsed_time(text: str, *, is_date: bool) -> date:
     return date.fromisoformat(text) if is_date else datetime.fromisoformat(text.upper())
 
 
+# ---- Limiting and comparing shapes.
+
+
 def bounded(shape: Shape, max_names: int) -> Shape:
-    """Replace objects that have too many undeclared names by text, the largest first."""
+    """Return the shape with at most `max_names` undeclared leaf fields: objects become text, the largest first.
+
+    Objects whose keys are data, such as ids, would otherwise give a type with a field for each key.
+    """
     if shape.names <= max_names:
         return shape
-    fields = {name: bounded(one, max_names) for name, one in shape.fields.items()}
-    count = sum(one.names for one in fields.values())
-    for name, one in sorted(fields.items(), key=lambda field: -field[1].names):
-        if count > max_names and one.names > 1:
-            fields[name], count = ANY_TEXT, count - one.names + 1
-    return ANY_TEXT if count > max_names else shape.having(fields)
+    fields = {name: bounded(field, max_names) for name, field in shape.fields.items()}
+    total = sum(field.names for field in fields.values())
+    for name in sorted(fields, key=lambda name: -fields[name].names):
+        saved = fields[name].names - ANY_TEXT.names
+        if total > max_names and saved > 0:
+            fields[name] = ANY_TEXT
+            total -= saved
+    return ANY_TEXT if total > max_names else shape.having(fields)
 
 
 def unrounded(shape: Shape, kind: pa.DataType) -> pa.DataType:
-    """Return a type that other values have widened, with text where its floats would round the integers of a shape."""
+    """Return `kind` with text wherever it has floats and `shape` has integers that floats would round.
+
+    `kind` is the shape's type after it was widened for other values. Arrow's types alone cannot tell where that rounds.
+    """
     if shape.form == "object" and pa.types.is_struct(kind):
-        return pa.struct({one.name: unrounded(shape.fields.get(one.name, OPEN), one.type) for one in kind})
+        return pa.struct({field.name: unrounded(shape.fields.get(field.name, OPEN), field.type) for field in kind})
     if shape.form == "array" and pa.types.is_list(kind):
-        return pa.list_(unrounded(shape.fields[""], kind.value_type))
+        return pa.list_(unrounded(shape.item, kind.value_type))
     if shape.form == "map" and pa.types.is_map(kind):
-        return pa.map_(kind.key_type, unrounded(shape.fields[""], kind.item_type))
+        return pa.map_(kind.key_type, unrounded(shape.item, kind.item_type))
     return TEXT if shape.form == "long" and pa.types.is_floating(kind) else kind
 
 
 def has_lost_fields(before: Shape, after: Shape) -> bool:
     """Return whether any object that had fields has become text."""
     return any(
-        name not in after.fields or has_lost_fields(one, after.fields[name]) for name, one in before.fields.items()
+        name not in after.fields or has_lost_fields(field, after.fields[name]) for name, field in before.fields.items()
     )
 
 
-# ---- JSON Schema.
+# ---- Reading a JSON Schema. Only what decides a type is read: nothing here validates.
 
 
 def declared_shape(schema: SchemaText) -> Shape:
     """Return the shape that a JSON Schema declares. Raises ValueError."""
-    return _SchemaMapper().referenced(schema, "", (), 0)
+    return _SchemaMapper().referenced("", _Scope(schema))
 
 
 def _either(one: Shape, other: Shape) -> Shape:
-    """Return the shape for values that fit one of two schemas. What either leaves open, no value contradicts."""
-    if _ONLY_NULL in (one, other):
-        return other if one == _ONLY_NULL else one
+    """Return the shape for values that fit one of two schemas. It is strict only where both are."""
+    # Any Arrow type holds nulls, so an alternative of null adds nothing.
+    if one == _ONLY_NULL:
+        return other
+    if other == _ONLY_NULL:
+        return one
     return _joined(one, other, _either)._replace(is_strict=one.is_strict and other.is_strict)
 
 
 def _both(one: Shape, other: Shape) -> Shape:
-    """Return the shape for values that fit two schemas."""
-    if "open" in (one.form, other.form):
-        return one if other == OPEN or one.form != "open" else other
+    """Return the shape for values that fit two schemas. It is strict where either is."""
+    # If one of them names no type, the one that says more decides.
+    if one.form == "open":
+        return one if other == OPEN else other
+    if other.form == "open":
+        return one
     return _joined(one, other, _both)._replace(is_strict=one.is_strict or other.is_strict)
 
 
-def _joined(one: Shape, other: Shape, join: Callable[[Shape, Shape], Shape]) -> Shape:
+def _joined(one: Shape, other: Shape, join_field: Callable[[Shape, Shape], Shape]) -> Shape:
+    """Return a shape with the form that holds both, and with the fields of both. The caller sets its strictness."""
     forms = {one.form, other.form} - {"open"}
     if len(forms) > 1:
         return _declared("number") if forms == {"integer", "number"} else DECLARED_TEXT
     shape = other if one.form == "open" else one
-    names = {**one.fields, **other.fields}
-    fields = {name: join(one.fields.get(name, OPEN), other.fields.get(name, OPEN)) for name in names}
+    names = {**one.fields, **other.fields}  # not a set, since the order of the fields becomes that of the columns
+    fields = {name: join_field(one.fields.get(name, OPEN), other.fields.get(name, OPEN)) for name in names}
     return shape.having(fields) if fields else shape
 
 
@@ -208,64 +277,119 @@ def _declared(form: Form) -> Shape:
 
 
 def _of_constant(value: Any) -> Shape:
+    """Return the shape that one value of an `enum` declares."""
+    if value is None:
+        return _ONLY_NULL
     form = learned(OPEN, value, MAX_DEPTH).form  # at this depth, objects and arrays become text
-    return _ONLY_NULL if value is None else _declared("integer" if form == "long" else form)
+    return _declared("integer" if form == "long" else form)
+
+
+def _at_pointer(root: Any, pointer: str) -> Any:
+    """Return what a JSON Pointer (RFC 6901) names in a document. Raises LookupError, TypeError or ValueError."""
+    if not pointer:
+        return root
+    node = root
+    for step in unquote(pointer).removeprefix("/").split("/"):
+        key = int(step) if isinstance(node, list) else step.replace("~1", "/").replace("~0", "~")
+        node = node[key]
+    return node
+
+
+class _Reference(NamedTuple):
+    """The target of a `$ref`."""
+
+    document_text: str
+    pointer: str
+
+
+@dataclass(frozen=True, slots=True)
+class _Scope:
+    """Where the mapper is in a schema, and how it came there."""
+
+    document: SchemaText
+    """The document in which a `$ref` is looked up."""
+    followed: tuple[_Reference, ...] = ()
+    """The references that led here. If one comes again, the schema is recursive."""
+    depth: int = 0
+    """How many objects and arrays enclose the value that is described here."""
+
+    def nested(self) -> "_Scope":
+        """Return the scope of a field or an item."""
+        return _Scope(self.document, self.followed, self.depth + 1)
 
 
 class _SchemaMapper:
-    """Maps a JSON Schema to a shape. `around` has the references that led to a place."""
+    """The mapping of one JSON Schema to a shape. A `node` is a part of the parsed schema."""
 
     def __init__(self) -> None:
-        self._fields = FieldCounter()
-        self._documents: dict[str, Any] = {}
+        self._field_counter = FieldCounter()
+        self._parsed: dict[str, Any] = {}
+        """The parsed documents by their text, since many references may lead to the same one."""
 
-    def referenced(self, document: SchemaText, reference: str, around: tuple[object, ...], depth: int) -> Shape:
-        """Return the shape that a `$ref` in this document names."""
-        name, _, pointer = reference.partition("#")
-        with suppress(LookupError, TypeError):  # an anchor or a relative address leaves the type open
-            document = document.uses[name] if name else document
-            if (document.text, pointer) in around:
+    def referenced(self, ref: str, scope: _Scope) -> Shape:
+        """Return the shape that the text of a `$ref` names. An empty one names the scope's whole document."""
+        name, _, pointer = ref.partition("#")
+        # An anchor or a relative address is not found, and leaves the type open. So do some malformed schemas.
+        with suppress(LookupError, TypeError):
+            document = scope.document.uses[name] if name else scope.document
+            reference = _Reference(document.text, pointer)
+            if reference in scope.followed:
                 return DECLARED_TEXT  # the schema is recursive, which an Arrow type cannot be
-            if document.text not in self._documents:
-                self._documents[document.text] = json.loads(document.text)
-            node = self._documents[document.text]
-            # Follow the JSON Pointer, in which ~1 stands for / and ~0 for ~.
-            for step in unquote(pointer).removeprefix("/").split("/") if pointer else ():
-                node = node[int(step) if isinstance(node, list) else step.replace("~1", "/").replace("~0", "~")]
-            return self._mapped(node, document, (*around, (document.text, pointer)), depth)
+            if document.text not in self._parsed:
+                self._parsed[document.text] = json.loads(document.text)
+            node = _at_pointer(self._parsed[document.text], pointer)
+            return self._mapped(node, _Scope(document, (*scope.followed, reference), scope.depth))
         return OPEN
 
-    def _mapped(self, node: Any, document: SchemaText, around: tuple[object, ...], depth: int) -> Shape:
-        self._fields.add()  # counts towards the limit on the size of a schema
-        if not isinstance(node, dict):
+    def _mapped(self, node: Any, scope: _Scope) -> Shape:
+        """Return the shape of a schema, from all of its keywords that say something about the type."""
+        self._field_counter.add()  # counts towards the limit on the size of a schema
+        if not isinstance(node, dict):  # it is missing, or one of the schemas `true` and `false`
             return OPEN
-        if depth >= MAX_DEPTH:
+        if scope.depth >= MAX_DEPTH:
             return DECLARED_TEXT
-        names = node.get("type", ["object"] if "properties" in node else [])
-        names = [names] if isinstance(names, str) else names
-        choices = [[self._named(name, node, document, around, depth) for name in names]]
+        type_names = node.get("type", ["object"] if "properties" in node else [])
+        if isinstance(type_names, str):
+            type_names = [type_names]
+        # A value must meet every constraint. Each is a list of alternatives, of which it must fit one.
+        constraints = [[self._of_type(name, node, scope) for name in type_names]]
         if "$ref" in node:
-            choices.append([self.referenced(document, node["$ref"], around, depth)])
-        choices += [[self._mapped(one, document, around, depth)] for one in node.get("allOf", ())]
-        for word in ("anyOf", "oneOf"):
-            choices.append([self._mapped(one, document, around, depth) for one in node.get(word, ())])
-        choices.append(list(map(_of_constant, node.get("enum", []))))
-        return reduce(_both, (reduce(_either, shapes) for shapes in choices if shapes), OPEN)
+            constraints.append([self.referenced(node["$ref"], scope)])
+        constraints += [[self._mapped(part, scope)] for part in node.get("allOf", ())]
+        for keyword in ("anyOf", "oneOf"):
+            constraints.append([self._mapped(alternative, scope) for alternative in node.get(keyword, ())])
+        constraints.append([_of_constant(value) for value in node.get("enum", ())])
+        shape = OPEN
+        for alternatives in constraints:
+            if alternatives:
+                shape = _both(shape, reduce(_either, alternatives))
+        return shape
 
-    def _named(
-        self, name: Any, node: dict[str, Any], document: SchemaText, around: tuple[object, ...], depth: int
-    ) -> Shape:
-        if name == "array":
+    def _of_type(self, type_name: Any, node: dict[str, Any], scope: _Scope) -> Shape:
+        """Return the shape for one of the names in a schema's `type`."""
+        if type_name == "object":
+            return self._of_object(node, scope)
+        if type_name == "array":
+            # Beside `prefixItems`, `items` describes only the items after those.
             items = None if "prefixItems" in node else node.get("items")
-            return _declared("array").having({"": self._mapped(items, document, around, depth + 1)})
-        if name == "string" and node.get("format") in ("date", "date-time"):
+            return _declared("array").having_item(self._mapped(items, scope.nested()))
+        if type_name == "string" and node.get("format") in ("date", "date-time"):
             return _declared(node["format"])
-        if name != "object":
-            return _declared(name) if name in ("boolean", "integer", "number", "string") else _ONLY_NULL
+        if type_name in ("boolean", "integer", "number", "string"):
+            return _declared(type_name)
+        return _ONLY_NULL
+
+    def _of_object(self, node: dict[str, Any], scope: _Scope) -> Shape:
+        """Return an object if the schema names fields, a map if it only gives its values a type, and else OPEN."""
+        inner = scope.nested()
         if properties := node.get("properties"):
-            fields = {key: self._mapped(one, document, around, depth + 1) for key, one in properties.items()}
-            return Shape("object", is_declared=True, is_strict="type" in node or not depth).having(fields)
-        item = self._mapped(node.get("additionalProperties"), document, around, depth + 1)
+            fields = {name: self._mapped(field, inner) for name, field in properties.items()}
+            # Without `type`, a schema also allows values that are not objects. At the top, it is taken to mean objects.
+            is_strict = "type" in node or scope.depth == 0
+            return Shape("object", is_declared=True, is_strict=is_strict).having(fields)
+        item = self._mapped(node.get("additionalProperties"), inner)
         if item.form == "open":
             return OPEN
-        return _declared("map").having({"": _either(item, OPEN) if "patternProperties" in node else item})
+        if "patternProperties" in node:  # the values whose names match a pattern may have other types
+            item = _either(item, OPEN)
+        return _declared("map").having_item(item)
