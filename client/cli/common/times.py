@@ -8,7 +8,8 @@ import typer
 
 from penstock.client import Admin
 from penstock.client.clock import SystemClock
-from penstock.client.places import Place, PositionSyntaxError, in_another_unit, parse_moment, parse_place, spells_a_date
+from penstock.client.date_formats import in_another_unit, spells_a_date
+from penstock.client.places import Place, PositionSyntaxError, parse_moment, parse_place
 from penstock.client.records import Isolation
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
