@@ -15,9 +15,9 @@ from penstock.node.guard.access.authorizer import PERMISSIONS
 from penstock.node.guard.access.call_rules import RULES
 from penstock.node.guard.access.guard import AccessGuard, CallerCredentials
 from penstock.node.guard.access.leases import AccessLease
-from penstock.node.network.addresses import host_of
 from penstock.node.network.handlers import guarded
 from penstock.node.network.loop_grpc.budgeted_call import authenticate
+from penstock.node.network.origins import host_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage

@@ -18,8 +18,8 @@ from penstock.node.guard.quotas.meter import QuotaManager, QuotaMeter, timed
 from penstock.node.guard.quotas.rules import PRODUCED, REQUESTS
 from penstock.node.guard.quotas.throttling import PATIENCE_S, THROTTLE_KEY, in_line, pause_of
 from penstock.node.guard.quotas.usage import GRPC, caller_of
-from penstock.node.network.addresses import host_of
 from penstock.node.network.loop_grpc.budgeted_call import set_aside
+from penstock.node.network.origins import host_of
 from penstock.v1.producer_service_pb2 import PublishRequest
 from penstock.v1.queue_service_pb2 import SettleRequest, TakeRequest
 

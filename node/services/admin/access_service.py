@@ -18,7 +18,7 @@ from penstock.node.guard.access.identity import (
     token_id_for,
     token_text,
 )
-from penstock.node.network.addresses import host_of
+from penstock.node.network.origins import host_of
 from penstock.node.partitions.cleanup.cleaner import RetentionClock
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.services.rpc.paging import MAX_PAGE, page

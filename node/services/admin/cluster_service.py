@@ -26,8 +26,8 @@ from penstock.node.guard.access.authorizer import PERMISSIONS
 from penstock.node.guard.quotas.meter import QuotaManager
 from penstock.node.guard.quotas.rules import KEYS_OF_CLIENTS
 from penstock.node.guard.quotas.usage import GRPC, KAFKA, MAX_ADDRESSES, ClientUsageTotal, UsageCounters
-from penstock.node.network.addresses import host_of
 from penstock.node.network.api_messages import TopicMessageCache, broker_message, metadata_message
+from penstock.node.network.origins import host_of
 from penstock.node.partitions import Partition
 from penstock.node.partitions.scrub.scrubber import Scrubber
 from penstock.node.partitions.sizes import total_bytes

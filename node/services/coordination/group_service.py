@@ -30,7 +30,7 @@ from penstock.node.coordinators.group.offsets.records import (
 )
 from penstock.node.coordinators.transaction.owners import NO_OWNERS, ProducerIdOwnerCache
 from penstock.node.guard.access.authorizer import PERMISSIONS, CallerPermissions
-from penstock.node.network.addresses import host_of
+from penstock.node.network.origins import host_of
 from penstock.node.partitions import Partition, PartitionReadRequest
 from penstock.node.process.clock import loop_s, wall_ms
 from penstock.node.process.threads import Work, in_thread

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any, cast
 import grpc
 
 from penstock.node.guard.access.call_rules import RULES
-from penstock.node.network.addresses import host_of
 from penstock.node.network.handlers import guarded
+from penstock.node.network.origins import host_of
 from penstock.node.process.log_output import RateLimitedLogger
 from penstock.node.services.rpc.addressee_forwarding import forwarded_to
 from penstock.node.services.rpc.interceptors import Continuation, RpcHandlerCallDetails

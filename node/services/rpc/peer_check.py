@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 
-from penstock.node.network.addresses import host_of
 from penstock.node.network.handlers import guarded
 from penstock.node.network.loop_grpc.served_call import Caller
+from penstock.node.network.origins import host_of
 from penstock.node.network.tls.names import is_named
 from penstock.node.process.log_output import RateLimitedLogger
 from penstock.node.services.rpc.requests import RequestReader

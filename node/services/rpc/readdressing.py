@@ -15,9 +15,9 @@ import grpc
 from google.protobuf.message import Message
 from google.rpc.status_pb2 import Status
 
-from penstock.node.network.addresses import passed_on_from
 from penstock.node.network.handlers import Context, changed
 from penstock.node.network.loop_grpc.served_call import ServedCall
+from penstock.node.network.origins import passed_on_from
 from penstock.node.services.rpc.interceptors import Continuation
 from penstock.protocol.address import Address
 from penstock.protocol.errors import PenstockError, from_status, to_status

@@ -197,7 +197,7 @@ class GrpcListener:
 
     A grpcio port serves either TLS or plaintext. To serve both on one port, the node accepts the connections itself
     and passes each on, unchanged, to one of two ports that grpcio's server has on loopback. The server sees such a
-    client at the node's own address; `host_of` in `node.network.addresses` returns the real one. Loop thread only.
+    client at the node's own address; `host_of` in `node.network.origins` returns the real one. Loop thread only.
     """
 
     def __init__(

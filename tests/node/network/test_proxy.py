@@ -7,7 +7,7 @@ import socket
 import pytest
 
 from penstock.client.local.ports import free_ports
-from penstock.node.network.addresses import begin_passing, end_passing, host_of, passed_on_from
+from penstock.node.network.origins import begin_passing, end_passing, host_of, passed_on_from
 from penstock.node.network.proxy import GrpcProxy
 from penstock.node.settings.config import Endpoint
 

@@ -10,8 +10,8 @@ import grpc
 import pytest
 
 from penstock.node.cluster.peers import AT_PEER_LISTENER
-from penstock.node.network.addresses import host_of
 from penstock.node.network.loop_grpc.options import HELD_MESSAGES
+from penstock.node.network.origins import host_of
 from penstock.node.services.rpc.server import MAX_STREAMS_PER_CONNECTION
 from penstock.protocol.bearer import MAX_HEADERS_BYTES
 from penstock.protocol.keepalive import WINDOW_BYTES
