@@ -6,7 +6,7 @@ These classes count usage and decide which requests must wait. They never touch 
 import asyncio
 from collections.abc import Callable
 
-from penstock.node.listeners.kafka.records.append_lists import AppendLists
+from penstock.node.listeners.kafka.append_lists import AppendLists
 from penstock.node.network.heavy_work import HeavyWork
 
 IDLE_S = 600.0

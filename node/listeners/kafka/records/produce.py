@@ -19,6 +19,7 @@ from typing import NamedTuple
 from penstock.node.guard.access.call_rules import TRANSACTIONAL_ID
 from penstock.node.listeners.kafka.admin.topic_settings import in_kafkas_words
 from penstock.node.listeners.kafka.api import DisconnectError, HandlerDependencies, KafkaApi, RequestContext, StateKey
+from penstock.node.listeners.kafka.append_lists import CROWD, MAX_BATCH_BYTES, Key, Target
 from penstock.node.listeners.kafka.errors import ErrorCode, expected
 from penstock.node.listeners.kafka.messages.produce import (
     PRODUCE_REQUEST,
@@ -32,7 +33,6 @@ from penstock.node.listeners.kafka.messages.produce import (
     TopicProduceResponse,
 )
 from penstock.node.listeners.kafka.producer_progress import progress_on
-from penstock.node.listeners.kafka.records.append_lists import CROWD, MAX_BATCH_BYTES, Key, Target
 from penstock.node.listeners.kafka.records.sampling import BatchSampler
 from penstock.node.listeners.kafka.records.sequences import (
     BatchArrival,

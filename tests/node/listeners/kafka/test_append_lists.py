@@ -12,11 +12,12 @@ import pytest
 from benchmarks.requests.wired_nodes import locator_of
 from penstock.node.guard.access.audit import NoAuditLog
 from penstock.node.guard.quotas.meter import QuotaManager
+from penstock.node.listeners.kafka import append_lists
 from penstock.node.listeners.kafka.api import HandlerDependencies, HandlerState
+from penstock.node.listeners.kafka.append_lists import CROWD, MAX_BATCH_BYTES, AppendLists
 from penstock.node.listeners.kafka.errors import ErrorCode
 from penstock.node.listeners.kafka.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from penstock.node.listeners.kafka.records import append_lists, produce
-from penstock.node.listeners.kafka.records.append_lists import CROWD, MAX_BATCH_BYTES, AppendLists
+from penstock.node.listeners.kafka.records import produce
 from penstock.node.listeners.kafka.records.produce import _DelayedProduce
 from penstock.node.listeners.kafka.server.connection import KafkaConnection, KafkaListenerState
 from penstock.node.listeners.kafka.wire import WriteBuffer
