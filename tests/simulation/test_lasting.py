@@ -156,6 +156,12 @@ def test_an_expression_is_evaluated_as_in_prometheus(expression, values):
     assert list(_scraped().evaluate(expression).values()) == values
 
 
+@pytest.mark.long
+def test_no_alert_is_true_without_a_fault():
+    """Else the demand for an alert during a fault would be met by that one."""
+    assert mutants.ScriptedWorlds((), mutants.SHORT_S)(0) is None
+
+
 def test_each_shipped_alert_is_understood():
     assert len(shipped_alerts()) > 20
     assert _scraped().true_alerts() == ["PenstockNodeDown"]

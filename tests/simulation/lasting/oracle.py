@@ -40,6 +40,12 @@ def _said(answer):
     return sorted({found.reason for found in _all(answer)})
 
 
+def _without_accepted(page):
+    """The operator has left ALWAYS out of the rules, as they advise. Else one alert would be true in every world."""
+    accepted = tuple(f'penstock_health_problems{{reason="{reason}"}}' for reason in ALWAYS)
+    return "".join(line for line in page.splitlines(keepends=True) if not line.startswith(accepted))
+
+
 class Oracle(SteadyClient):
     """See the module. It asks only when the truth demands a certain answer."""
 
@@ -103,7 +109,7 @@ class Oracle(SteadyClient):
                 await shown.get()
         except TimeoutError:
             return None
-        return None if making.cancelled() else making.result().body.decode()
+        return None if making.cancelled() else _without_accepted(making.result().body.decode())
 
     # ---- health
 
