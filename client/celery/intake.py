@@ -14,7 +14,7 @@ from penstock.client.celery.cluster import Cluster
 from penstock.client.celery.feed import RENEW_S, Feed, Outcome, Taken
 from penstock.client.celery.log import LOG
 from penstock.client.celery.messages import Payload
-from penstock.client.celery.prefetch import Held, Prefetch
+from penstock.client.celery.prefetch import SUSPECT_DELIVERIES, Held, Prefetch
 
 POLL_S = 1.0
 """How long a thread waits for jobs. Closing may take this long."""
@@ -23,9 +23,10 @@ GET_S = 0.5
 RETRY_S = 2.0
 """The pause after an error."""
 SUSPECT_DELAY_MS = 2_000
-"""A suspect that goes back, because the channel holds one of another queue, comes again after this time."""
+"""A job that goes back, because the channel holds a suspect of another queue, comes again after this time."""
 CLOSE_S = 40.0
 """How long closing waits for a thread. That is longer than the client waits for a cluster that does not answer."""
+_ALONE = "a task of queue %r has its delivery %d. It may have killed a worker, so this one takes no other until it ends"
 
 
 class Intake:
@@ -82,7 +83,9 @@ class Intake:
         with self._changed:
             if (one := self._prefetch.hand_out(time.monotonic())) is None:
                 return None
-            if self._prefetch.wanted(one.queue, time.monotonic()):
+            if one.deliveries >= SUSPECT_DELIVERIES:
+                LOG.warning(_ALONE, one.queue, one.deliveries)
+            if self._prefetch.wanted(one.queue):
                 self._changed.notify_all()
             return one.queue, one.job.payload
 
@@ -146,8 +149,8 @@ class Intake:
         with self._changed:
             self._put_back_unwanted(queue)
             wanted = self._prefetch.wanted
-            self._changed.wait_for(lambda: self._closed.is_set() or wanted(queue, time.monotonic()), RENEW_S)
-            if count := wanted(queue, time.monotonic()):
+            self._changed.wait_for(lambda: self._closed.is_set() or wanted(queue), RENEW_S)
+            if count := wanted(queue):
                 self._prefetch.asked.add(queue)
             return count
 

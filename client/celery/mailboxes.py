@@ -27,7 +27,7 @@ UNUSED_S = 86_400.0
 """A mailbox without a consumer is deleted after its queue's `expires`, or else after this time."""
 SWEEP_S = 60.0
 """How often unused mailboxes are looked for, and listeners that no mailbox needs."""
-_OF_ONE_PROCESS = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|\.pidbox$|\.dq2$")
+_OF_ONE_PROCESS = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|\.pidbox$")
 """What the names have that kombu and Celery make up for one process: a UUID, or an ending after a worker's name."""
 
 

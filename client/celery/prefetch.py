@@ -4,8 +4,9 @@ A job is *ready* from its arrival until it is handed out, and *held* until it is
 
 - A queue is asked only for as many jobs as the prefetch limit leaves room for. Several queues are asked at once, so
   more may come. Those go back if no room appears soon, since another worker may be idle.
-- A channel holds suspects of only one queue at a time, and hands one out only while it asks no other queue. The client
-  keeps the suspects of one queue apart. Together, a task that kills its worker takes no other into the dead letters.
+- While a channel holds a suspect, it takes no job of another queue. It hands the suspect out when it neither holds nor
+  expects one. The client does the same within a queue. So a task that kills its worker takes no other into the dead
+  letters.
 """
 
 from collections import deque
@@ -19,8 +20,6 @@ SURPLUS_S = 1.0
 """How long a job beyond the prefetch limit waits for room."""
 SUSPECT_DELIVERIES = 3
 """From this delivery on, a job is suspected of killing its workers, as it is by its queue."""
-ALONE_S = 5.0
-"""After a suspect was handed out, no other queue is asked for this long, unless it is settled before."""
 
 
 @dataclass(eq=False, slots=True)
@@ -54,22 +53,23 @@ class Prefetch(Generic[T]):
         """Whether a job waits to be handed out."""
         return bool(self._ready)
 
-    def wanted(self, queue: str, now_s: float) -> int:
+    def wanted(self, queue: str) -> int:
         """Return for how many jobs to ask a queue now."""
-        others = (one for one in self._suspects if one.queue != queue)
-        if queue not in self.consumed or any(one.handed_s is None or now_s < one.handed_s + ALONE_S for one in others):
+        if not self._takes(queue):
             return 0
         room = MAX_READY - len(self._ready)
         return max(0, min(room, self.limit - len(self.held)) if self.limit else room)
 
+    def _takes(self, queue: str) -> bool:
+        return queue in self.consumed and all(one.queue == queue for one in self._suspects)
+
     def add(self, one: Held[T]) -> bool:
-        """Make a job ready. Return False if it must go back: its consumer is gone, or it is a suspect too many."""
-        is_suspect = one.deliveries >= SUSPECT_DELIVERIES
-        if one.queue not in self.consumed or (is_suspect and any(one.queue != old.queue for old in self._suspects)):
+        """Make a job ready. Return False if it must go back: its consumer is gone, or another queue has a suspect."""
+        if not self._takes(one.queue):
             return False
         self.held[one.tag] = one
         self._ready.append(one)
-        if is_suspect:
+        if one.deliveries >= SUSPECT_DELIVERIES:
             self._suspects.append(one)
         return True
 
@@ -77,9 +77,10 @@ class Prefetch(Generic[T]):
         """Return the next job for kombu, if there is one and the limit allows it."""
         if not self._ready or 0 < self.limit <= len(self.held) - len(self._ready):
             return None
-        if self._ready[0] in self._suspects and self.asked - {self._ready[0].queue}:
+        one = self._ready[0]
+        if one in self._suspects and (self.asked | {other.queue for other in self.held.values()}) - {one.queue}:
             return None
-        one = self._ready.popleft()
+        self._ready.popleft()
         one.handed_s = now_s
         return one
 

@@ -89,7 +89,6 @@ def test_any_name_gives_a_topic_of_its_own(name: str, ending: str) -> None:
     [
         ("a@host.celery.pidbox", "auto_delete", True),
         ("a@host.celery.pidbox", "expires", True),
-        ("a@host.dq2", "auto_delete", True),
         (f"celeryev.{uuid.UUID(int=1)}", "auto_delete", True),
         (str(uuid.UUID(int=1)), "auto_delete", True),
         ("mine", "exclusive", True),
