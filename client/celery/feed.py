@@ -9,7 +9,15 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Literal, NamedTuple, TypeAlias
 
-from penstock.client import ClientClosedError, InvalidRequestError, Job, QueueDescription, blocking
+from penstock.client import (
+    ClientClosedError,
+    InvalidRequestError,
+    Job,
+    LeaseLostError,
+    PenstockError,
+    QueueDescription,
+    blocking,
+)
 from penstock.client.celery import messages
 from penstock.client.celery.cluster import Cluster
 from penstock.client.celery.log import LOG
@@ -47,6 +55,15 @@ class Taken(NamedTuple):
                     self.consumer.give_up(self.job, reason="its worker has rejected it")
                 case "untouched":
                     self.consumer.again(self.job, delay_ms=delay_ms, untouched=True)
+
+    def await_settled(self) -> None:
+        """Wait until the job's settlement is durable, or the cluster has failed to confirm it."""
+        try:
+            self.consumer.commit()
+        except (LeaseLostError, ClientClosedError):  # the client has logged it, or has sent all as it closed
+            return
+        except PenstockError as error:
+            LOG.warning("the ack of a task is not confirmed, so the task may start again: %s", error)
 
 
 class Feed:

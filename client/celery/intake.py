@@ -8,6 +8,8 @@ import time
 from collections.abc import Callable
 from functools import partial
 
+from kombu.utils.compat import detect_environment
+
 from penstock.client import LeaseLostError, PenstockError, UnknownQueueError, UnknownTopicError
 from penstock.client.celery import messages
 from penstock.client.celery.cluster import Cluster
@@ -101,7 +103,10 @@ class Intake:
         return None
 
     def settle(self, tag: str, outcome: Outcome) -> None:
-        """Settle a message in the background, unless that was done before."""
+        """Settle a message in the background, unless that was done before.
+
+        With greenlets, an ack is waited for. An early one precedes its task, which may let no other greenlet run.
+        """
         with self._changed:
             if (one := self._prefetch.remove(tag)) is not None:
                 one.job.settle(outcome)
@@ -109,6 +114,8 @@ class Intake:
             has_ready = self._prefetch.has_ready
         if has_ready:
             self._wake()
+        if one is not None and outcome == "done" and detect_environment() != "default":
+            one.job.await_settled()
 
     def _feed(self, queue: str) -> Feed:
         if queue not in self._feeds:

@@ -161,6 +161,20 @@ def test_a_task_that_kills_its_workers_is_the_only_dead_letter(
 
 
 @nightly
+def test_with_greenlets_an_early_ack_is_durable_before_its_task_starts(make_site: MakeSite) -> None:
+    """A task that computes or kills lets no other greenlet run, also not the one that sends the acks."""
+    site = make_site(broker_transport_options={"lease_ms": 3_000})
+    site.start("a", options="--pool gevent --concurrency 20")
+    names = [f"good-{number}" for number in range(20)]
+    for name in names:
+        site.send("work", name)
+    site.await_all("end", *names)
+    site.send("fatal", "bad", "worker")
+    wait_until(lambda: site.processes["a"].poll() is not None)
+    site.await_counts(done=21, expired=0)
+
+
+@nightly
 def test_a_task_that_kills_its_child_or_is_rejected_is_a_dead_letter(make_site: MakeSite) -> None:
     site = make_site(**LATE, broker_transport_options={"max_deliveries": 2})
     site.start("a", options="--pool prefork")
