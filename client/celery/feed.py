@@ -27,6 +27,8 @@ AUTO_EXTEND_MS = 7 * 86_400_000
 """The longest time for which the client extends a lease by itself. `renew` goes on from half of it."""
 RENEW_S = 0.25
 """How often `renew` extends leases. The shortest lease is a second."""
+ACK_S = 0.5
+"""How long a greenlet waits for its ack. Celery counts that towards the task's time limit, so an outage must not."""
 WATCH_S = 10.0
 """How often a worker looks whether its queue stands still."""
 REPEAT_S = 60.0
@@ -57,7 +59,12 @@ class Taken(NamedTuple):
                     self.consumer.again(self.job, delay_ms=delay_ms, untouched=True)
 
     def await_settled(self) -> None:
-        """Wait until the job's settlement is durable, or the cluster has failed to confirm it."""
+        """Wait until the job's settlement is durable, but at most ACK_S."""
+        waiter = threading.Thread(target=self._commit, name="penstock-celery-ack", daemon=True)
+        waiter.start()
+        waiter.join(ACK_S)
+
+    def _commit(self) -> None:
         try:
             self.consumer.commit()
         except (LeaseLostError, ClientClosedError):  # the client has logged it, or has sent all as it closed

@@ -25,7 +25,7 @@ GET_S = 0.5
 RETRY_S = 2.0
 """The pause after an error."""
 SUSPECT_DELAY_MS = 2_000
-"""A job that goes back, because the channel holds a suspect of another queue, comes again after this time."""
+"""A job that goes back, because a suspect would not be alone, comes again after this time."""
 CLOSE_S = 40.0
 """How long closing waits for a thread. That is longer than the client waits for a cluster that does not answer."""
 _ALONE = "a task of queue %r has its delivery %d. It may have killed a worker, so this one takes no other until it ends"
@@ -87,7 +87,7 @@ class Intake:
                 return None
             if one.deliveries >= SUSPECT_DELIVERIES:
                 LOG.warning(_ALONE, one.queue, one.deliveries)
-            if self._prefetch.wanted(one.queue):
+            if self._prefetch.wanted(one.queue, time.monotonic()):
                 self._changed.notify_all()
             return one.queue, one.job.payload
 
@@ -156,8 +156,8 @@ class Intake:
         with self._changed:
             self._put_back_unwanted(queue)
             wanted = self._prefetch.wanted
-            self._changed.wait_for(lambda: self._closed.is_set() or wanted(queue), RENEW_S)
-            if count := wanted(queue):
+            self._changed.wait_for(lambda: self._closed.is_set() or wanted(queue, time.monotonic()), RENEW_S)
+            if count := wanted(queue, time.monotonic()):
                 self._prefetch.asked.add(queue)
             return count
 

@@ -4,14 +4,16 @@ A job is *ready* from its arrival until it is handed out, and *held* until it is
 
 - A queue is asked only for as many jobs as the prefetch limit leaves room for. Several queues are asked at once, so
   more may come. Those go back if no room appears soon, since another worker may be idle.
-- While a channel holds a suspect, it takes no job of another queue. It hands the suspect out when it neither holds nor
-  expects one. The client does the same within a queue. So a task that kills its worker takes no other into the dead
-  letters.
+- A channel never holds a suspect beside a job of another queue, and hands it out only while it asks no other queue. The
+  client does the same within a queue. So a task that kills its worker takes no other into the dead letters.
+- A suspect that finds such jobs goes back, and the other queues pause, so that it may find none the next time. They
+  pause at most half of the time, since a running task may wait for one of their jobs.
 """
 
+import math
 from collections import deque
 from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import Generic, NamedTuple, TypeVar
 
 T = TypeVar("T")
 MAX_READY = 100
@@ -20,6 +22,8 @@ SURPLUS_S = 1.0
 """How long a job beyond the prefetch limit waits for room."""
 SUSPECT_DELIVERIES = 3
 """From this delivery on, a job is suspected of killing its workers, as it is by its queue."""
+PAUSE_S = 10.0
+"""How long the other queues pause for a suspect, and how long they then go on before the next pause."""
 
 
 @dataclass(eq=False, slots=True)
@@ -32,6 +36,13 @@ class Held(Generic[T]):
     arrived_s: float
     job: T
     handed_s: float | None = None
+
+
+class _Pause(NamedTuple):
+    """Until this time, only the queue of a suspect that went back is asked."""
+
+    queue: str
+    until_s: float
 
 
 class Prefetch(Generic[T]):
@@ -47,15 +58,16 @@ class Prefetch(Generic[T]):
         self.held: dict[str, Held[T]] = {}
         self._ready: deque[Held[T]] = deque()
         self._suspects: list[Held[T]] = []
+        self._pause = _Pause("", -math.inf)
 
     @property
     def has_ready(self) -> bool:
         """Whether a job waits to be handed out."""
         return bool(self._ready)
 
-    def wanted(self, queue: str) -> int:
+    def wanted(self, queue: str, now_s: float) -> int:
         """Return for how many jobs to ask a queue now."""
-        if not self._takes(queue):
+        if not self._takes(queue) or (queue != self._pause.queue and now_s < self._pause.until_s):
             return 0
         room = MAX_READY - len(self._ready)
         return max(0, min(room, self.limit - len(self.held)) if self.limit else room)
@@ -64,13 +76,18 @@ class Prefetch(Generic[T]):
         return queue in self.consumed and all(one.queue == queue for one in self._suspects)
 
     def add(self, one: Held[T]) -> bool:
-        """Make a job ready. Return False if it must go back: its consumer is gone, or another queue has a suspect."""
+        """Make a job ready. Return False if it must go back: its consumer is gone, or a suspect would not be alone."""
         if not self._takes(one.queue):
             return False
+        if one.deliveries >= SUSPECT_DELIVERIES:
+            if any(other.queue != one.queue for other in self.held.values()):
+                if one.arrived_s >= self._pause.until_s + PAUSE_S:
+                    self._pause = _Pause(one.queue, one.arrived_s + PAUSE_S)
+                return False
+            self._suspects.append(one)
+            self._pause = _Pause("", -math.inf)
         self.held[one.tag] = one
         self._ready.append(one)
-        if one.deliveries >= SUSPECT_DELIVERIES:
-            self._suspects.append(one)
         return True
 
     def hand_out(self, now_s: float) -> Held[T] | None:
@@ -78,7 +95,7 @@ class Prefetch(Generic[T]):
         if not self._ready or 0 < self.limit <= len(self.held) - len(self._ready):
             return None
         one = self._ready[0]
-        if one in self._suspects and (self.asked | {other.queue for other in self.held.values()}) - {one.queue}:
+        if one in self._suspects and self.asked - {one.queue}:
             return None
         self._ready.popleft()
         one.handed_s = now_s
