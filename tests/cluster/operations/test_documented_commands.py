@@ -64,6 +64,9 @@ PREPARED = (
     "user create billing",
     "topic create mails --partitions 3",
     "produce mails orders.csv --input csv --key customer",
+    "topic create celery.tasks.celery",
+    "topic create celery.dead.celery",
+    "queue create celery.celery --topic celery.tasks.celery --dead-letter-topic celery.dead.celery",
 )
 
 
