@@ -40,13 +40,14 @@ BESIDE_THE_LOOP = (
     "consumer/processing/stops.py",
     "bench/",
     "blocking/",
+    "celery/",
     "cli/",
     "local/",
     "mirror/kafka/",
     "mirror/schemas/registry_",
 )
-"""These use threads, processes or sockets: folders of backups, the deduplication store, handlers, the blocking clients,
-programs, and what a mirror reads of other systems."""
+"""These use threads, processes or sockets: folders of backups, the deduplication store, handlers, the blocking clients
+and Celery's transport on them, programs, and what a mirror reads of other systems."""
 WITHOUT_EFFECT = {("tables/avro.py", "secrets.token_bytes")}
 """No result depends on what these calls return. These bytes only separate the values in a decoder's buffer."""
 FORBIDDEN = (
