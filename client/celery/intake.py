@@ -3,6 +3,7 @@
 Invariant: `Prefetch` is used only under the lock, and nobody waits for the cluster under it.
 """
 
+import shlex
 import threading
 import time
 from collections.abc import Callable
@@ -13,10 +14,10 @@ from kombu.utils.compat import detect_environment
 from penstock.client import LeaseLostError, PenstockError, UnknownQueueError, UnknownTopicError
 from penstock.client.celery import messages
 from penstock.client.celery.cluster import Cluster
-from penstock.client.celery.feed import RENEW_S, Feed, Outcome, Taken
+from penstock.client.celery.feed import RENEW_S, REPEAT_S, Feed, Outcome, Taken
 from penstock.client.celery.log import LOG
 from penstock.client.celery.messages import Payload
-from penstock.client.celery.prefetch import SUSPECT_DELIVERIES, Held, Prefetch
+from penstock.client.celery.prefetch import Held, Prefetch, is_suspect
 
 POLL_S = 1.0
 """How long a thread waits for jobs. Closing may take this long."""
@@ -28,7 +29,11 @@ SUSPECT_DELAY_MS = 2_000
 """A job that goes back, because a suspect would not be alone, comes again after this time."""
 CLOSE_S = 40.0
 """How long closing waits for a thread. That is longer than the client waits for a cluster that does not answer."""
-_ALONE = "a task of queue %r has its delivery %d. It may have killed a worker, so this one takes no other until it ends"
+_ALONE = "a task of queue %r has its delivery %d. It may have killed a worker, so this one keeps it apart from others"
+_WAITS = (
+    "a task of queue %r may have killed a worker, so it waits until this one holds no task of another queue. If that "
+    "takes too long, start a worker with `-Q %s`"
+)
 
 
 class Intake:
@@ -43,6 +48,8 @@ class Intake:
         self._feeds: dict[str, Feed] = {}
         self._threads: list[threading.Thread] = []
         self._closed = threading.Event()
+        self._next_warning_s: dict[str, float] = {}
+        """For each queue, when its thread may say again that a suspect waits."""
 
     def close(self, *, has_failed: bool) -> None:
         """Put all jobs back, and wait until the settlements are durable.
@@ -85,8 +92,8 @@ class Intake:
         with self._changed:
             if (one := self._prefetch.hand_out(time.monotonic())) is None:
                 return None
-            if one.deliveries >= SUSPECT_DELIVERIES:
-                LOG.warning(_ALONE, one.queue, one.deliveries)
+            if one.is_suspect:
+                LOG.warning(_ALONE, one.queue, one.job.job.deliveries)
             if self._prefetch.wanted(one.queue, time.monotonic()):
                 self._changed.notify_all()
             return one.queue, one.job.payload
@@ -169,6 +176,9 @@ class Intake:
                 delay_ms = SUSPECT_DELAY_MS if feed.queue in self._prefetch.consumed else 0
             for one in refused:
                 one.job.settle("untouched", delay_ms)
+                if delay_ms and one.is_suspect and one.arrived_s >= self._next_warning_s.get(feed.queue, 0):
+                    self._next_warning_s[feed.queue] = one.arrived_s + REPEAT_S
+                    LOG.warning(_WAITS, feed.queue, shlex.quote(feed.queue))
             if refused:  # before a suspect of another queue may end this process
                 feed.flush()
         finally:
@@ -184,4 +194,5 @@ class Intake:
 
 
 def _held(queue: str, taken: Taken) -> Held[Taken]:
-    return Held(messages.tag_of(taken.payload), queue, taken.job.deliveries, time.monotonic(), taken)
+    suspected = is_suspect(taken.job.deliveries, is_last=taken.job.lease.is_last)
+    return Held(messages.tag_of(taken.payload), queue, suspected, time.monotonic(), taken)

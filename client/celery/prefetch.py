@@ -21,9 +21,13 @@ MAX_READY = 100
 SURPLUS_S = 1.0
 """How long a job beyond the prefetch limit waits for room."""
 SUSPECT_DELIVERIES = 3
-"""From this delivery on, a job is suspected of killing its workers, as it is by its queue."""
 PAUSE_S = 10.0
 """How long the other queues pause for a suspect, and how long they then go on before the next pause."""
+
+
+def is_suspect(deliveries: int, *, is_last: bool) -> bool:
+    """Return whether a job is suspected of killing its workers. Its queue counts the deliveries in the same way."""
+    return deliveries >= SUSPECT_DELIVERIES or (deliveries > 1 and is_last)
 
 
 @dataclass(eq=False, slots=True)
@@ -32,7 +36,7 @@ class Held(Generic[T]):
 
     tag: str
     queue: str
-    deliveries: int
+    is_suspect: bool
     arrived_s: float
     job: T
     handed_s: float | None = None
@@ -79,7 +83,7 @@ class Prefetch(Generic[T]):
         """Make a job ready. Return False if it must go back: its consumer is gone, or a suspect would not be alone."""
         if not self._takes(one.queue):
             return False
-        if one.deliveries >= SUSPECT_DELIVERIES:
+        if one.is_suspect:
             if any(other.queue != one.queue for other in self.held.values()):
                 if one.arrived_s >= self._pause.until_s + PAUSE_S:
                     self._pause = _Pause(one.queue, one.arrived_s + PAUSE_S)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from penstock.client.celery.prefetch import MAX_READY, PAUSE_S, SURPLUS_S, Held, Prefetch
+from penstock.client.celery.prefetch import MAX_READY, PAUSE_S, SURPLUS_S, Held, Prefetch, is_suspect
 from tests.mutation import SourceMutant
 
 
@@ -14,7 +14,7 @@ def channel(limit: int) -> Prefetch[None]:
 
 def job(tag: str, deliveries: int = 1) -> Held[None]:
     """The tag's first letter is the queue."""
-    return Held(tag, tag[0], deliveries, 0, None)
+    return Held(tag, tag[0], is_suspect(deliveries, is_last=False), 0, None)
 
 
 def hand_out(prefetch: Prefetch[None]) -> list[str]:
@@ -60,6 +60,11 @@ def test_without_a_consumer_only_the_jobs_that_were_handed_out_stay() -> None:
     assert (prefetch.add(job("a3")), list(prefetch.held)) == (False, ["a1"])
 
 
+def test_a_job_is_a_suspect_from_its_third_delivery_and_in_a_last_one_that_is_not_its_first() -> None:
+    assert [is_suspect(deliveries, is_last=False) for deliveries in (1, 2, 3)] == [False, False, True]
+    assert [is_suspect(deliveries, is_last=True) for deliveries in (1, 2, 3)] == [False, True, True]
+
+
 def test_beside_a_suspect_no_job_of_another_queue_is_taken_however_long_it_runs() -> None:
     prefetch = channel(5)
     assert [prefetch.add(one) for one in (job("a1", 3), job("b1", 3), job("b2"))] == [True, False, False]
@@ -84,7 +89,7 @@ def test_a_suspect_goes_back_while_another_queues_job_runs_and_that_queue_pauses
     prefetch, wanted = channel(5), []
     prefetch.add(job("b1"))
     for now_s in (0, PAUSE_S / 2, PAUSE_S, 1.5 * PAUSE_S, 2 * PAUSE_S):
-        assert not prefetch.add(Held("a1", "a", 3, now_s, None))
+        assert not prefetch.add(Held("a1", "a", is_suspect=True, arrived_s=now_s, job=None))
         wanted.append(prefetch.wanted("b", now_s))
     assert wanted == [0, 0, 4, 4, 0]
     prefetch.remove("b1")

@@ -224,3 +224,20 @@ def test_any_of_several_addresses_will_do(kombu: Messaging) -> None:
 def test_without_a_cluster_sending_fails_as_with_any_broker() -> None:
     with Connection(f"penstock://{REFUSING}", transport=TRANSPORT) as connection, pytest.raises(OperationalError):
         connection.ensure_connection(max_retries=1, interval_start=0)
+
+
+def test_a_last_delivery_waits_for_the_tasks_of_other_queues_and_says_so(
+    kombu: Messaging, caplog: pytest.LogCaptureFixture
+) -> None:
+    """With two deliveries, a task that kills its worker would otherwise take the other one into the dead letters."""
+    inbox = kombu.inbox("jobs", "others", max_deliveries=2)
+    kombu.send("suspect")
+    kombu.send("innocent", queue="others")
+    inbox.receive(2)
+    messages = {message.payload: message for message in inbox.messages}
+    messages["suspect"].requeue()
+    wait_until(lambda: len(inbox.drain()) == 3 or "-Q jobs" in caplog.text, what="it has come again")
+    assert len(inbox.drain()) == 2
+    messages["innocent"].ack()
+    assert inbox.receive(3)[2] == "suspect"
+    assert caplog.text.count("-Q jobs") == 1
