@@ -322,13 +322,15 @@ def test_one_backup_runs_at_a_time_and_is_not_taken_for_a_node():
     assert ("StatefulSet", "log-penstock-backup") not in rendered(TIER)
 
 
-@pytest.mark.parametrize(("values", "hours"), [("", 24), (", keepHours: 0", 0)])
+@pytest.mark.parametrize(("values", "hours"), [("", " --keep-hours 24"), (", keepHours: 0", "")])
 def test_the_backup_has_the_options_of_the_service_for_systemd(values, hours):
+    """Images before 0.20 refuse `--keep-hours`."""
     resources = rendered(TIER + f"backup: {{enabled: true{values}}}")
     (container,) = resources["StatefulSet", "log-penstock-backup"]["spec"]["template"]["spec"]["containers"]
-    options = "--every 5m --keep 3 --keep-hours {} --keep-days 14"
+    options = "--every 5m --keep 3{} --keep-days 14"
     assert " ".join(container["args"][1:]).replace("=", " ") == options.format(hours)
-    assert f'OPTIONS="{options.format(24)}"' in (ROOT / "deploy/systemd/backup.env").read_text()
+    default = options.format(" --keep-hours 24")
+    assert f'OPTIONS="{default}"' in (ROOT / "deploy/systemd/backup.env").read_text()
 
 
 def test_the_command_line_takes_the_options_of_the_backup():

@@ -4,8 +4,8 @@
 image:
   repository: penstock
   # Default: the chart's appVersion. An older image must be at least 0.10.0 for `ipv6`, 0.12.0 for `mirror`, 0.16.0 for
-  # `outside`, and 0.17.0 for `tier` and `backup`. Before 0.16.0 it ignores the secret of `administrator`, and logs
-  # another token.
+  # `outside`, and 0.17.0 for `tier`. `backup` needs 0.20.0, or 0.17.0 with `keepHours: 0`. Before 0.16.0 the image
+  # ignores the secret of `administrator`, and logs another token.
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []

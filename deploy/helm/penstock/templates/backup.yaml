@@ -37,7 +37,9 @@ spec:
             - {{ $location | quote }}
             - --every={{ $backup.every | default "5m" }}
             - --keep={{ $backup.keep | default 3 | int64 }}
-            - --keep-hours={{ hasKey $backup "keepHours" | ternary $backup.keepHours 24 | int64 }}
+            {{- with hasKey $backup "keepHours" | ternary $backup.keepHours 24 | int64 }}
+            - --keep-hours={{ . }}
+            {{- end }}
             - --keep-days={{ hasKey $backup "keepDays" | ternary $backup.keepDays 14 | int64 }}
             {{- range $backup.options }}
             - {{ kindIs "string" . | ternary . (int64 .) | quote }}
