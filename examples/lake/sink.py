@@ -5,7 +5,7 @@ consumer group is used.
 
 - After a crash, the table has both or neither, so the next start goes on at the right records.
 - Of two writers that go on from the same offsets, Delta refuses the second one's commit.
-- Offsets are stored under the topic's id. A topic that is created anew is read from its start, and `_topic_id` tells
+- Offsets are stored under the topic's id. A topic that is created again is read from its start, and `_topic_id` tells
   its rows from the former ones.
 - The table also stores which ranges of offsets it has, for the topic and for its ancestors. A topic that was restored
   or mirrored adds what lies outside them, such as records that were deleted before the sink began.

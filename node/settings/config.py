@@ -129,7 +129,7 @@ class NodeLimits:
     """Most connections of Kafka's clients; further ones are closed at once."""
     quiet_connections: int = 6_000
     """With access control: most connections of gRPC that have [made no call yet](docs/security.md#connections), and at
-    most half of the open-file limit. Each takes 25 to 37 KiB with TLS."""
+    most half of the open-file limit. They take [memory](docs/operations/sizing.md#under-a-flood)."""
     subscribers: int = 100
     """Most streams of [`Subscribe`](docs/protocol/consuming.md#subscribe); further ones are refused."""
     store_journal_bytes: int = JOURNAL_BYTES[1]
@@ -152,8 +152,8 @@ class NodeLimits:
     queue_open_jobs: int = 2_000_000
     """Most [open jobs](docs/operations/limits.md) in all queues that the node coordinates."""
     request_objects: int = MAX_REQUEST_OBJECTS
-    """Most records, headers and other items in a gRPC request; what is inside a batch does not count. Each takes about
-    0.6 KB, and stops the event loop for 6 microseconds."""
+    """Most records, headers and other items in a gRPC request; what is inside a batch does not count. Each takes
+    memory, and time on the event loop."""
     response_node_bytes: int = 320 * 1024 * 1024
     """Memory for responses that wait for gRPC clients, except subscribers; a response counts three times its size.
     Above this, consumers wait for their turn, and clients that read nothing for 4 s lose their calls."""

@@ -44,7 +44,7 @@ def identify_cluster(draft: MetadataImageBuilder, command: pb.IdentifyCluster, i
     if draft.cluster_uuid:
         raise stale(f"the cluster has the UUID {draft.cluster_uuid!r} already")
     if not command.cluster_uuid.startswith(cluster_uuid.UPGRADED):  # lagging nodes would be refused as foreign
-        raise malformed(f"the UUID of a cluster that was founded without one begins with {cluster_uuid.UPGRADED!r}")
+        raise malformed(f"the UUID of a cluster that was created without one begins with {cluster_uuid.UPGRADED!r}")
     draft.cluster_uuid = _checked(command.cluster_uuid)
     return pb.MetadataResult()
 

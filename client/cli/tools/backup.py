@@ -362,8 +362,8 @@ def prune(
 ) -> int:
     """Delete the backups that later ones have replaced, and what no other backup needs.
 
-    The options count for each cluster and each topic by itself. If PLACE has tiers, their cluster is asked
-    what it needs, and nothing is deleted without its answer.
+    The options count for each cluster and each topic by itself. If PLACE is a cluster's tier.location, that cluster
+    is asked what it needs, and nothing is deleted without its answer.
 
     \b
     Example: penstock backup prune /backups/main --keep 14

@@ -303,7 +303,7 @@ class Controller:
         if term is None or term.core is None or not self.raft.is_leader:
             raise PenstockError(Reason.NO_CONTROLLER, "this node is not the controller")
         if self.view.image.feature_level == 0:  # no other command is valid before the one that founds the cluster
-            raise PenstockError(Reason.NO_CONTROLLER, "the cluster is just being founded; try again")
+            raise PenstockError(Reason.NO_CONTROLLER, "the cluster is just being created; try again")
         return term.core
 
     async def submit(self, command: metadata.MetadataCommand, timeout_s: float) -> AppliedMetadataCommand:

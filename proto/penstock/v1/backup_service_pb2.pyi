@@ -51,7 +51,7 @@ class ReadMetadataResponse(_message.Message):
     DELETED_TOPIC_IDS_FIELD_NUMBER: _builtins.int
     has_removed_rights: _builtins.bool
     """Whether a user, an ACL, a quota or a rule for schemas was ever removed here. It is absent if that is unknown,
-    because the cluster was founded by a version before 0.19.
+    because the cluster was created by a version before 0.19.
     """
     @_builtins.property
     def entries(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:

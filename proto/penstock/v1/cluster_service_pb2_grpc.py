@@ -218,7 +218,7 @@ class ClusterServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def UndrainBroker(self, request, context):
-        """Lets the called node get leaderships and new partitions again. It registers anew without restarting, and then
+        """Lets the called node get leaderships and new partitions again. It registers again without a restart, and then
         answers. Moves of partitions continue. The call has no effect if the node is not draining, and is refused while it
         stops.
         """

@@ -70,7 +70,7 @@ class ClusterServiceStub:
     voter.
     """
     UndrainBroker: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.UndrainBrokerRequest, _cluster_service_pb2.UndrainBrokerResponse]
-    """Lets the called node get leaderships and new partitions again. It registers anew without restarting, and then
+    """Lets the called node get leaderships and new partitions again. It registers again without a restart, and then
     answers. Moves of partitions continue. The call has no effect if the node is not draining, and is refused while it
     stops.
     """
@@ -126,7 +126,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     voter.
     """
     UndrainBroker: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.UndrainBrokerRequest, _cluster_service_pb2.UndrainBrokerResponse]  # type: ignore[assignment]
-    """Lets the called node get leaderships and new partitions again. It registers anew without restarting, and then
+    """Lets the called node get leaderships and new partitions again. It registers again without a restart, and then
     answers. Moves of partitions continue. The call has no effect if the node is not draining, and is refused while it
     stops.
     """
@@ -263,7 +263,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_service_pb2.UndrainBrokerRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_service_pb2.UndrainBrokerResponse, _abc.Awaitable[_cluster_service_pb2.UndrainBrokerResponse]]:
-        """Lets the called node get leaderships and new partitions again. It registers anew without restarting, and then
+        """Lets the called node get leaderships and new partitions again. It registers again without a restart, and then
         answers. Moves of partitions continue. The call has no effect if the node is not draining, and is refused while it
         stops.
         """
