@@ -26,6 +26,8 @@ PAIRS = {
     "a worker's stream over calls of Take": ((PRODUCT, "queue-1"), "queue-1-take"),
 }
 """Results that are compared with another workload of Penstock."""
+MEMORY_AFTER = ("batch-64k", "batch-1024k", "senders-128-keys")
+"""The workloads whose memory is compared. It differs little, as servers keep what they took for an earlier one."""
 
 
 Line = tuple[str, str, str]
@@ -103,6 +105,8 @@ def published_tables(summary: Summary) -> list[Table]:
         lines = [(name, name, f"{percentile}_ms") for name in timed]
         every.append(Table(f"Latency in milliseconds: {percentile}", "", header, _grid(systems, lines, summary.value)))
     every.append(Table("Microseconds of CPU for a record", "All servers.", header, _grid(systems, costs, only_median)))
+    memory = _grid(systems, [(name, name, "anon_mb") for name in MEMORY_AFTER], summary.value)
+    every.append(Table("Own memory in MB", "All servers together, at the end of a turn.", header, memory))
     return [table for table in (*every, _problems(summary)) if table.rows]
 
 
@@ -128,11 +132,12 @@ def _paired(summary: Summary, systems: Sequence[str]) -> Table:
     for workload in summary.workloads(*LATENCY_KINDS):
         if workload.rate or workload.clients == 1:
             lines += [(f"{workload.name} {name}", workload.name, f"{name}_ms") for name in ("p50", "p99")]
+    lines += [(f"{name} memory", name, "anon_mb") for name in MEMORY_AFTER]
 
     def ratio(system: str, workload: str, figure: str) -> Spread | None:
         return summary.ratio((PRODUCT, workload, figure), (system, workload, figure))
 
-    note = "Of records a second, more is better for Penstock. Of latencies (p50, p99), less is."
+    note = "Of records a second, more is better for Penstock. Of latencies (p50, p99) and memory, less is."
     if CONTROL in others:
         note += f" {CONTROL} runs the same code, so its column shows what is chance."
     return Table("Penstock over each other system", note, ["workload", *others], _grid(others, lines, ratio))

@@ -175,7 +175,7 @@ def by_turns() -> Summary:
 def test_a_ratio_is_taken_within_a_comparison_and_a_figure_from_the_first() -> None:
     paired, rates = tables(by_turns())[:2]
     assert paired.header[1:] == ["penstock-baseline", "jetstream-synced", "penstock-control"]
-    assert paired.rows == [["batch-64k", "2.00", "4.00", "1.25"]]
+    assert paired.rows == [["batch-64k", "2.00", "4.00", "1.25"], ["batch-64k memory", "1.00", "1.00", "1.00"]]
     assert rates.rows[0][:2] == ["batch-64k", "1,000"]
     assert state(judge(by_turns()), "batch-64k: records/s of the baseline") == "reached: 2.00"
 
@@ -235,6 +235,8 @@ def test_a_document_takes_the_report_between_its_marks(tmp_path: Path) -> None:
     assert written.endswith(f"{report.END}\nafter\n")
     assert "old" not in written
     assert "| batch-64k | 1,000 | 1,000 |" in written
+    assert "| batch-64k | 20.00 | 20.00 |" in written.partition("### Own memory in MB")[2]
+    assert "| batch-64k memory | 1.00 |" in written
     assert "Ratio to the ceiling" in report.text(summary)
     assert "### Ratio to" not in written
     assert "\nAims\n" in report.text(summary)
