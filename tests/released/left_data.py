@@ -4,6 +4,7 @@ In a release's record, data.tar.xz holds the folder of a cluster of three nodes,
 backup.tar.xz a backup of that cluster, with its tiers. data.json says what a reader must find (contents.py).
 """
 
+import asyncio
 import io
 import signal
 import subprocess
@@ -20,7 +21,14 @@ import cramjam
 from penstock.client.local.cluster import PENSTOCKD, DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
-from tests.released import contents, restore_contents, tier_contents
+from tests.released import (
+    celery_contents,
+    contents,
+    finished_contents,
+    report_contents,
+    restore_contents,
+    tier_contents,
+)
 from tests.released.releases import FIRST, RECORDED, SINCE_TIERS
 from tests.waiting import wait_until
 
@@ -57,6 +65,9 @@ def leave(checkout: Path, record: Path) -> dict[str, Any]:
             cluster.wait_serving()
             tier_contents.fill(cluster.bootstrap, back_up)
             restore_contents.fill(cluster.bootstrap, penstock)
+            report_contents.fill(cluster.bootstrap)
+            celery_contents.fill(cluster.bootstrap)
+            asyncio.run(finished_contents.fill(cluster.bootstrap))
             contents.fill(cluster.bootstrap, cluster.bootstrap)
             wait_until(
                 lambda: all(segments(cluster, node_id) for node_id in cluster.node_ids), what="each store has a segment"

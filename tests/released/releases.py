@@ -23,6 +23,8 @@ SINCE_TIERS = RELEASES[3:]
 """These have a tiered topic, and feature level 18 or more."""
 SINCE_LINEAGE = RELEASES[4:]
 """These have a restored topic with its lineage, request ids, and their tier in a catalog."""
+SINCE_CELERY = RELEASES[5:]
+"""These have Celery's tasks, the report of a backup service, and a commit that lists finished records."""
 
 
 def read(release: str, name: str) -> Any:

@@ -1,5 +1,6 @@
 """Nodes of today serve all that the nodes of a release left on their disks, and restore its backup."""
 
+import asyncio
 import contextlib
 import shutil
 from pathlib import Path
@@ -11,9 +12,18 @@ from penstock.client import blocking
 from penstock.client.cli import run
 from penstock.storage import Store
 from tests.nodes import fresh_cluster, running
-from tests.released import contents, mirror_contents, queue_contents, restore_contents, tier_contents
+from tests.released import (
+    celery_contents,
+    contents,
+    finished_contents,
+    mirror_contents,
+    queue_contents,
+    report_contents,
+    restore_contents,
+    tier_contents,
+)
 from tests.released.left_data import CALM, NOTHING_EXPIRES, segments, unpack, unpack_backup
-from tests.released.releases import LATER, SINCE_LINEAGE, SINCE_MIRRORS, SINCE_TIERS, read
+from tests.released.releases import LATER, SINCE_CELERY, SINCE_LINEAGE, SINCE_MIRRORS, SINCE_TIERS, read
 from tests.waiting import wait_until
 
 
@@ -74,6 +84,10 @@ def test_everything_is_there_and_writing_goes_on(release: str, tmp_path: Path) -
             check_that_the_tier_goes_on(cluster, admin, recorded)
         if release in SINCE_LINEAGE:
             restore_contents.check_what_is_remembered(boot, recorded)
+        if release in SINCE_CELERY:
+            report_contents.check_the_report(boot)
+            celery_contents.check_that_the_tasks_go_on(boot)
+            asyncio.run(finished_contents.check_that_only_the_rest_is_processed(boot))
         admin.create_topic("again", 1, 3, contents.TOPIC_SETTINGS)
         assert admin.describe_topic("again").config == admin.describe_topic("settings").config
     shutil.rmtree(cluster.home)
@@ -94,3 +108,5 @@ def test_the_backup_is_restored_whole(
             queue_contents.work_off(cluster.bootstrap, is_restored=True)
         if release in SINCE_LINEAGE:
             restore_contents.check_what_is_remembered(cluster.bootstrap, read(release, "data.json"))
+        if release in SINCE_CELERY:
+            celery_contents.check_that_the_tasks_go_on(cluster.bootstrap)
