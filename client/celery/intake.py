@@ -3,6 +3,7 @@
 Invariant: `Prefetch` is used only under the lock, and nobody waits for the cluster under it.
 """
 
+import random
 import shlex
 import threading
 import time
@@ -25,8 +26,10 @@ GET_S = 0.5
 """How long `get` waits, since a queue needs a moment to see a new record."""
 RETRY_S = 2.0
 """The pause after an error."""
-SUSPECT_DELAY_MS = 2_000
-"""A job that goes back, because a suspect would not be alone, comes again after this time."""
+SUSPECT_DELAYS_MS = range(2_000, 3_000)
+"""A job that goes back, because a suspect would not be alone, comes again after one of these times.
+
+The queue gives it to the oldest poll. After a fixed time, that would be the same worker's again and again."""
 CLOSE_S = 40.0
 """How long closing waits for a thread. That is longer than the client waits for a cluster that does not answer."""
 _ALONE = "a task of queue %r has its delivery %d. It may have killed a worker, so this one keeps it apart from others"
@@ -173,10 +176,11 @@ class Intake:
             arrived = [_held(feed.queue, taken) for taken in feed.take(count, POLL_S)]
             with self._changed:
                 refused = [one for one in arrived if not self._prefetch.add(one)]
-                delay_ms = SUSPECT_DELAY_MS if feed.queue in self._prefetch.consumed else 0
+                is_consumed = feed.queue in self._prefetch.consumed
             for one in refused:
+                delay_ms = random.choice(SUSPECT_DELAYS_MS) if is_consumed else 0  # noqa: S311  no secret
                 one.job.settle("untouched", delay_ms)
-                if delay_ms and one.is_suspect and one.arrived_s >= self._next_warning_s.get(feed.queue, 0):
+                if is_consumed and one.is_suspect and one.arrived_s >= self._next_warning_s.get(feed.queue, 0):
                     self._next_warning_s[feed.queue] = one.arrived_s + REPEAT_S
                     LOG.warning(_WAITS, feed.queue, shlex.quote(feed.queue))
             if refused:  # before a suspect of another queue may end this process

@@ -241,3 +241,16 @@ def test_a_last_delivery_waits_for_the_tasks_of_other_queues_and_says_so(
     messages["innocent"].ack()
     assert inbox.receive(3)[2] == "suspect"
     assert caplog.text.count("-Q jobs") == 1
+
+
+@nightly
+def test_a_suspect_that_one_worker_puts_back_reaches_a_free_one(
+    kombu: Messaging, caplog: pytest.LogCaptureFixture
+) -> None:
+    busy = kombu.inbox("jobs", "others", max_deliveries=2)
+    kombu.send("suspect")
+    kombu.send("long", queue="others")
+    busy.receive(2)
+    next(message for message in busy.messages if message.payload == "suspect").requeue()
+    wait_until(lambda: "-Q jobs" in caplog.text, what="the busy worker has put it back")
+    assert kombu.inbox("jobs").receive(1) == ["suspect"]
