@@ -44,7 +44,7 @@ EVENTS_PER_S = 8_000
 EVENTS_PER_COPIER = 2_000
 """So many more for each of these."""
 EVENTS_PER_RECORD = 30
-"""And for each record that is acknowledged in that second: after an outage, hundreds may have waited."""
+"""And for each record that is acknowledged or repaired in that second: after an outage, hundreds may have waited."""
 
 
 @dataclass
@@ -322,16 +322,16 @@ class World:
                 raise Violation(f"liveness: {what} {HEAL_BOUND_S} s after healing: {left}")
             self.scheduler.run_until(self.scheduler.now + 0.1)
 
-    def _watch(self, events: int, acked_before: int) -> None:
+    def _watch(self, events: int, written_before: int) -> None:
         """A process that goes round in circles makes events without end."""
         made = self.scheduler.events - events
-        acked = self._acked_records()
-        for_work = EVENTS_PER_COPIER * len(self.workload.copiers) + EVENTS_PER_RECORD * (acked - acked_before)
+        written = self._written_records()
+        for_work = EVENTS_PER_COPIER * len(self.workload.copiers) + EVENTS_PER_RECORD * (written - written_before)
         if made > EVENTS_PER_S + for_work:
             self.fail(Violation(f"spinning: {made} events in a second"))
-        self.scheduler.after(1.0, self._watch, self.scheduler.events, acked)
+        self.scheduler.after(1.0, self._watch, self.scheduler.events, written)
 
-    def _acked_records(self) -> int:
+    def _written_records(self) -> int:
         return sum(sent.outcome is Outcome.ACKED for sent in self.workload.history.sent)
 
     def _why_not(self) -> str | None:

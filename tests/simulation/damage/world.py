@@ -38,6 +38,8 @@ class DamageWorld(World):
             self.workload._min_isr = (scene.min_insync_replicas,)
         self._compactions = []
         """The process and the partition of each that is under way."""
+        self._repaired = set()
+        """The node, the partition and the offset of each record that was repaired."""
         checks, trace, folder = self.checks, self.scheduler.trace, str(self.folder)
         checks.on_progress = self.written.reading()(checks.on_progress)
         checks._on_commit.append(self._on_commit)
@@ -119,10 +121,16 @@ class DamageWorld(World):
             if isinstance(write, Repair):
                 self.trace("repair", machine.node_id, str(log.key), write.start, write.end, type(error).__name__)
                 self.checks.count("stale repairs" if error else "repairs")
+                if not error:
+                    self._repaired.update((machine.node_id, log.key, one) for one in range(write.start, write.end))
             elif isinstance(write, ResetLog) and not error:
                 self.checks.count("resets")
 
     # ---- the course
+
+    def _written_records(self):
+        """Each copy of a record counts once, so repairs that repeat themselves are still found."""
+        return super()._written_records() + len(self._repaired)
 
     def _watch(self, *counts):
         """Each second, as the writer's thread does, a store tries again to write segments."""

@@ -118,8 +118,8 @@ class MirrorWorld(World):
         elif not self.mirrors[0].incarnation:
             self.mirrors[0].start()
 
-    def _acked_records(self):
-        return super()._acked_records() + sum(copy.end for one in self.audit.topics.values() for copy in one.copies)
+    def _written_records(self):
+        return super()._written_records() + sum(copy.end for one in self.audit.topics.values() for copy in one.copies)
 
     def _still_running(self):
         return next((job.name for job in self.jobs if job.is_running), None) or self.checks.converged()
