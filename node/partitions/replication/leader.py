@@ -522,11 +522,15 @@ class LeaderCore:
         """Let a member that must be copied anew leave the ISR and the ELR, as if it had lost its store (rule 76).
 
         Only a member of the ISR can be named as lost. So a member of the ELR joins the ISR first: it has all committed
-        records.
+        records. That may empty the ELR, so any other member that follows joins before it, and stays eligible.
         """
         self._lost.add(follower)
         if follower in self._view.isr or self._change.pending is not None:
             return self._shrink(set())
+        for node, other in self._progress.items():
+            is_following = other.aligned and not other.unreachable and other.acked >= self._log.high_watermark
+            if node in self._view.elr and is_following and (proposed := self._propose_to_add(node, other)):
+                return proposed
         return self._propose(self._view.isr | {follower}, ((follower, self._node_epoch_counted(progress)),), ())
 
     def _agreement(self, position: FollowerPosition) -> LeaderEpochEnd | None:
@@ -725,11 +729,18 @@ class LeaderCore:
         if self._is_isr_full or self._change.pending is not None:
             return []
         for node, progress in self._progress.items():
-            if node not in self._view.isr and self._may_join(progress) and (self._is_frozen or node not in self.unfit):
-                node_epoch = self._node_epoch_counted(progress)
-                if (node, node_epoch, self._view.partition_epoch) not in self._change.refused:
-                    return self._propose(self._view.isr | {node}, ((node, node_epoch),), ())
+            if node in self._view.isr or not self._may_join(progress):
+                continue
+            if (self._is_frozen or node not in self.unfit) and (proposed := self._propose_to_add(node, progress)):
+                return proposed
         return []
+
+    def _propose_to_add(self, node: int, progress: FollowerProgress) -> Outputs:
+        """Propose the ISR with this node, unless the controller has refused that for good (rule 5)."""
+        node_epoch = self._node_epoch_counted(progress)
+        if (node, node_epoch, self._view.partition_epoch) in self._change.refused:
+            return []
+        return self._propose(self._view.isr | {node}, ((node, node_epoch),), ())
 
     def _may_join(self, progress: FollowerProgress) -> bool:
         """Whether a replica may join the ISR.

@@ -60,6 +60,24 @@ def test_rule_76_a_member_of_the_elr_is_copied_anew_only_after_it_has_left() -> 
     assert leader.on_open(B, session(B, 3), asking) == [SendLogStartState(B, session(B, 3)), over(B, 3)]
 
 
+def test_rule_76_another_member_of_the_elr_joins_first_so_that_it_stays_eligible() -> None:
+    """C cannot reach the start of the epoch if the leader's end is damaged."""
+    asking = at(8)._replace(tombstones_below=ANY_START)
+    leader = LeaderCore(A, view_of((A,), elr=frozenset({B, C})), bounds(10, mark=6), LAG_MS, 0)
+    join(leader, C, 6)
+    first = proposal_in(leader.on_open(B, session(B), asking))
+    assert first.isr == (A, C)
+    leader.on_proposal_refused(first)
+    assert proposal_in(leader.on_open(B, session(B, 2), asking)).isr == (A, B)
+
+
+@pytest.mark.parametrize(("elr", "offset"), [({B}, 6), ({B, C}, 5)])
+def test_rule_76_no_replica_joins_first_that_may_lack_committed_records(elr: set[int], offset: int) -> None:
+    leader = LeaderCore(A, view_of((A,), elr=frozenset(elr)), bounds(10, mark=6), LAG_MS, 0)
+    join(leader, C, offset)
+    assert proposal_in(leader.on_open(B, session(B), at(8)._replace(tombstones_below=ANY_START))).isr == (A, B)
+
+
 @pytest.mark.parametrize("piece", ["self._repairing_below = tombstones_below", "each.acked < tombstones_below"])
 def test_a_mutant_of_set_repairing_is_noticed(piece: str) -> None:
     """This is the mutant "followers go on" of rule 74: they miss tombstones."""
