@@ -522,12 +522,13 @@ class LeaderCore:
         """Let a member that must be copied anew leave the ISR and the ELR, as if it had lost its store (rule 76).
 
         Only a member of the ISR can be named as lost. So a member of the ELR joins the ISR first: it has all committed
-        records. That may empty the ELR, so any other member that follows joins before it, and stays eligible.
+        records. If that would empty the ELR, another member that follows joins in its place, and so stays eligible.
         """
         self._lost.add(follower)
         if follower in self._view.isr or self._change.pending is not None:
             return self._shrink(set())
-        for node, other in self._progress.items():
+        empties_elr = len(self._view.isr) + 1 >= self._view.min_insync_replicas
+        for node, other in self._progress.items() if empties_elr else ():
             is_following = other.aligned and not other.unreachable and other.acked >= self._log.high_watermark
             if node in self._view.elr and is_following and (proposed := self._propose_to_add(node, other)):
                 return proposed

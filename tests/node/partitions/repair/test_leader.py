@@ -71,6 +71,14 @@ def test_rule_76_another_member_of_the_elr_joins_first_so_that_it_stays_eligible
     assert proposal_in(leader.on_open(B, session(B, 2), asking)).isr == (A, B)
 
 
+def test_rule_76_no_member_joins_first_if_the_elr_stays_anyway() -> None:
+    """One that lags would leave again at once, and then join again in place of the member that asks."""
+    view = view_of((A,), elr=frozenset({B, C}))._replace(min_insync_replicas=3)
+    leader = LeaderCore(A, view, bounds(10, mark=6), LAG_MS, 0)
+    join(leader, C, 6)
+    assert proposal_in(leader.on_open(B, session(B), at(8)._replace(tombstones_below=ANY_START))).isr == (A, B)
+
+
 @pytest.mark.parametrize(("elr", "offset"), [({B}, 6), ({B, C}, 5)])
 def test_rule_76_no_replica_joins_first_that_may_lack_committed_records(elr: set[int], offset: int) -> None:
     leader = LeaderCore(A, view_of((A,), elr=frozenset(elr)), bounds(10, mark=6), LAG_MS, 0)
