@@ -36,7 +36,7 @@ def name_administrator(data_dir: Path, user: str, now_ms: int, text: str | None 
     text = text or token_text(secrets.token_hex(ID_BYTES), secrets.token_bytes(SECRET_BYTES))
     token_id = text.removeprefix(PREFIX).partition("_")[0]
     token = metadata.TokenRecord(
-        token_id=token_id, hash=hash_of(text), created_ms=now_ms, description="made when the cluster was created"
+        token_id=token_id, hash=hash_of(text), created_ms=now_ms, description="made when the cluster was founded"
     )
     change = metadata.UserChange(name=user, administrator=True, put_tokens=[token])
     descriptor = os.open(data_dir / FILE, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
