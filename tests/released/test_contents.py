@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import time_machine
 
 from penstock.client import blocking
 from penstock.client.cli import run
@@ -36,7 +37,9 @@ def check_that_the_tier_goes_on(cluster, admin, recorded):
     """Today's backup extends and prunes the tier, and writes only the segment that a trim has cut again."""
     location, topic = cluster.plan.tier_location, tier_contents.TOPIC
     former = {path for path in Path(location).glob("[st]*/*") if ".index." not in path.name}
-    assert run(("backup", "create", location, "--keep", "1", "-b", cluster.bootstrap)) == 0
+    made_s = max(path.stat().st_mtime for path in Path(location).glob("backups/*"))
+    with time_machine.travel(made_s + 300):  # after a day, a backup moves the records of a pack to their own segments
+        assert run(("backup", "create", location, "--keep", "1", "-b", cluster.bootstrap)) == 0
     wait_until(lambda: min(tier_contents.local_starts(admin)) >= recorded[f"topic {topic} latest"][0] - 1)
     check(cluster.bootstrap, {name: found for name, found in recorded.items() if name.startswith(f"topic {topic}")})
     assert run(("backup", "verify", location)) == 0
@@ -44,6 +47,10 @@ def check_that_the_tier_goes_on(cluster, admin, recorded):
     assert (b"old 4" in stored, b"old 5" in stored, len([*Path(location).glob("backups/*")])) == (False, True, 1)
     added = {*Path(location).glob("[st]*/*")} - former
     assert sum(path.stat().st_size for path in added) < sum(path.stat().st_size for path in former if path.exists())
+    with time_machine.travel(made_s + 2 * 86_400):
+        assert run(("backup", "create", location, "--keep", "1", "-b", cluster.bootstrap)) == 0
+    check(cluster.bootstrap, {name: found for name, found in recorded.items() if name.startswith(f"topic {topic}")})
+    assert run(("backup", "verify", location)) == 0
 
 
 @pytest.mark.parametrize("release", LATER)
