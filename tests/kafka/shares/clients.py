@@ -91,6 +91,7 @@ async def test_java_puts_back_what_it_has_when_it_closes(kafka, commands, tmp_pa
             await queue.until(put_back=1, leased=0)
 
 
+@pytest.mark.own_cluster
 async def test_all_clients_in_one_queue_survive_the_loss_of_each_node(kafka, commands, tmp_path):
     def has_taken(program, values):
         return any(value in values for value, _ in program.deliveries())
@@ -123,6 +124,7 @@ async def test_all_clients_in_one_queue_survive_the_loss_of_each_node(kafka, com
             assert set(deliveries.values()) == {1}
 
 
+@pytest.mark.own_cluster
 async def test_kafkas_tools_go_on_without_the_queues_coordinator(kafka, tmp_path):
     java, log = Java(tmp_path), tmp_path / "consumed"
     async with raw_queue(kafka, PARTITIONS, lease=seconds(LEASE_S), max_deliveries=100) as queue:
