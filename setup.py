@@ -8,6 +8,7 @@ import os
 import platform
 import runpy
 import sysconfig
+import tempfile
 from pathlib import Path
 
 from setuptools import Extension, setup
@@ -23,7 +24,7 @@ PACKAGE = Path(__file__).resolve().parent / "penstock"
 
 
 def note_commit(tree: str) -> None:
-    """Write the commit into the package of a tree that is being built, also over that of an earlier build."""
+    """Write the commit into the package of a tree that is being built."""
     build = runpy.run_path(str(PACKAGE / "_build.py"))
     stamp = Path(tree, "penstock", build["STAMP"])
     commit = build["commit_of"](str(PACKAGE))
@@ -76,7 +77,12 @@ compiled = [
 ]
 if pure and required:
     raise SystemExit("PENSTOCK_REQUIRE_COMPILED is set, but compiling needs CPython with the GIL, and no PENSTOCK_PURE")
-if pure:
-    setup(cmdclass=commands)
-else:
-    setup(cmdclass=commands, ext_modules=compiled, options={"bdist_wheel": {"py_limited_api": STABLE_ABI}})
+# In the usual folder `build`, setuptools keeps what an earlier build has left, if it is newer than its source or has
+# none. An installation would then have the code of another version.
+with tempfile.TemporaryDirectory() as folder:
+    options = {"build": {"build_base": folder}}
+    if pure:
+        setup(cmdclass=commands, options=options)
+    else:
+        options["bdist_wheel"] = {"py_limited_api": STABLE_ABI}
+        setup(cmdclass=commands, options=options, ext_modules=compiled)

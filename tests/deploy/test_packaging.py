@@ -135,6 +135,21 @@ def test_a_wheel_without_compiled_code_has_all_the_rest(tree: Path, wheel: Path,
     assert contents(pure) == contents(wheel) - compiled(wheel)
 
 
+def test_a_build_takes_nothing_from_an_earlier_one_and_leaves_nothing_for_the_next(tree: Path, tmp_path: Path) -> None:
+    """pip builds in the folder of the sources, where operators unpack the next version, or the former one again."""
+    copy = shutil.copytree(tree, tmp_path / "tree", symlinks=True, ignore=shutil.ignore_patterns("build", "*.egg-info"))
+    earlier = copy / "build" / "lib" / "penstock"
+    earlier.mkdir(parents=True)
+    (earlier / "__init__.py").write_text('__version__ = "0.0.0"')  # newer than its source
+    (earlier / "removed.py").touch()
+    left = set((copy / "build").rglob("*"))
+    (tmp_path / "out").mkdir()
+    again = build(copy, "wheel", tmp_path / "out", PENSTOCK_PURE="1")
+    assert version_in(again, tmp_path / "installed") == f"penstock {__version__} (commit {COMMIT})"
+    assert "penstock/removed.py" not in contents(again)
+    assert set((copy / "build").rglob("*")) == left
+
+
 def compile_without_a_compiler(tree: Path, out: Path, **environment: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "setup.py", "build_ext", "--build-lib", str(out / "lib"), "--build-temp", str(out)]
     environment = os.environ | {"CC": "no-compiler"} | environment
