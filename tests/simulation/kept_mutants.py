@@ -9,7 +9,6 @@ from penstock.node.cluster import flapping_log, peers
 from penstock.node.cluster.links.table import LinkTable
 from penstock.node.coordinators.queue.queue import Queue
 from penstock.node.listeners.kafka.groups.members import KafkaGroupMembers
-from penstock.node.partitions.repair.repairer import Repairer
 from penstock.node.partitions.replicas import ReplicaManager
 from penstock.node.partitions.replication.leader import LeaderCore
 from penstock.node.requests.queues import leader_reads
@@ -17,10 +16,8 @@ from penstock.protocol.keepalive import BETWEEN_NODES, overridden
 from penstock.storage import directory
 from penstock.storage.state_transaction import StateStoreTransaction
 from tests.mutation import Change, Edit, Mutant
-from tests.simulation.cluster.broken import cleanup
 from tests.simulation.runner.found import REGRESSIONS, read
 from tests.simulation.runner.replay import short
-from tests.simulation.store.memory import MemoryLog
 
 
 def _put_back(name: str, *changes: Change) -> Mutant:
@@ -56,10 +53,6 @@ MUTANTS = [
         Edit(directory, "_undo_migration", "sync_directory(path)", "    sync_directory(path)"),
     ),
     _put_back(
-        "damaged-block-ends-uncommitted",
-        Edit(Repairer, "_step", "damaged.know(damage._replace(end=failure.start, why_unrepaired=why))", ""),
-    ),
-    _put_back(
         "deleted-by-a-leader-that-was-replaced-while-alone",
         Edit(LeaderCore, "_settle_start", "self._members()", "self._counted()"),
     ),
@@ -71,7 +64,6 @@ MUTANTS = [
     _put_back("queue-waits-after-a-dropped-letter", _WAITING_CALLS_ARE_NO_WORK),
     _put_back("queue-waits-after-too-many-letters", _WAITING_CALLS_ARE_NO_WORK),
     _put_back("queue-waits-at-a-diverged-end", Edit(leader_reads, "_wait", "partition.check_position(", "(")),
-    _put_back("retention-counts-more-than-is-left", (MemoryLog, "look_at_oldest", cleanup.count_uncommitted)),
     _put_back(
         "static-member-ends-in-its-join", Edit(KafkaGroupMembers, "join", "not self._is_in_group(member)", "True")
     ),

@@ -1,4 +1,4 @@
-"""When the repairer and those who wait for it wake up. In virtual time, without a store or other nodes."""
+"""When the repairer and those who wait for it wake up, and what it calls lost. Without a store or other nodes."""
 
 import asyncio
 from unittest import mock
@@ -6,6 +6,7 @@ from unittest import mock
 import pytest
 
 from penstock.node.partitions.repair import repairer
+from penstock.node.partitions.repair.copier import NO_COPY, NoCopyError
 from penstock.node.partitions.repair.repairer import LAST_PAUSE_MS, READER_WAIT_MS, Damage, Repairer
 from penstock.node.process.clock import loop_s
 from penstock.protocol.errors import PenstockError
@@ -72,3 +73,19 @@ def test_rule_76_a_blocked_truncation_ends_the_pause_once_in_each_epoch(monkeypa
         return counts
 
     assert in_virtual_time(scene()) == [0, 1, 0, 1]
+
+
+@pytest.mark.parametrize(
+    ("high_watermark", "expected"),
+    [(6, [(0, 6, False), (6, 10, True)]), (4, [(0, 6, False), (6, 10, True)]), (7, [(0, 10, True)])],
+)
+async def test_committed_records_are_not_lost_because_the_uncommitted_end_of_their_block_is(
+    monkeypatch: pytest.MonkeyPatch, high_watermark: int, expected: list[tuple[int, int, bool]]
+) -> None:
+    """The other replicas have the block up to offset 5."""
+    error = DamagedBlockError(KEY, 0, 10, 1, "a wrong checksum")
+    monkeypatch.setattr(repairer, "read_range", lambda *_: mock.Mock(batches=[], damage=error))
+    copier = mock.Mock(repair=mock.AsyncMock(side_effect=NoCopyError(6, 10, {2: NO_COPY, 3: NO_COPY}, None)))
+    partition, damaged = mock.Mock(high_watermark=high_watermark), repairer._DamagedLog(suspects={0: 10})
+    await repairer_of(partition)._step(partition, mock.Mock(key=KEY), damaged, copier, set())
+    assert [(each.start, each.end, each.is_lost) for each in damaged.known] == expected
