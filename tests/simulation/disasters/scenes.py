@@ -23,7 +23,9 @@ __all__ = ["from_json", "plan_of", "run", "to_json"]
 
 SEEDS = 100
 SLOW_DISK = Action(0.09, "slow_disk", who=SECOND, value=0.5)
-"""A restore has just created its topics."""
+"""A restore is creating its topics."""
+KILL = Action(0.45, "kill_recovery", who=SECOND)
+"""The restore waits for the slow disk to take its first batches."""
 
 
 def _scene(features, *plan, **traits):
@@ -53,7 +55,7 @@ SCENES = {
     "healed with all": _scene("totals, members, copiers, workers, tiers", heals_first=True, seconds=2.0),
     "same topic": _scene("users", is_second_in_use=True, conflict=SAME_TOPIC, restores_again=True, seconds=1.5),
     "other schema": _scene("schemas", is_second_in_use=True, conflict=OTHER_SCHEMA, seconds=1.5),
-    "killed restore": _scene("copies", SLOW_DISK, Action(0.25, "kill_recovery", who=SECOND), seconds=1.0),
+    "killed restore": _scene("copies", SLOW_DISK, KILL, seconds=1.0),
 }
 
 
