@@ -12,6 +12,12 @@ from jwt.algorithms import ECAlgorithm
 ISSUER, AUDIENCE = "https://login.example", "penstock"
 
 
+def signed(claims: dict[str, Any], key: Any, algorithm: str, headers: dict[str, Any] | None = None) -> str:
+    """Return a token that is signed with a private key or a secret. Newer versions of PyJWT want the key as a JWK."""
+    wrapped = jwt.PyJWK(jwt.get_algorithm_by_name(algorithm).to_jwk(key, as_dict=True), algorithm)
+    return jwt.encode(claims, wrapped, algorithm, headers)
+
+
 class Provider:
     """Signs with the newest of its keys."""
 
@@ -45,4 +51,4 @@ class Provider:
         content = {"sub": user, "iss": ISSUER, "aud": AUDIENCE, "exp": int(time.time()) + lifetime_s, **claims}
         content = {name: value for name, value in content.items() if value is not None}
         number = len(self._keys) - 1
-        return jwt.encode(content, key or self._keys[number], "ES256", {"kid": str(number)})
+        return signed(content, key or self._keys[number], "ES256", {"kid": str(number)})

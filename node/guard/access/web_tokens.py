@@ -41,8 +41,10 @@ _KINDS: Mapping[Any, str] = {"RSA": "RS256", "EC": "ES256", "OKP": "EdDSA"}
 """The types of keys, each with an algorithm of PyJWT that converts such a key."""
 _PRIVATE = frozenset({"d", "p", "q", "dp", "dq", "qi", "oth"})
 """The private members of a key (RFC 7518, 6). With them PyJWT makes a private key, which cannot verify signatures."""
-_SIGNATURE_ONLY: Any = {f"verify_{claim}": False for claim in ("iss", "aud", "exp", "nbf", "iat", "sub", "jti")}
-"""Options that leave the claims unchecked by PyJWT, since its errors about them name no values."""
+_SIGNATURES = jwt.PyJWS()
+"""Verifies signatures. It also knows the algorithms that RFC 9864 names after their curves."""
+for _curve in {"Ed25519", "Ed448"} - set(_SIGNATURES.get_algorithms()):
+    _SIGNATURES.register_algorithm(_curve, jwt.get_algorithm_by_name("EdDSA"))
 
 
 class JwksFileError(Exception):
@@ -156,9 +158,11 @@ class JwtVerifier:
         with_algorithm = [key for key in same_id if key.algorithm_name == algorithm]
         for key in with_algorithm:
             try:
-                return jwt.decode(text, key, algorithms=[key.algorithm_name], options=_SIGNATURE_ONLY)
+                _SIGNATURES.decode(text, key, algorithms=[key.algorithm_name])
             except jwt.InvalidSignatureError:
                 continue
+            # This leaves the claims unchecked by PyJWT, since its errors about them name no values.
+            return jwt.decode(text, options={"verify_signature": False})
         if with_algorithm:
             cause = f"its signature does not fit the key {_shown(key_id)}"
         elif same_id:

@@ -4,7 +4,6 @@ import base64
 import json
 
 import grpc
-import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
@@ -12,6 +11,7 @@ from penstock.protocol.reasons import Reason
 from penstock.v1 import access_service_pb2 as pb
 from penstock.v1 import cluster_service_pb2, quota_service_pb2, quota_service_pb2_grpc, topic_service_pb2
 from tests.access.callers import Caller
+from tests.access.provider import signed
 from tests.kafka.access.raw_client import RawClient
 from tests.waiting import wait_until
 
@@ -89,8 +89,8 @@ def test_only_the_log_tells_whether_a_user_exists(users, secured):
 def test_no_part_of_a_refused_web_token_is_logged(users, secured, provider):
     stranger = ec.generate_private_key(ec.SECP256R1())
     for token, why in [
-        (jwt.encode({}, stranger, "ES256", {"kid": SECRET}), "no key of security.jwt.keys has signed it"),
-        (jwt.encode({}, stranger, "ES256", {"kid": "0", "crit": [SECRET]}), "the JSON Web Token is not valid"),
+        (signed({}, stranger, "ES256", {"kid": SECRET}), "no key of security.jwt.keys has signed it"),
+        (signed({}, stranger, "ES256", {"kid": "0", "crit": [SECRET]}), "the JSON Web Token is not valid"),
         (provider.issue("bob", iss=SECRET), "it is not from security.jwt.issuer"),
         (provider.issue("bob", aud=SECRET), "it is not for security.jwt.audience"),
         (provider.issue("bob", exp=SECRET), "its claim 'exp' is no time"),

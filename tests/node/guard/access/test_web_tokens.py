@@ -12,12 +12,13 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from jwt.algorithms import OKPAlgorithm, RSAAlgorithm
+from jwt.utils import base64url_encode
 
 from penstock.node.guard.access.web_tokens import LEEWAY_S, JwksFileError, JwtVerifier, read_keys
 from penstock.node.process.clock import wall_ms
 from penstock.node.settings.access import WebTokenSettings, read_settings
 from penstock.protocol.errors import PenstockError
-from tests.access.provider import AUDIENCE, ISSUER, Provider
+from tests.access.provider import AUDIENCE, ISSUER, Provider, signed
 
 
 @pytest.fixture
@@ -54,7 +55,7 @@ def test_what_is_wrong_is_refused(provider: Provider) -> None:
         provider.issue("alice", exp=None): "exp",
         provider.issue("alice", aud=None): "aud",
         provider.issue("alice", key=stranger): "no key",
-        jwt.encode(claims, "a secret that others may know as well", "HS256"): "no key",
+        signed(claims, "a secret that others may know as well", "HS256"): "no key",
         jwt.encode(claims, None, "none"): "no key",
         provider.issue(""): "names no user",
         provider.issue("a\nb"): "names no user",
@@ -102,8 +103,8 @@ def test_a_refusal_names_both_values(provider: Provider) -> None:
         provider.issue("a", nbf=4_102_444_800): "holds from 2100-01-01 00:00:00 UTC (its claim 'nbf')",
         provider.issue("a", iat=10**30): "(its claim 'iat')",
         provider.issue("a", sub=None): "it has no claim 'sub', only ['aud', 'exp', 'iss']",
-        jwt.encode({}, "s" * 32, "HS256", {"kid": "new"}): "it names the key 'new', the node has ['0']",
-        jwt.encode({}, "s" * 32, "HS256", {"kid": "0"}): "it has the algorithm 'HS256', its key is for ['ES256']",
+        signed({}, "s" * 32, "HS256", {"kid": "new"}): "it names the key 'new', the node has ['0']",
+        signed({}, "s" * 32, "HS256", {"kid": "0"}): "it has the algorithm 'HS256', its key is for ['ES256']",
     }.items():
         assert words in (told := refusal(checked, text))
         assert len(told) < 500
@@ -130,8 +131,8 @@ def test_a_key_that_names_no_algorithm_serves_all_of_its_kind(provider: Provider
     provider.path.write_text(json.dumps({"keys": [{**public, "kid": "any"}, {**public, "kid": "one", "alg": "RS256"}]}))
     checked, claims = tokens(provider), {"sub": "alice", "iss": ISSUER, "aud": AUDIENCE, "exp": 4_000_000_000}
     for algorithm in ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"):
-        assert checked.identify(jwt.encode(claims, key, algorithm, {"kid": "any"}), "").user == "alice"
-    assert "its key is for ['RS256']" in refusal(checked, jwt.encode(claims, key, "PS256", {"kid": "one"}))
+        assert checked.identify(signed(claims, key, algorithm, {"kid": "any"}), "").user == "alice"
+    assert "its key is for ['RS256']" in refusal(checked, signed(claims, key, "PS256", {"kid": "one"}))
 
 
 @pytest.mark.parametrize(
@@ -153,7 +154,7 @@ def test_what_a_provider_has_sent_instead_of_keys_is_named(provider: Provider, c
 def test_a_file_may_have_the_private_parts_of_its_keys(provider: Provider) -> None:
     key = rsa.generate_private_key(65537, 2048)
     provider.path.write_text(json.dumps({"keys": [RSAAlgorithm.to_jwk(key, as_dict=True)]}))
-    text = jwt.encode({"sub": "alice", "iss": ISSUER, "aud": AUDIENCE, "exp": 4_000_000_000}, key, "RS256")
+    text = signed({"sub": "alice", "iss": ISSUER, "aud": AUDIENCE, "exp": 4_000_000_000}, key, "RS256")
     assert tokens(provider).identify(text, "").user == "alice"
 
 
@@ -171,21 +172,24 @@ def test_a_key_may_be_only_in_its_certificate(provider: Provider, kind: str, alg
     made = x509.CertificateBuilder(name, name, key.public_key(), 1, day, day)
     der = made.sign(key, None if kind == "OKP" else hashes.SHA256()).public_bytes(serialization.Encoding.DER)
     provider.path.write_text(json.dumps({"keys": [{"kty": kind, "x5c": [base64.b64encode(der).decode()]}]}))
-    assert tokens(provider).identify(jwt.encode(CLAIMS, key, algorithm), "").user == "alice"
+    assert tokens(provider).identify(signed(CLAIMS, key, algorithm), "").user == "alice"
 
 
 @pytest.mark.parametrize("of_key", ["Ed25519", "EdDSA", None])
 def test_the_algorithm_may_have_the_name_of_its_curve(provider: Provider, of_key: str | None) -> None:
-    key, signer = ed25519.Ed25519PrivateKey.generate(), jwt.PyJWS()
-    for name in ("Ed25519", "Ed448"):
-        signer.register_algorithm(name, OKPAlgorithm())
+    def token(private: ed25519.Ed25519PrivateKey, algorithm: str) -> str:
+        """Sign by hand, as PyJWT does not know the names of the curves."""
+        text = b".".join(base64url_encode(json.dumps(part).encode()) for part in ({"alg": algorithm}, CLAIMS))
+        return (text + b"." + base64url_encode(private.sign(text))).decode()
+
+    key = ed25519.Ed25519PrivateKey.generate()
     public = OKPAlgorithm.to_jwk(key.public_key(), as_dict=True)
     provider.path.write_text(json.dumps({"keys": [{**public, "alg": of_key}]}))
-    checked, claims = tokens(provider), json.dumps(CLAIMS).encode()
+    checked = tokens(provider)
     for name in ("Ed25519", "EdDSA"):
-        assert checked.identify(signer.encode(claims, key, name), "").user == "alice"
-        assert "signature" in refusal(checked, signer.encode(claims, ed25519.Ed25519PrivateKey.generate(), name))
-    assert "its key is for" in refusal(checked, signer.encode(claims, key, "Ed448"))
+        assert checked.identify(token(key, name), "").user == "alice"
+        assert "signature" in refusal(checked, token(ed25519.Ed25519PrivateKey.generate(), name))
+    assert "its key is for" in refusal(checked, token(key, "Ed448"))
 
 
 @pytest.mark.parametrize(
