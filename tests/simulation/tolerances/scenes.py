@@ -184,7 +184,7 @@ _PROGRESS = ("go", "ask", "tell", "replicate", "replicate", "replicate")
 
 def a_slow_transaction(seed):
     """A producer of Kafka's pauses for 16.5 s of its 20, at several of its steps in turn."""
-    plans = ((*rounds * _PROGRESS, *15 * ("tick",), *30 * _PROGRESS) for rounds in range(10, 40, 6))
+    plans = ((*rounds * _PROGRESS, *15 * ("tick",), *30 * _PROGRESS) for rounds in range(7, 37, 6))
     failures = (_transactions(transactions.KAFKA_EVERY * (seed + 1) - 1, kinds) for kinds in plans)
     return next(filter(None, failures), None)
 

@@ -445,7 +445,7 @@ MUTANTS = [
         "45",
         "offsets that were stuck since before an abort are committed with the next transaction",
         ((transactions, "_check_in_turn", _hears_of_no_abort),),
-        first_seed=407,
+        first_seed=139,
     ),
     _mutant(
         "45 any batch is the first",
