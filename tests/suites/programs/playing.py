@@ -128,7 +128,8 @@ class _Run:
 
         self._stage = Stage.LEAVE
         if any(program.settings["topic"] in contents.CHANGES for program in self._readers):
-            wait_until(self._system.is_compacted, what="compaction", every_s=_ASK_EVERY_S)
+            # Tombstones go in a second compaction, for which a small log of Penstock waits a minute.
+            wait_until(self._system.is_compacted, what="compaction", timeout_s=60 + PATIENCE_S, every_s=_ASK_EVERY_S)
         self._start(self._readers, FIRST)
         self._stop(self._pairs, FIRST)
         self._wait_working(feed.ticks)
