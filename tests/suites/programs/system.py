@@ -136,7 +136,8 @@ class System:
     def coordinator(self, key_type: int, key: str) -> int | None:
         """Ask a node that is never killed for the coordinator of a group or a transactional id."""
         body = struct.pack(f">h{len(key)}sb", len(key), key.encode(), key_type)
-        answer = self._ask(SURVIVOR, _FIND_COORDINATOR, 1, body)
+        if not (answer := self._ask(SURVIVOR, _FIND_COORDINATOR, 1, body)):
+            return None
         _, error, message_length = struct.unpack_from(">ihh", answer)
         return None if error else struct.unpack_from(">i", answer, 8 + max(message_length, 0))[0]
 
@@ -146,10 +147,13 @@ class System:
             return False
         one_id = bytes([2, len(transactional_id) + 1]) + transactional_id.encode()
         answer = self._ask(node, _DESCRIBE_TRANSACTIONS, 0, _NO_TAGS + one_id + _NO_TAGS)
-        return not struct.unpack_from(">bibh", answer)[-1]
+        return bool(answer) and not struct.unpack_from(">bibh", answer)[-1]
 
     def _ask(self, node: int, api: int, version: int, body: bytes) -> bytes:
-        """Send a request that confluent-kafka does not offer, and return what follows the answer's correlation id."""
+        """Send a request that confluent-kafka does not offer, and return what follows the answer's correlation id.
+
+        That is nothing if the node closes the connection, as it does while it has no controller.
+        """
         host, _, port = self.bootstrap.split(",")[node - 1].partition(":")
         request = struct.pack(">hhih", api, version, 0, 0) + body
         with socket.create_connection((host, int(port)), PATIENCE_S) as connection, connection.makefile("rb") as stream:
