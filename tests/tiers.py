@@ -296,6 +296,7 @@ NIGHTLY = (
     "raft/metadata/test_state_properties.py::test_so_it_is_in_many_schedules",
     "released/test_programs.py::test_the_programs_are_right_about_their_releases",
     "released/test_upgrade.py::test_no_application_notices_an_upgrade_and_every_record_stays_in_its_place[11d6817]",
+    "released/test_upgrade.py::test_no_application_notices_an_upgrade_and_every_record_stays_in_its_place[3a1e8e4]",
     "released/test_upgrade.py::test_no_application_notices_an_upgrade_and_every_record_stays_in_its_place[3dee5da]",
     "released/test_upgrade.py::test_no_application_notices_an_upgrade_and_every_record_stays_in_its_place[ab8de40]",
     "released/test_upgrade.py::test_no_application_notices_an_upgrade_and_every_record_stays_in_its_place[ae17428]",

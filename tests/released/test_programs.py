@@ -127,6 +127,7 @@ def test_only_programs_of_0_12_need_a_variable() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.timeout(2 * TIMEOUT_S)
 def test_the_programs_of_all_releases_work_today(tmp_path: Path) -> None:
     with running(formatted(tmp_path / "cluster", new_plan(has_kafka=True))) as cluster:
         check(PROGRAMS, cluster, tmp_path)
@@ -134,6 +135,7 @@ def test_the_programs_of_all_releases_work_today(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.timeout(2 * TIMEOUT_S)
 @pytest.mark.parametrize("release", RELEASES)
 def test_the_programs_are_right_about_their_releases(tmp_path: Path, release: str) -> None:
     """Client, command line and nodes are those of the release."""
