@@ -32,6 +32,7 @@ from penstock.protocol.kafka_batch import (
     is_compressed,
     parse_kafka,
     with_append_time,
+    without_ignored_fields,
 )
 from penstock.protocol.kafka_records import decode_records, first_keyless
 from penstock.protocol.kafka_survey import renumbered, survey_records, with_largest_time
@@ -198,10 +199,11 @@ def admit_kafka(
         data = kafka_data(payload, unpacked_bytes)
         survey = survey_records(header, data)
         check_times(topic, survey.smallest_ms, survey.largest_ms, now_ms)
-        _check_kafka_content(topic, header, data, schemas)
         if not survey.is_numbered:
             payload = renumbered(header, data)
             check_size(topic, PREFIX_BYTES + len(payload))
+            data = kafka_data(payload, unpacked_bytes)
+        _check_kafka_content(topic, header, data, schemas)
     return _timed(topic, header, payload, survey.largest_ms, now_ms)
 
 
@@ -249,8 +251,9 @@ def _parsed_kafka(batch: "bytes | bytearray | memoryview", topic: TopicInfo) -> 
     check_size(topic, len(batch))
     try:
         header, payload = parse_kafka(batch)
-    except InvalidBatchError as error:
-        raise _refused(error) from error
+    except InvalidBatchError:
+        with _named():
+            header, payload = parse_kafka(without_ignored_fields(batch))
     _check_header(header)
     return header, payload
 

@@ -1,8 +1,9 @@
 """Every deliberate difference from Kafka that a client can meet, with its reason and what the client must do.
 
-A new refusal, made-up answer or trusted field needs a row here, and stays only if its safety cannot be had without the
-client's help (ADR 98). `make reference` writes the manual's list from this table, so the texts are Markdown. The suite
-`programs` tolerates only what a row explains. Rule numbers refer to docs/internals/replication-rules.md.
+A new refusal, made-up answer or trusted field needs a row here. It stays only if it prevents a lost or doubled record,
+if Penstock cannot work otherwise, or if programs of a release rely on it (ADR 98). `make reference` writes the manual's
+list from this table, so the texts are Markdown. The suite `programs` tolerates only what a row explains. Rule numbers
+refer to docs/internals/replication-rules.md.
 """
 
 from dataclasses import dataclass
@@ -121,19 +122,6 @@ OF_WRITING = (
         clients="Only old versions of sarama wrote such batches.",
     ),
     Difference(
-        name="strict-batch-attributes",
-        kind=Kind.REFUSAL,
-        files=("proto/penstock/protocol/kafka_batch.py",),
-        here="A batch is refused if it has the append-time bit, unknown attribute bits or negative producer fields, "
-        "or is transactional without a producer id. A compacted topic refuses offset deltas other than 0, 1, 2 and so "
-        "on.",
-        kafka="It clears or ignores those bits, and renumbers compressed records.",
-        reason="Only servers may set these bits, and compaction relies on offsets.",
-        remedy="Write batches as the format says.",
-        errors=(_C.INVALID_RECORD,),
-        clients="All eight do.",
-    ),
-    Difference(
         name="wrong-time-names-no-record",
         kind=Kind.BEHAVIOR,
         files=("node/requests/validation.py",),
@@ -238,18 +226,6 @@ OF_READING = (
         "behind.",
     ),
     Difference(
-        name="fetch-session-per-connection",
-        kind=Kind.RETRY,
-        files=("node/listeners/kafka/records/fetch.py", "node/listeners/kafka/records/fetch_session.py"),
-        here="A fetch session ends with its connection, when the client switches between topic ids and names, and "
-        "above 10,000 partitions.",
-        kafka="Sessions outlive connections until they are evicted.",
-        reason="So a session needs no eviction.",
-        remedy="Begin a new session.",
-        errors=(_C.FETCH_SESSION_ID_NOT_FOUND,),
-        clients="Those that use sessions treat it as Kafka's eviction. kafka-go and kafka-python 2.0 use none.",
-    ),
-    Difference(
         name="leader-as-preferred-replica",
         kind=Kind.MADE_UP,
         files=("node/listeners/kafka/records/fetch_redirects.py",),
@@ -258,23 +234,6 @@ OF_READING = (
         kafka="It answers with an error, and redirects by `replica.selector.class`.",
         reason="Some clients stay at a follower for minutes after an error (rules 90 to 92).",
         clients="Those that can name a rack follow it.",
-    ),
-    Difference(
-        name="tiers-look-local",
-        kind=Kind.MADE_UP,
-        files=("node/listeners/kafka/records/offsets.py",),
-        here="The earliest local offset is the log start, and the lookups of tiered offsets find nothing.",
-        kafka="It tells where its tier ends.",
-        reason="Readers get all records from the leader in the same way.",
-    ),
-    Difference(
-        name="headers-that-are-not-text",
-        kind=Kind.BEHAVIOR,
-        files=("proto/penstock/protocol/kafka_records.py",),
-        here="Headers whose names are not UTF-8 reach only Kafka's ordinary consumers.",
-        kafka="Share consumers get them too.",
-        reason="Penstock's header names are text.",
-        remedy="Use names in UTF-8.",
     ),
 )
 
@@ -452,39 +411,37 @@ OF_TRANSACTIONS = (
     Difference(
         name="transactions-need-acks-all",
         kind=Kind.REFUSAL,
-        files=("node/listeners/kafka/records/produce.py",),
-        here="A transactional batch is refused unless it has `acks=all`.",
-        kafka="Only its clients refuse that setting.",
-        reason="A commit must not depend on records that one node has.",
+        files=("node/listeners/kafka/records/produce.py", "proto/penstock/protocol/kafka_batch.py"),
+        here="A transactional batch is refused unless it has `acks=all` and a producer id. So is any batch with a "
+        "producer id and a negative epoch.",
+        kafka="It relies on its clients not to send such batches.",
+        reason="A commit must not depend on records that one node has. A batch without a producer could be neither "
+        "aborted nor told from its repetition.",
         remedy="Use `acks=all`.",
-        errors=(_C.INVALID_TOPIC_EXCEPTION,),
+        errors=(_C.INVALID_TOPIC_EXCEPTION, _C.INVALID_RECORD),
     ),
     Difference(
         name="timeout-does-not-fence",
         kind=Kind.BEHAVIOR,
         files=("node/listeners/kafka/transactions.py", "node/listeners/kafka/kafka_streams.py"),
         here="After a timeout or an operator's abort, the producer's requests are refused until it aborts or renews "
-        "its epoch. Then it goes on. Only Kafka Streams is fenced. It is known by the client id that it gives its "
-        "producers.",
+        "its epoch. Then it goes on. Two are fenced as on Kafka: Kafka Streams, which is known by the client id that "
+        "it gives its producers, and a Java client that commits on a connection that has not used the id.",
         kafka="It raises the epoch, which fences most producers.",
         reason="No other producer has taken the id, and programs rely on going on. Streams recovers only if it is "
-        "fenced (ADR 107).",
+        "fenced (ADR 107), and so does Flink when it commits at a restore.",
         remedy="Abort, or start a new producer.",
-        errors=(_C.UNKNOWN_PRODUCER_ID, _C.INVALID_TXN_STATE, _C.ILLEGAL_GENERATION, _C.TRANSACTION_ABORTABLE),
+        errors=(
+            _C.UNKNOWN_PRODUCER_ID,
+            _C.INVALID_TXN_STATE,
+            _C.ILLEGAL_GENERATION,
+            _C.TRANSACTION_ABORTABLE,
+            _C.INVALID_PRODUCER_EPOCH,
+            _C.PRODUCER_FENCED,
+        ),
         clients="Java, librdkafka, franz-go and sarama let the program abort. kafka-python, aiokafka and KafkaJS need "
         "a new producer, as with Kafka. Streams makes one by itself. A running job of Flink fails over once. "
         "Spring Kafka rolls back, and hands the record to its `AfterRollbackProcessor`.",
-    ),
-    Difference(
-        name="java-commit-for-former-process",
-        kind=Kind.TRUSTED,
-        files=("node/listeners/kafka/transactions.py",),
-        here="A client that names itself as Java's is fenced if it commits an aborted transaction on a connection "
-        "that has not used the id.",
-        kafka="It fences that producer too, as any other after a timeout.",
-        reason="Flink commits so at a restore, and gets past the commit only if it is fenced.",
-        remedy="A Java producer that has just reconnected must be restarted.",
-        errors=(_C.INVALID_PRODUCER_EPOCH, _C.PRODUCER_FENCED),
     ),
     Difference(
         name="stuck-producer-is-disconnected",
@@ -767,7 +724,8 @@ OF_SHARE_GROUPS = (
         files=("node/listeners/kafka/shares/exchange.py",),
         here="Above a [quota](docs/security.md#quotas), a member gets no records for a while.",
         kafka="It sends `throttle_time_ms`.",
-        reason="A pause of the whole connection would hold up its acknowledgements.",
+        reason="A pause of the whole connection would hold up its acknowledgements, and finished records would "
+        "come again.",
     ),
 )
 

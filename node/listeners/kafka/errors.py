@@ -86,6 +86,7 @@ class ErrorCode(IntEnum):
     DUPLICATE_RESOURCE = 92
     UNACCEPTABLE_CREDENTIAL = 93
     TRANSACTIONAL_ID_NOT_FOUND = 105
+    FETCH_SESSION_TOPIC_ID_ERROR = 106
     FENCED_MEMBER_EPOCH = 110
     UNRELEASED_INSTANCE_ID = 111
     UNSUPPORTED_ASSIGNOR = 112
@@ -317,8 +318,9 @@ EXPECTED_CODES: dict[str, ExpectedErrorCodes] = {
             _C.UNKNOWN_TOPIC_OR_PARTITION,
             _C.UNKNOWN_TOPIC_ID,
             _C.KAFKA_STORAGE_ERROR,
-            _C.FETCH_SESSION_ID_NOT_FOUND,  # these two apply to the whole response
+            _C.FETCH_SESSION_ID_NOT_FOUND,  # these three apply to the whole response
             _C.INVALID_FETCH_SESSION_EPOCH,
+            _C.FETCH_SESSION_TOPIC_ID_ERROR,
         ),
         (_C.UNKNOWN_SERVER_ERROR, _C.OFFSET_OUT_OF_RANGE, _C.TOPIC_AUTHORIZATION_FAILED),
     ),

@@ -91,6 +91,24 @@ def parse_kafka(batch: "bytes | bytearray | memoryview") -> tuple[BatchHeader, b
     return header, payload
 
 
+def without_ignored_fields(batch: "bytes | bytearray | memoryview") -> bytes:
+    """Return a producer's whole batch without what Kafka clears or ignores, and `parse_kafka` would refuse.
+
+    These are attributes that only servers set or nobody knows, and a producer id below -1. A batch that is too short,
+    or whose CRC differs, is returned as it is.
+    """
+    prefix, payload = bytes(batch[:PREFIX_BYTES]), memoryview(batch)[PREFIX_BYTES:]
+    if len(payload) < HEADER_BYTES or payload[0] != MAGIC:
+        return bytes(batch)
+    fields = list(_HEADER.unpack_from(payload))
+    if fields[1] != google_crc32c.value(payload[_CRC_BEGIN:]):
+        return bytes(batch)
+    fields[2] &= _FROM_PRODUCERS
+    if fields[6] < NO_PRODUCER:
+        fields[6:9] = NOT_STAMPED
+    return prefix + _sealed(fields, payload[HEADER_BYTES:])
+
+
 def check_kafka(payload: bytes) -> BatchHeader:
     """Check CRC and form of a payload, and return its header. Accepts what compaction leaves: gaps and empty batches.
 

@@ -18,6 +18,8 @@ from penstock.v1 import topic_service_pb2 as topics
 from penstock.v1.topic_service_pb2_grpc import TopicServiceStub
 from tests.client.backup.bucket import error, serving
 from tests.cluster.backups.test_tiered_topics import BEGIN_MS, backup, local_start_reaches, tiered_cluster
+from tests.kafka.access.raw_client import RawClient
+from tests.kafka.test_offsets import EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LAST_TIERED, found
 from tests.waiting import poll_until
 
 pytestmark = pytest.mark.long
@@ -26,7 +28,7 @@ TIERED = {"remote_storage": True, "local_retention_ms": 1}
 PARTITIONS, RECORDS = 6, 40
 SECOND = BEGIN_MS + 1
 """The time of each partition's second record."""
-TOPICS = ("client", "kafka", "largest", "reset", "trim", "queue", "refused")
+TOPICS = ("client", "kafka", "largest", "reset", "trim", "queue", "refused", "bounds")
 """Each test has its own topic, of which the node has nothing in its cache."""
 
 
@@ -132,7 +134,21 @@ async def test_so_do_the_clients_of_kafka(site, topic, offset):
         assert await asyncio.to_thread(ask_kafka, site[0], topic, spec) == [offset] * PARTITIONS
 
 
-async def test_so_does_a_trim_by_time(site, admin):
+async def test_the_clients_of_kafka_are_told_where_the_tier_ends(site, admin):
+    def bounds(topic):
+        with RawClient(site[0].plan.nodes[0].kafka_port) as client:
+            places = (EARLIEST, EARLIEST_LOCAL, LAST_TIERED, EARLIEST_PENDING_UPLOAD)
+            return [found(client, place, topic)[:2] for place in places]
+
+    await admin.create_topic("empty", 1, 1, TIERED)
+    async with Producer(site[0].bootstrap) as producer:
+        for topic in ("bounds", "empty"):
+            await producer.send_and_wait(topic, b"not in the tier yet", partition=0)
+    assert bounds("bounds") == [(0, 0), (0, RECORDS), (0, RECORDS - 1), (0, RECORDS)]
+    assert bounds("empty") == [(0, 0), (0, 0), (0, -1), (0, 0)]
+
+
+async def test_a_trim_by_time_searches_side_by_side(site, admin):
     topic_id = (await admin.describe_topic("trim")).topic_id
     trims = [{"topic_id": topic_id, "partition": index, "before_timestamp_ms": SECOND} for index in range(PARTITIONS)]
     async with grpc.aio.insecure_channel(site[0].bootstrap) as channel:

@@ -1,10 +1,13 @@
 """Kafka's batches are accepted and refused as others are."""
 
+import struct
 from collections.abc import Callable
 from dataclasses import replace
 
+import google_crc32c
 import pytest
 
+from penstock.node.listeners.kafka.records.sequences import arrival_of
 from penstock.node.requests import validation
 from penstock.node.requests.validation import admit, admit_kafka, admit_usual_kafka
 from penstock.protocol.batch import NOT_STAMPED, NewRecord, ProducerStamp, build, header_of, seal
@@ -99,18 +102,12 @@ def test_keys_are_found_in_every_compression(compression: str) -> None:
     assert (caught.value.reason, caught.value.metadata) == (Reason.KEY_REQUIRED, {"topic": "t", "record": "200"})
 
 
-def test_records_that_are_not_what_the_batch_says_are_refused_where_they_are_read() -> None:
-    two = build([NewRecord(b"k", b"v", NOW)] * 2)
-    two.records = one().records * 2  # both at offset 0
-    two.records_size = len(two.records)
-    for sent in (
-        two,
-        build([NewRecord(b"k", bytes(validation.MAX_COMPACTED_RECORDS_SIZE), NOW)], record_pb2.COMPRESSION_ZSTD),
-    ):
-        admit_kafka(as_sent(sent), topic(TopicConfig()), NOW)
-        with pytest.raises(PenstockError) as caught:
-            admit_kafka(as_sent(sent), topic(COMPACT), NOW)
-        assert caught.value.reason is Reason.INVALID_BATCH
+def test_a_compacted_topic_takes_smaller_batches_than_others() -> None:
+    sent = build([NewRecord(b"k", bytes(validation.MAX_COMPACTED_RECORDS_SIZE), NOW)], record_pb2.COMPRESSION_ZSTD)
+    admit_kafka(as_sent(sent), topic(TopicConfig()), NOW)
+    with pytest.raises(PenstockError) as caught:
+        admit_kafka(as_sent(sent), topic(COMPACT), NOW)
+    assert caught.value.reason is Reason.INVALID_BATCH
 
 
 def test_the_leader_stamps_them_where_the_topic_says_so() -> None:
@@ -172,9 +169,46 @@ def test_records_that_would_stop_consumers_are_refused(compression: str, name: s
 
 @pytest.mark.parametrize("compression", ["none", "lz4"])
 @pytest.mark.parametrize("deltas", [(0, 0), (1, 0), (0, 7)])
-def test_records_get_the_offsets_that_their_batch_has(compression: str, deltas: tuple[int, int]) -> None:
-    _, payload = admit_kafka(claiming([NOW, NOW], compression, numbered(*deltas)), topic(TopicConfig()), NOW)
+@pytest.mark.parametrize("config", [TopicConfig(), COMPACT])
+def test_records_get_the_offsets_that_their_batch_has(compression, deltas, config) -> None:
+    _, payload = admit_kafka(claiming([NOW, NOW], compression, numbered(*deltas)), topic(config), NOW)
     assert payload == claiming([NOW, NOW], compression)[16:]
+
+
+def with_field(batch, place, form, value):
+    """Return the batch with another number in its header, and the CRC that fits."""
+    changed = bytearray(batch)
+    struct.pack_into(form, changed, place, value)
+    struct.pack_into(">I", changed, 17, google_crc32c.value(bytes(changed[21:])))
+    return bytes(changed)
+
+
+IGNORED = {
+    "append time": (22, ">B", 0x08),
+    "delete horizon": (22, ">B", 0x40),
+    "an unknown attribute": (21, ">B", 0x80),
+    "producer -2": (43, ">q", -2),
+}
+
+
+@pytest.mark.parametrize("name", IGNORED)
+@pytest.mark.parametrize("config", [TopicConfig(), COMPACT])
+def test_fields_that_kafka_ignores_are_cleared(name, config) -> None:
+    right = claiming([NOW, NOW + 1])
+    sent = with_field(right, *IGNORED[name])
+    expected = admit_kafka(right, topic(config), NOW)
+    assert admit_kafka(sent, topic(config), NOW) == expected
+    assert admit_usual_kafka(sent, topic(config), NOW, lambda _: True) in (expected, None)
+    assert arrival_of("t", 0, sent, 1) is None
+
+
+@pytest.mark.parametrize("name", IGNORED)
+def test_clearing_such_fields_hides_no_other_fault(name) -> None:
+    sent = with_field(claiming([NOW, NOW + 1]), *IGNORED[name])
+    damaged, miscounted = sent[:-1] + b"\x01", with_field(sent, 23, ">i", 5)
+    assert outcome(lambda: admit_kafka(damaged, topic(TopicConfig()), NOW)) is Reason.CORRUPT_BATCH
+    for wrong in (miscounted, sent[:-1], sent + sent, sent[:40]):
+        assert outcome(lambda wrong=wrong: admit_kafka(wrong, topic(TopicConfig()), NOW)) is Reason.INVALID_BATCH
 
 
 def test_decompression_is_limited() -> None:

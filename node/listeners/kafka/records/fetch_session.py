@@ -50,11 +50,13 @@ class FetchSession:
         """Return why a request does not continue this session.
 
         Java's client switches from topic ids to names within a session while it lacks a topic's id. It begins a new
-        session after any refusal. Kafka has a code of its own for this, which older clients do not know.
+        session after any refusal.
         """
-        if request.session_id != self.session_id or by_id != self._by_id:
+        if request.session_id != self.session_id:
             return ErrorCode.FETCH_SESSION_ID_NOT_FOUND
-        return None if request.session_epoch == self.epoch else ErrorCode.INVALID_FETCH_SESSION_EPOCH
+        if request.session_epoch != self.epoch:
+            return ErrorCode.INVALID_FETCH_SESSION_EPOCH
+        return None if by_id == self._by_id else ErrorCode.FETCH_SESSION_TOPIC_ID_ERROR
 
     def update(self, changed: dict[FetchPartitionKey, FetchPartition], forgotten: Iterable[FetchPartitionKey]) -> None:
         """Apply a request's changes to the session's partitions."""

@@ -33,8 +33,7 @@ from penstock.v1 import consumer_service_pb2 as pb
 
 LATEST, EARLIEST, LARGEST_TIME, EARLIEST_LOCAL, LAST_TIERED, EARLIEST_PENDING_UPLOAD = range(-1, -7, -1)
 """What a negative timestamp of a request asks for."""
-TIERED = (LAST_TIERED, EARLIEST_PENDING_UPLOAD)
-"""These find no offset: Kafka's clients are shown all records as local, even with tiered storage."""
+TIERED = (EARLIEST_LOCAL, LAST_TIERED, EARLIEST_PENDING_UPLOAD)
 LOOKUP_TIMEOUT_S = 5.0
 ISOLATIONS = {0: common.ISOLATION_READ_UNCOMMITTED, 1: common.ISOLATION_READ_COMMITTED}
 NOTHING = -1
@@ -96,11 +95,15 @@ async def _find(
             return ListOffsetsPartitionResponse(index)
         return _answer(index, services.locator.leader_of(topic.topic_id, index), found)
     if requested.timestamp in TIERED:
-        services.locator.leader_of(topic.topic_id, index).earliest(epoch)  # raises unless it leads in this epoch
-        return ListOffsetsPartitionResponse(index)
+        partition = services.locator.leader_of(topic.topic_id, index)
+        start = partition.earliest(epoch)  # raises unless it leads in this epoch
+        offset = _bound_of_tier(requested.timestamp, partition, is_tiered=topic.config.remote_storage)
+        if offset is None:
+            return ListOffsetsPartitionResponse(index)
+        return _answer(index, partition, start._replace(offset=offset))
     if requested.timestamp == LATEST:
         query.latest.SetInParent()
-    elif requested.timestamp in (EARLIEST, EARLIEST_LOCAL):
+    elif requested.timestamp == EARLIEST:
         query.earliest.SetInParent()
     elif requested.timestamp >= 0:
         query.timestamp_ms = requested.timestamp
@@ -112,6 +115,19 @@ async def _find(
         return ListOffsetsPartitionResponse(index)
     found = TimestampAndOffset(result.offset, time_ms, result.leader_epoch)
     return _answer(index, services.locator.leader_of(topic.topic_id, index), found)
+
+
+def _bound_of_tier(place: int, partition: Partition, *, is_tiered: bool) -> int | None:
+    """Return the first offset on the disks, the last one in the tier, or the first that the tier lacks."""
+    start = partition.log_start_offset
+    if place == EARLIEST_LOCAL:
+        return max(start, partition.local_start)
+    if not is_tiered:
+        return None
+    end = 0 if partition.tier is None else partition.tier.pointer.end_offset
+    if place == EARLIEST_PENDING_UPLOAD:
+        return max(start, end)
+    return end - 1 if end > start else None
 
 
 def _answer(index: int, partition: Partition, found: TimestampAndOffset) -> ListOffsetsPartitionResponse:

@@ -62,7 +62,7 @@ def arrival_of(topic: str | bytes, partition: int, batch: "bytes | memoryview", 
     if len(batch) < _STAMP_AT + _STAMP.size:
         return None
     producer_id, epoch, sequence = _STAMP.unpack_from(batch, _STAMP_AT)
-    if producer_id == NO_PRODUCER:
+    if producer_id <= NO_PRODUCER:
         return None
     return new(BatchArrival, (new(ProducerPartition, (topic, partition, producer_id, epoch)), sequence, connection))
 

@@ -79,4 +79,4 @@ def test_a_session_goes_by_ids_or_by_names():
     request = FetchRequest(session_id=7, session_epoch=1)
     for by_id in (False, True):
         assert FetchSession(7, by_id=by_id).problem(request, by_id=by_id) is None
-        assert FetchSession(7, by_id=by_id).problem(request, by_id=not by_id) == ErrorCode.FETCH_SESSION_ID_NOT_FOUND
+        assert FetchSession(7, by_id=by_id).problem(request, by_id=not by_id) == ErrorCode.FETCH_SESSION_TOPIC_ID_ERROR
