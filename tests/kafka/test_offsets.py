@@ -76,6 +76,24 @@ def test_records_are_found_by_their_own_times_whatever_the_header_says(client: R
     assert found(client, ahead + 12, compression) == found(client, LARGEST_TIME, compression) == (0, 4, ahead + 15)
 
 
+@pytest.mark.parametrize(
+    ("name", "client_id", "partitions", "own", "lag_ms"),
+    [
+        ("connect-configs", "connect-cluster-shared-admin", 1, [], "604800000"),
+        ("connect-offsets", "connect-cluster-shared-admin", 2, [], "0"),
+        ("own-lag", "connect-cluster-shared-admin", 1, [("min.compaction.lag.ms", "5")], "5"),
+        ("own-deadline", "connect-cluster-shared-admin", 1, [("max.compaction.lag.ms", "60000")], "0"),
+        ("table", "adminclient-1", 1, [], "0"),
+    ],
+)
+def test_the_configurations_of_connect_are_compacted_as_late_as_on_kafka(
+    client, name, client_id, partitions, own, lag_ms
+):
+    topics = [(name, partitions, 1, [], [("cleanup.policy", "compact"), *own])]
+    (made,) = client.call("CreateTopics", topics=topics, timeout_ms=30_000, client_id=client_id).topics
+    assert {one.name: one.value for one in made.configs}["min.compaction.lag.ms"] == lag_ms
+
+
 def is_appended(client: RawClient, topics: list[object]) -> bool:
     answer = client.call("Produce", 12, acks=-1, topic_data=topics, timeout_ms=30_000)
     return not answer.responses[0].partition_responses[0].error_code

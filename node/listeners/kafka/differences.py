@@ -197,12 +197,15 @@ OF_READING = (
     Difference(
         name="compaction-reaches-the-end",
         kind=Kind.BEHAVIOR,
-        files=("storage/compaction.py",),
+        files=("storage/compaction.py", "node/listeners/kafka/admin/kafka_connect.py"),
         here="Compaction covers the whole log, often within seconds. It spares only a marker, or a Kafka client's "
-        "tombstone, at the last offset.",
+        "tombstone, at the last offset. Kafka Connect's topic of configurations is created with a "
+        "`min.compaction.lag.ms` of 7 days, unless the worker sets a lag or `segment.ms`.",
         kafka="It spares the newest segment.",
-        reason="Penstock's logs have no segments that clients could know of.",
+        reason="Penstock's logs have no segments that clients could know of, and programs count on prompt compaction.",
         remedy="Set `min.compaction.lag.ms` if consumers need every value.",
+        clients="Kafka Streams needs that on a table's source topic if `topology.optimization` makes it the changelog. "
+        "Otherwise a store that is restored from nothing lacks the former value of an update that is still unread.",
     ),
     Difference(
         name="lost-records-stop-readers",
@@ -441,7 +444,8 @@ OF_TRANSACTIONS = (
         ),
         clients="Java, librdkafka, franz-go and sarama let the program abort. kafka-python, aiokafka and KafkaJS need "
         "a new producer, as with Kafka. Streams makes one by itself. A running job of Flink fails over once. "
-        "Spring Kafka rolls back, and hands the record to its `AfterRollbackProcessor`.",
+        "Spring Kafka rolls back, and hands the record to its `AfterRollbackProcessor`, also with "
+        "`stopContainerWhenFenced`. The default one logs and skips a record that has failed ten times.",
     ),
     Difference(
         name="stuck-producer-is-disconnected",
@@ -595,7 +599,7 @@ OF_GROUPS = (
         reason="Such an offset is usually of a deleted topic, and the group would skip the new topic's records.",
         remedy="Commit only what you have read. An administrator may set any offset.",
         errors=(_C.OFFSET_OUT_OF_RANGE,),
-        clients="They report the error to the program.",
+        clients="They report the error to the program. It ends Reactor Kafka if `atmostOnceCommitAheadSize` is set.",
     ),
     Difference(
         name="recreated-topic",

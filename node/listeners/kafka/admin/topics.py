@@ -12,6 +12,7 @@ from penstock.node.guard.access.audit import noting
 from penstock.node.guard.access.audit_details import Detail
 from penstock.node.guard.access.call_rules import TOPIC
 from penstock.node.listeners.kafka.admin.configs import shown
+from penstock.node.listeners.kafka.admin.kafka_connect import with_lag_for_connect
 from penstock.node.listeners.kafka.admin.topic_settings import change, in_kafkas_words
 from penstock.node.listeners.kafka.api import (
     EncodedResponse,
@@ -147,11 +148,12 @@ def _creation(topic: CreatableTopic, context: RequestContext, *, validate_only: 
         raise PenstockError(Reason.INVALID_CONFIG, f"the request has no value for {missing[0][:100]!r}")
     factor = len(by_index[0]) if by_index else topic.replication_factor
     usual_factor = context.services.config.topic_defaults.replication_factor or default_factor(context.services.image)
+    settings = with_lag_for_connect(topic.configs, topic.num_partitions, context.client_id)
     return pb.CreateTopicRequest(
         name=topic.name,
         partitions=max(0, topic.num_partitions),
         replication_factor=max(0, topic.replication_factor),
-        config=change(topic.configs, factor if factor > 0 else usual_factor).config,
+        config=change(settings, factor if factor > 0 else usual_factor).config,
         assignments=[_assignment(by_index[index]) for index in sorted(by_index)],
         validate_only=validate_only,
     )
