@@ -438,6 +438,7 @@ OF_TRANSACTIONS = (
             _C.UNKNOWN_PRODUCER_ID,
             _C.INVALID_TXN_STATE,
             _C.ILLEGAL_GENERATION,
+            _C.UNKNOWN_MEMBER_ID,
             _C.TRANSACTION_ABORTABLE,
             _C.INVALID_PRODUCER_EPOCH,
             _C.PRODUCER_FENCED,
