@@ -28,6 +28,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.kafka_batch import (
     HEADER_BYTES,
     PREFIX_BYTES,
+    has_append_time,
     header_of_kafka,
     is_compressed,
     parse_kafka,
@@ -254,6 +255,9 @@ def _parsed_kafka(batch: "bytes | bytearray | memoryview", topic: TopicInfo) -> 
     except InvalidBatchError:
         with _named():
             header, payload = parse_kafka(without_ignored_fields(batch))
+        if has_append_time(batch) and topic.config.timestamp_type == common.TIMESTAMP_TYPE_APPEND:
+            text = f"the batch has the attribute of append times, which only topic {topic.name!r} may set"
+            raise PenstockError(Reason.INVALID_TIMESTAMP, text) from None
     _check_header(header)
     return header, payload
 

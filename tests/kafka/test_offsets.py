@@ -82,6 +82,7 @@ def test_records_are_found_by_their_own_times_whatever_the_header_says(client: R
         ("connect-configs", "connect-cluster-shared-admin", 1, [], "604800000"),
         ("connect-offsets", "connect-cluster-shared-admin", 2, [], "0"),
         ("own-lag", "connect-cluster-shared-admin", 1, [("min.compaction.lag.ms", "5")], "5"),
+        ("own-segments", "connect-cluster-shared-admin", 1, [("segment.ms", "7000")], "7000"),
         ("own-deadline", "connect-cluster-shared-admin", 1, [("max.compaction.lag.ms", "60000")], "0"),
         ("table", "adminclient-1", 1, [], "0"),
     ],

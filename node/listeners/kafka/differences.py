@@ -199,11 +199,12 @@ OF_READING = (
         kind=Kind.BEHAVIOR,
         files=("storage/compaction.py", "node/listeners/kafka/admin/kafka_connect.py"),
         here="Compaction covers the whole log, often within seconds. It spares only a marker, or a Kafka client's "
-        "tombstone, at the last offset. Kafka Connect's topic of configurations is created with a "
-        "`min.compaction.lag.ms` of 7 days, unless the worker sets a lag or `segment.ms`.",
+        "tombstone, at the last offset. If Kafka Connect creates one of its own topics with one partition, as that "
+        "of configurations, and sets no lag, `min.compaction.lag.ms` becomes its `segment.ms`, by default 7 days.",
         kafka="It spares the newest segment.",
         reason="Penstock's logs have no segments that clients could know of, and programs count on prompt compaction.",
-        remedy="Set `min.compaction.lag.ms` if consumers need every value.",
+        remedy="Set `min.compaction.lag.ms` if consumers need every value, and if you create Connect's topic of "
+        "configurations yourself.",
         clients="Kafka Streams needs that on a table's source topic if `topology.optimization` makes it the changelog. "
         "Otherwise a store that is restored from nothing lacks the former value of an update that is still unread.",
     ),
@@ -227,6 +228,17 @@ OF_READING = (
         reason="All responses share bounded memory.",
         clients="All fetch again. kafka-go logs an error and reconnects if an empty response comes early while it is "
         "behind.",
+    ),
+    Difference(
+        name="fetch-session-per-connection",
+        kind=Kind.RETRY,
+        files=("node/listeners/kafka/records/fetch.py", "node/listeners/kafka/records/fetch_session.py"),
+        here="A fetch session ends with its connection, and above 10,000 partitions.",
+        kafka="Sessions outlive connections until they are evicted.",
+        reason="So a session needs no eviction, and one client cannot take the session of another.",
+        remedy="Begin a new session.",
+        errors=(_C.FETCH_SESSION_ID_NOT_FOUND,),
+        clients="Those that use sessions treat it as Kafka's eviction. kafka-go and kafka-python 2.0 use none.",
     ),
     Difference(
         name="leader-as-preferred-replica",
@@ -415,12 +427,11 @@ OF_TRANSACTIONS = (
         name="transactions-need-acks-all",
         kind=Kind.REFUSAL,
         files=("node/listeners/kafka/records/produce.py", "proto/penstock/protocol/kafka_batch.py"),
-        here="A transactional batch is refused unless it has `acks=all` and a producer id. So is any batch with a "
-        "producer id and a negative epoch.",
+        here="A transactional batch is refused unless it has `acks=all`. So is any batch with a producer id and a "
+        "negative epoch.",
         kafka="It relies on its clients not to send such batches.",
-        reason="A commit must not depend on records that one node has. A batch without a producer could be neither "
-        "aborted nor told from its repetition.",
-        remedy="Use `acks=all`.",
+        reason="A commit must not depend on records that one node has. A batch without an epoch could not be fenced.",
+        remedy="Use `acks=all`, and the epoch that InitProducerId has given.",
         errors=(_C.INVALID_TOPIC_EXCEPTION, _C.INVALID_RECORD),
     ),
     Difference(
@@ -636,7 +647,7 @@ OF_GROUPS = (
         "is then fenced, with KIP-848 too. A classic member has to ask again every 20 s.",
         kafka="In the classic protocol it fences the running member at once. With KIP-848 it refuses the new one.",
         reason="That member goes on reading until its next heartbeat, so both would have the partitions (rule 21).",
-        remedy="Stop the former process.",
+        remedy="Stop the former process. If its machine may vanish without closing connections, keep the session short.",
         errors=_AGAIN,
         clients="They join again, as for `late-join`.",
     ),

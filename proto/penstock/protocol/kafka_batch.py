@@ -59,6 +59,11 @@ def is_compressed(batch: "bytes | bytearray | memoryview") -> bool:
     return len(batch) > _CODEC_AT and bool(batch[_CODEC_AT] & _CODEC)
 
 
+def has_append_time(batch: "bytes | bytearray | memoryview") -> bool:
+    """Whether a whole Kafka batch, which need not be checked, says that a server has set its times."""
+    return len(batch) > _CODEC_AT and bool(batch[_CODEC_AT] & _APPEND_TIME)
+
+
 def parse_kafka(batch: "bytes | bytearray | memoryview") -> tuple[BatchHeader, bytes]:
     """Check a whole Kafka batch of a producer, and return its header and the payload to be stored.
 

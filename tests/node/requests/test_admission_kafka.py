@@ -202,6 +202,11 @@ def test_fields_that_kafka_ignores_are_cleared(name, config) -> None:
     assert arrival_of("t", 0, sent, 1) is None
 
 
+def test_a_topic_with_append_times_refuses_a_batch_that_claims_to_have_one() -> None:
+    sent = with_field(claiming([NOW]), *IGNORED["append time"])
+    assert outcome(lambda: admit_kafka(sent, topic(APPENDED), NOW)) is Reason.INVALID_TIMESTAMP
+
+
 @pytest.mark.parametrize("name", IGNORED)
 def test_clearing_such_fields_hides_no_other_fault(name) -> None:
     sent = with_field(claiming([NOW, NOW + 1]), *IGNORED[name])

@@ -5,7 +5,7 @@ The members agree on a protocol, and one of them, the leader, assigns the work. 
     EMPTY     no members
     JOINING   waits until all members have joined again; at the deadline the others are removed, unless static
     SYNCING   the generation has begun; waits for the leader's assignment, then until it is stored
-    STABLE    everybody knows its assignment
+    STABLE    the assignment is stored; at the deadline of SYNCING, those that have not asked for it are removed
 
     EMPTY -> JOINING -> SYNCING -> STABLE, and back to JOINING whenever members come, go or change.
 
@@ -160,6 +160,7 @@ class _ClientAssignedMember:
     waits: bool = False
     """Whether the member waits for the answer to a join or sync, and so cannot send heartbeats."""
     has_synced: bool = False
+    """Whether it has asked for its assignment in this generation, or has taken one over."""
     assignment: bytes = b""
     connection_id: int | None = None
     """The member's newest connection: 0 if that is closed, None if this coordinator has not heard from it."""
@@ -183,8 +184,10 @@ class ClientAssignedGroupCore:
         self._must_store_takeover = False  # storing it has failed, so `tick` tries again
         self._open_ms = 0
         """The group waits for more members until then."""
-        self._deadline_ms = 0
-        """The end of the wait for joins or syncs. It counts from the start of the phase."""
+        self._began_ms = 0
+        """When the wait for joins or syncs began."""
+        self._timeout_ms = 0
+        """How long that wait lasts: the longest rebalance timeout that a member has had in it."""
         self._is_saving = False  # whether the leader's assignment is being stored
 
     # ---- questions
@@ -215,8 +218,8 @@ class ClientAssignedGroupCore:
         return self.phase is ClassicGroupPhase.STABLE and self.leader not in self._members
 
     @property
-    def _rebalance_timeout_ms(self) -> int:
-        return max((member.request.rebalance_timeout_ms for member in self._members.values()), default=0)
+    def _deadline_ms(self) -> int:
+        return self._began_ms + self._timeout_ms
 
     @property
     def _is_storing_takeover(self) -> bool:
@@ -279,7 +282,7 @@ class ClientAssignedGroupCore:
             member.waits = False  # this request replaces the one that waits
         outputs = self._replace_instance(request)
         outputs += self._begin_joining(now_ms)
-        self._deadline_ms += max(0, request.rebalance_timeout_ms - self._rebalance_timeout_ms)
+        self._timeout_ms = max(self._timeout_ms, request.rebalance_timeout_ms)
         self._members[request.member_id] = _ClientAssignedMember(
             request, now_ms, waits=True, connection_id=request.connection_id
         )
@@ -330,6 +333,7 @@ class ClientAssignedGroupCore:
             request,
             now_ms,
             waits=True,
+            has_synced=True,
             assignment=self._members[holder].assignment,
             connection_id=request.connection_id,
         )
@@ -369,6 +373,7 @@ class ClientAssignedGroupCore:
         if self.phase is ClassicGroupPhase.JOINING:
             return [JoinOrSyncRefusal(member_id, ClassicMemberStatus.REBALANCING)]
         if self.phase is ClassicGroupPhase.STABLE:
+            member.has_synced = True
             return [self._synced(member_id)]
         assigns = member_id == self.leader and not self._is_saving
         if assigns and sum(map(len, assignments.values())) > MAX_BYTES:
@@ -444,7 +449,7 @@ class ClientAssignedGroupCore:
 
     def on_pause(self, pause_ms: int, now_ms: int) -> None:
         """The coordinator was paused for `pause_ms`. That time does not count against the members."""
-        self._deadline_ms += pause_ms
+        self._began_ms += pause_ms
         for member in self._members.values():
             member.heard_ms = min(now_ms, member.heard_ms + pause_ms)
 
@@ -463,12 +468,10 @@ class ClientAssignedGroupCore:
         return outputs + (self._go_on(now_ms) if timed_out else self._complete_join(now_ms))
 
     def _late(self) -> list[str]:
-        """Return the members that have not sent the join or the sync of this phase. A static one need not join."""
+        """Return the members that have not joined, which a static one need not, or not synced in this generation."""
         if self.phase is ClassicGroupPhase.JOINING:
             return [one for one, member in self._members.items() if not (member.waits or member.request.instance_id)]
-        if self.phase is ClassicGroupPhase.SYNCING and not self._is_saving:
-            return [member_id for member_id, member in self._members.items() if not member.has_synced]
-        return []
+        return [] if self._is_saving else [one for one, member in self._members.items() if not member.has_synced]
 
     # ---- phases
 
@@ -489,8 +492,12 @@ class ClientAssignedGroupCore:
         # Those that wait in a stable group have just joined, and go on waiting.
         waiting = self._end_waits(now_ms) if self.phase is ClassicGroupPhase.SYNCING else []
         self.phase, self._is_saving = ClassicGroupPhase.JOINING, False
-        self._deadline_ms = now_ms + self._rebalance_timeout_ms
+        self._begin_wait(now_ms)
         return [JoinOrSyncRefusal(member_id, ClassicMemberStatus.REBALANCING) for member_id in waiting]
+
+    def _begin_wait(self, now_ms: int) -> None:
+        self._began_ms = now_ms
+        self._timeout_ms = max((member.request.rebalance_timeout_ms for member in self._members.values()), default=0)
 
     def _complete_join(self, now_ms: int) -> Outputs:
         """Begin a generation if everybody has joined. After the deadline, absent static members get a share too."""
@@ -504,7 +511,7 @@ class ClientAssignedGroupCore:
         self.phase, self.generation = ClassicGroupPhase.SYNCING, self.generation + 1
         self.protocol_type, self.protocol = requests[0].protocol_type, _chosen(requests) or ""
         self.leader = self.leader if self.leader in joined else joined[0]
-        self._deadline_ms = now_ms + self._rebalance_timeout_ms
+        self._begin_wait(now_ms)
         for member in members:
             member.has_synced, member.assignment = False, b""
         return [self._joined(member_id) for member_id in joined]
@@ -564,6 +571,5 @@ def _saved(member: _ClientAssignedMember, protocol: str) -> SavedClassicMember:
 
 def _restored(member: SavedClassicMember, group: SavedClassicGroup, now_ms: int) -> _ClientAssignedMember:
     protocols = (AssignmentProtocol(group.protocol, member.metadata),)
-    return _ClientAssignedMember(
-        ClassicJoinRequest(*member[:6], group.protocol_type, protocols), now_ms, assignment=member.assignment
-    )
+    request = ClassicJoinRequest(*member[:6], group.protocol_type, protocols)
+    return _ClientAssignedMember(request, now_ms, has_synced=True, assignment=member.assignment)

@@ -16,10 +16,11 @@ _SEGMENT_MS = 7 * 24 * 3_600_000
 def with_lag_for_connect(settings: Settings, partitions: int, client_id: str) -> Settings:
     """Return the settings with which a client's new topic is created.
 
-    A worker creates its own topics with the client `…shared-admin`. Only that of configurations has one partition.
+    A worker creates its own topics with the client `…shared-admin`. That of configurations has one partition,
+    and the other two are treated alike if they are given only one.
     """
     given = dict(settings)
     is_of_connect = client_id.endswith("shared-admin") and partitions == 1 and given.get("cleanup.policy") == "compact"
-    if not is_of_connect or given.keys() & {_LAG, "max.compaction.lag.ms", "segment.ms"}:
+    if not is_of_connect or given.keys() & {_LAG, "max.compaction.lag.ms"}:
         return settings
-    return [*settings, (_LAG, str(_SEGMENT_MS))]
+    return [*settings, (_LAG, given.get("segment.ms") or str(_SEGMENT_MS))]

@@ -269,18 +269,39 @@ def test_a_takeover_that_a_rebalance_overtakes_joins_the_next_generation() -> No
     assert driver.answers["b2"].generation == 2
 
 
-def test_an_absent_static_member_keeps_a_share_until_its_session_ends() -> None:
+def with_absent_member() -> Driver:
+    """Return a stable group that has just given a share to a static member which is away."""
     driver = Driver()
-    driver.join(request("away", instance_id="i")._replace(session_timeout_ms=2 * REBALANCE_MS), request("b"))
+    driver.join(request("away", instance_id="i")._replace(session_timeout_ms=10 * REBALANCE_MS), request("b"))
     driver.wait(FIRST_JOIN_MS)
     driver.sync("away", "b")
     driver.join(request("c"), request("b"))
     driver.wait(REBALANCE_MS)
     assert [member.member_id for member in driver.answers["b"].members] == ["away", "b", "c"]
     driver.sync("b", "c")
+    return driver
+
+
+def test_an_absent_static_member_keeps_its_share_for_one_more_rebalance_timeout() -> None:
+    driver = with_absent_member()
+    driver.wait(REBALANCE_MS - 1, "b", "c")
     assert driver.verdict("b") is ClassicMemberStatus.OK
-    driver.wait(REBALANCE_MS, "b", "c")
+    driver.wait(1, "b", "c")
     assert (driver.verdict("b"), driver.core.member_count) == (ClassicMemberStatus.REBALANCING, 2)
+
+
+@pytest.mark.parametrize("comes", ["itself", "its successor", "a new coordinator"])
+def test_that_share_stays_if_somebody_comes_in_time(comes) -> None:
+    driver, holder = with_absent_member(), "away"
+    if comes == "itself":
+        driver.sync(holder)
+    elif comes == "its successor":
+        holder = "successor"
+        driver.join(request(holder, instance_id="i"))
+    else:  # it cannot know who has synced
+        driver = Driver(driver.saved[-1])
+    driver.wait(REBALANCE_MS, "b", "c", holder)
+    assert (driver.verdict(holder), driver.core.member_count) == (ClassicMemberStatus.OK, 3)
 
 
 def test_rule_46_who_was_replaced_learns_it_after_several_successors_and_from_the_next_coordinator() -> None:
@@ -378,4 +399,19 @@ def test_joins_that_come_later_or_again_do_not_prolong_a_rebalance() -> None:
     driver.wait(REBALANCE_MS - 1)
     driver.join(request("c"), request("b"))
     driver.wait(1)
+    assert driver.answers["b"].generation == 2
+
+
+def test_restarts_of_the_member_with_the_longest_timeout_do_not_prolong_a_rebalance() -> None:
+    def slow(member_id):
+        return request(member_id, instance_id="slow")._replace(rebalance_timeout_ms=2 * REBALANCE_MS)
+
+    driver = Driver()
+    driver.join(request("away", instance_id="i")._replace(session_timeout_ms=10 * REBALANCE_MS), slow("first"))
+    driver.wait(FIRST_JOIN_MS)
+    driver.sync("away", "first")
+    driver.join(request("b"))
+    for successor in ("second", "third"):
+        driver.join(slow(successor))
+        driver.wait(REBALANCE_MS)
     assert driver.answers["b"].generation == 2
