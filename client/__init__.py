@@ -62,6 +62,7 @@ if TYPE_CHECKING:  # Type checkers read these lines, and so do tools that bundle
     from penstock.client.admin.queues import QueueWorker as QueueWorker
     from penstock.client.admin.queues import RetriedJobs as RetriedJobs
     from penstock.client.admin.quotas import Quota as Quota
+    from penstock.client.admin.quotas import QuotaUsage as QuotaUsage
     from penstock.client.admin.reassignments import ChangedPartition as ChangedPartition
     from penstock.client.admin.reassignments import DowntimeCheck as DowntimeCheck
     from penstock.client.admin.reassignments import Reassignment as Reassignment
@@ -164,7 +165,7 @@ else:
         "admin.move_plans": "MovePlan PlannedMove",
         "admin.queues": "JobLease JobOutcome PurgedJobs QueueCounts QueueDescription QueueOffset "
         "QueuePartitionDescription QueueSettings QueueSummary QueueWorker RetriedJobs",
-        "admin.quotas": "Quota",
+        "admin.quotas": "Quota QuotaUsage",
         "admin.reassignments": "ChangedPartition DowntimeCheck Reassignment",
         "admin.schemas": "SchemaCheck SchemaProblem SchemaReference SchemaVersion SubjectDescription SubjectList "
         "SubjectVersion",

@@ -1,10 +1,14 @@
-"""The part of `Admin` for the quotas of users, client ids and IP addresses. Any broker can answer its requests."""
+"""The part of `Admin` for the quotas of users, client ids, IP addresses and prefixes. Any broker answers them."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
 from penstock.client.admin.calls import PAGE_SIZE, AdminCaller
+from penstock.client.errors import InvalidRequestError
+from penstock.protocol.prefix_quotas import KEYS, change_problem
+from penstock.protocol.prefix_quotas import QuotaUsage as QuotaUsage
+from penstock.protocol.reasons import Reason
 from penstock.v1 import quota_service_pb2 as pb
 from penstock.v1 import quota_service_pb2_grpc as services
 
@@ -44,6 +48,48 @@ async def alter_quota(caller: AdminCaller, change: pb.QuotaChange, *, validate_o
         pb.AlterQuotasResponse,
         repeatable=True,
     )
+
+
+async def list_prefix_quotas(caller: AdminCaller) -> list[QuotaUsage]:
+    """See `Admin.list_prefix_quotas`."""
+    answer = await caller.read(
+        lambda c: services.QuotaServiceStub(c.channel).ListPrefixQuotas,
+        pb.ListPrefixQuotasRequest(min_metadata_version=caller.version),
+        pb.ListPrefixQuotasResponse,
+    )
+    return [
+        QuotaUsage(one.prefix, one.key, one.limit, one.used if one.HasField("used") else None) for one in answer.quotas
+    ]
+
+
+async def alter_prefix_quota(
+    caller: AdminCaller, prefix: str, put: Mapping[str, int], removed: Iterable[str], *, validate_only: bool
+) -> None:
+    """Set and remove limits of one prefix."""
+    caller.open_session()  # a client that is not open says so first
+    removed = sorted(removed)
+    if broken := [key for key, limit in put.items() if not float(limit).is_integer()]:
+        raise InvalidRequestError(Reason.INVALID_ARGUMENT, f"{broken[0]} must be a whole number")
+    put = {key: int(limit) for key, limit in put.items()}
+    if problem := change_problem(prefix, put, removed):
+        raise InvalidRequestError(Reason.INVALID_ARGUMENT, problem)
+    await caller.change(
+        lambda c: services.QuotaServiceStub(c.channel).AlterPrefixQuota,
+        pb.AlterPrefixQuotaRequest(prefix=prefix, put=put, removed=removed, validate_only=validate_only),
+        pb.AlterPrefixQuotaResponse,
+        repeatable=True,
+    )
+
+
+async def remove_prefix_quota(
+    caller: AdminCaller, prefix: str, keys: Iterable[str] | None, *, validate_only: bool
+) -> list[str]:
+    """See `Admin.remove_prefix_quota`."""
+    with caller.open_session().connections.cluster.unchanged():
+        present = {usage.key for usage in await list_prefix_quotas(caller) if usage.prefix == prefix}
+    removed = set(KEYS if keys is None else keys)
+    await alter_prefix_quota(caller, prefix, {}, removed, validate_only=validate_only)
+    return sorted(present & removed)
 
 
 def _quota(message: pb.Quota) -> Quota:

@@ -52,7 +52,7 @@ from penstock.client.admin.queues import (
     QueueSummary,
     RetriedJobs,
 )
-from penstock.client.admin.quotas import Quota
+from penstock.client.admin.quotas import Quota, QuotaUsage
 from penstock.client.admin.reassignments import ChangedPartition, DowntimeCheck, Reassignment
 from penstock.client.admin.schemas import Compatibility, SchemaCheck, SchemaReference, SchemaVersion, SubjectList
 from penstock.client.admin.topic_config import ConfigValue
@@ -817,3 +817,20 @@ class Admin(BlockingClient):
         return self._run(
             self._inner.remove_quota(names, user=user, client_id=client_id, ip=ip, validate_only=validate_only)
         )
+
+    def list_prefix_quotas(self) -> list[QuotaUsage]:
+        """Return each limit of each prefix, with its usage. A team sees those of the prefixes of its topics."""
+        return self._run(self._inner.list_prefix_quotas())
+
+    def set_prefix_quota(self, prefix: str, limits: Mapping[str, int], *, validate_only: bool = False) -> None:
+        """Limit what is kept under a prefix of names, as by {"stored_bytes": 200 * 2**30}. Its other limits stay.
+
+        Raises InvalidRequestError, also if the prefix overlaps another one that has a quota.
+        """
+        self._run(self._inner.set_prefix_quota(prefix, limits, validate_only=validate_only))
+
+    def remove_prefix_quota(
+        self, prefix: str, keys: Iterable[str] | None = None, *, validate_only: bool = False
+    ) -> list[str]:
+        """Remove these limits of a prefix, or all if `keys` is None. Return the keys of those that existed."""
+        return self._run(self._inner.remove_prefix_quota(prefix, keys, validate_only=validate_only))

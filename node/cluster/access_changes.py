@@ -15,7 +15,8 @@ from penstock.node.process.clock import loop_s
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.access import AccessControlImage, AclInfo, ScramCredential, UserInfo, acl_record, scram_of
-from penstock.raft.metadata.command import ACCESS_LEVEL, check_level
+from penstock.raft.metadata.apply_prefix_quotas import with_change
+from penstock.raft.metadata.command import ACCESS_LEVEL, PREFIX_QUOTA_LEVEL, CommandRefused, check_level
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.quotas import entity_of
 from penstock.raft.metadata.view import MetadataCache
@@ -55,6 +56,13 @@ def note_quotas(quotas: metadata.AlterQuotas, image: MetadataImage) -> None:
         entity = entity_of(change.entity)
         new = dict.fromkeys(change.removed) | {one.key: one.value for one in change.put}
         note_settings({**dict.fromkeys(new), **image.quotas.get(entity, {})}, new, **entity._asdict())
+
+
+def note_prefix_quota(change: metadata.AlterPrefixQuota, image: MetadataImage) -> None:
+    """Add a change of a prefix's quota to the current call's line in the audit log."""
+    former = image.prefix_quotas.get(change.prefix)
+    new = dict.fromkeys(change.removed) | dict(sorted(change.put.items()))
+    note_settings({**dict.fromkeys(new), **(former.limits if former else {})}, new, prefix=change.prefix)
 
 
 class AccessChangeSubmitter:
@@ -104,6 +112,23 @@ class AccessChangeSubmitter:
         """Set and remove limits of users, clients and addresses."""
         note_quotas(quotas, self._view.image)
         await self._submit(controller_pb2.AlterAccessRequest(quotas=quotas), timeout_s)
+
+    async def alter_prefix_quota(self, change: metadata.AlterPrefixQuota, timeout_s: float) -> None:
+        """Set and remove limits of a prefix. A change without effect does not raise the feature level."""
+        if self.check_prefix_quota(change):
+            note_prefix_quota(change, self._view.image)
+            await self._submit(controller_pb2.AlterAccessRequest(prefix_quota=change), timeout_s)
+
+    def check_prefix_quota(self, change: metadata.AlterPrefixQuota) -> bool:
+        """Refuse a change that cannot be made. Return whether it may have an effect."""
+        image = self._view.image
+        try:
+            with_change(image.prefix_quotas, change)
+        except CommandRefused as refused:
+            raise PenstockError(_REASONS[refused.refusal], refused.detail) from None
+        if change.put:
+            check_level(image, PREFIX_QUOTA_LEVEL)
+        return bool(change.put) or image.feature_level >= PREFIX_QUOTA_LEVEL
 
     async def _submit(self, request: controller_pb2.AlterAccessRequest, timeout_s: float) -> bool:
         """Submit a change. Return False if it conflicts with the existing users or ACLs."""

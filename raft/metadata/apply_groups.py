@@ -8,7 +8,7 @@ change is applied or refused separately. The reasons for a refusal are checked i
     NOT_COORDINATOR   the sender does not lead the group's partition of __offsets in that leader_epoch (rule 31)
     STALE             decided on another group_epoch; this includes every repetition, as each change sets a new epoch
     NAME_TAKEN        a queue has the name of a new group
-    LIMIT             too many groups, or too many members or partitions in this one
+    LIMIT             too many groups, also for the quota of a prefix, or too many members or partitions in this one
     INVALID           would break an invariant of groups (see below), or deletes a group that has members
 
 `assignor`, `cause` and `time_ms` are stored if the change begins a new generation, and ignored otherwise.
@@ -47,6 +47,7 @@ from penstock.protocol.limits import (
     MAX_SUBSCRIBED_TOPICS,
     MAX_TOPIC_NAME,
 )
+from penstock.protocol.prefix_quotas import QuotaKey
 from penstock.raft.metadata.apply_nodes import ID_BYTES
 from penstock.raft.metadata.command import CommandRefused, malformed, over_limit, stale
 from penstock.raft.metadata.draft import MetadataImageBuilder
@@ -58,6 +59,7 @@ from penstock.raft.metadata.image import (
     PartitionInfo,
     offsets_index,
 )
+from penstock.raft.metadata.prefix_usage import check_growth
 from penstock.raft.metadata.queues import name_of_queue
 from penstock.raft.metadata.records import member_of
 
@@ -88,6 +90,8 @@ def _alter(draft: MetadataImageBuilder, change: pb.GroupChange, index: int) -> N
         raise CommandRefused(pb.REFUSAL_NAME_TAKEN, name_of_queue(change.group_id))
     if existing is None and len(draft.groups) >= MAX_GROUPS:
         raise over_limit(CountLimit.GROUPS, f"there are already {MAX_GROUPS} groups")
+    if existing is None:
+        check_growth(draft, QuotaKey.GROUPS, change.group_id)
     before = existing or ConsumerGroupMetadata(change.group_id, group_epoch=0)
     after = _changed(before, change, index)
     check_group(before, after)

@@ -5,6 +5,7 @@ from penstock.protocol.count_limits import CountLimit
 from penstock.protocol.limits import MAX_QUEUES
 from penstock.raft.metadata.command import CommandRefused, malformed, over_limit, stale
 from penstock.raft.metadata.draft import MetadataImageBuilder
+from penstock.raft.metadata.prefix_usage import queue_growth_problem
 from penstock.raft.metadata.queues import QueueInfo, name_of_group, name_problem, settings_of, settings_problem
 from penstock.raft.metadata.topic_rules import RULES_LEVEL, dead_letter_topic_problem
 
@@ -27,6 +28,8 @@ def alter_queue(draft: MetadataImageBuilder, command: pb.AlterQueue, index: int)
         raise CommandRefused(pb.REFUSAL_INVALID, f"whether queue {name!r} is ordered cannot be changed")
     if existing is None or settings.dead_letter_topic != existing.settings.dead_letter_topic:
         _check_dead_letter_topic(draft, settings.dead_letter_topic)
+    if problem := queue_growth_problem(draft, name, settings.max_open):
+        raise CommandRefused(pb.REFUSAL_LIMIT, problem)
     queue_id = index if existing is None else existing.queue_id
     draft.queues = {**draft.queues, name: QueueInfo(name, queue_id, index, settings)}
     return pb.MetadataResult()

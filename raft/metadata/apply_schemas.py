@@ -28,8 +28,10 @@ from penstock.protocol.limits import (
     MAX_SUBJECT_NAME,
     MAX_SUBJECT_VERSIONS,
 )
+from penstock.protocol.prefix_quotas import QuotaKey
 from penstock.raft.metadata.command import CommandRefused, malformed, over_limit, stale
 from penstock.raft.metadata.draft import MetadataImageBuilder
+from penstock.raft.metadata.prefix_usage import check_growth
 from penstock.raft.metadata.schemas import (
     SchemaInfo,
     SchemaRegistryImage,
@@ -71,6 +73,8 @@ def register_schema(draft: MetadataImageBuilder, command: pb.RegisterSchema, ind
     _check_limits(registry, subject, schema)
     if command.copied:
         subject = replace(subject, copied=subject.copied | {version})
+    elif not command.replaced:
+        check_growth(draft, QuotaKey.SCHEMA_VERSIONS, subject.name)
     draft.schemas = _with_version(registry, subject, schema, version, index)
     return pb.MetadataResult(schema_id=schema_id, schema_version=version)
 

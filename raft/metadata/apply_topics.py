@@ -11,6 +11,7 @@ from dataclasses import replace
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.limits import MAX_PARTITIONS_PER_TOPIC
+from penstock.protocol.prefix_quotas import QuotaKey
 from penstock.protocol.topology import ClusterTopology
 from penstock.raft.metadata.apply_nodes import ID_BYTES
 from penstock.raft.metadata.apply_tiers import adapt_tiers
@@ -18,6 +19,7 @@ from penstock.raft.metadata.command import CommandRefused, malformed, stale
 from penstock.raft.metadata.draft import MetadataImageBuilder
 from penstock.raft.metadata.image import CompletedTopicCreation, PartitionInfo, TopicConfig, TopicInfo
 from penstock.raft.metadata.isr import is_live
+from penstock.raft.metadata.prefix_usage import check_growth
 from penstock.raft.metadata.records import config_of
 from penstock.raft.metadata.topic_rules import RULES_LEVEL, dead_letter_config_problem, replication_factor
 
@@ -46,6 +48,8 @@ def create_topic(draft: MetadataImageBuilder, command: pb.CreateTopic, index: in
         config_epoch=index,
     )
     _check_rules(draft, topic, None)
+    if not topic.is_exempt_from_quota:
+        check_growth(draft, QuotaKey.PARTITIONS, topic.name, len(topic.partitions))
     draft.put_topic(topic)
     if command.request_id:
         draft.remember(command.request_id, CompletedTopicCreation(topic.topic_id, topic.name))
@@ -172,6 +176,8 @@ def add_partitions(draft: MetadataImageBuilder, command: pb.AddPartitions, index
         topic.config.min_insync_replicas, replication_factor(topic.partitions)
     ):
         raise stale(f"topic {topic.name!r} has more replicas and a higher min_insync_replicas by now")
+    if not topic.is_exempt_from_quota:
+        check_growth(draft, QuotaKey.PARTITIONS, topic.name, len(added))
     draft.put_topic(replace(topic, partitions=topic.partitions + added))
     return pb.MetadataResult(topic_id=topic.topic_id)
 

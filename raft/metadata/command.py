@@ -16,7 +16,7 @@ from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import common_pb2 as common
 
-SUPPORTED_LEVEL = 21
+SUPPORTED_LEVEL = 22
 """Highest feature level that this version supports. A command with a new meaning needs a higher one."""
 
 REASSIGNMENT_LEVEL = 2
@@ -109,6 +109,9 @@ OWN_ASSIGNOR_LEVEL = 21
 """First feature level whose nodes let Kafka's members assign although they name one of our assignors. It has no
 command."""
 
+PREFIX_QUOTA_LEVEL = 22
+"""First feature level with quotas for prefixes of names."""
+
 _LEVELS = {
     "genesis": 0,
     "reassign_partitions": REASSIGNMENT_LEVEL,
@@ -129,6 +132,8 @@ _LEVELS = {
     "reserve_restart": RESTART_LEVEL,
     "set_tiers": TIER_LEVEL,
     "alter_backup_reports": BACKUP_REPORT_LEVEL,
+    "alter_prefix_quota": PREFIX_QUOTA_LEVEL,
+    "note_prefix_usage": PREFIX_QUOTA_LEVEL,
 }
 """The feature level that a kind of command needs, if it is not 1."""
 

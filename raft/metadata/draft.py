@@ -46,6 +46,7 @@ class MetadataImageBuilder:
         self.tiers = image.tiers
         self.tier_location = image.tier_location
         self.backup_reports = image.backup_reports
+        self.prefix_quotas = image.prefix_quotas
         self._partitions: dict[bytes, dict[int, PartitionInfo]] = {}
         self._groups: dict[str, ConsumerGroupMetadata] | None = None
 
@@ -145,4 +146,5 @@ class MetadataImageBuilder:
             tiers=self.tiers,
             tier_location=self.tier_location,
             backup_reports=self.backup_reports,
+            prefix_quotas=self.prefix_quotas,
         )

@@ -62,6 +62,8 @@ def _removes_rights(before: MetadataImage, draft: MetadataImageBuilder, command:
             return not before.access.acls <= draft.access.acls
         case "alter_quotas":
             return not before.quotas.keys() <= draft.quotas.keys()
+        case "alter_prefix_quota":
+            return not before.prefix_quotas.keys() <= draft.prefix_quotas.keys()
         case "configure_schemas" | "delete_schemas":
             subject = command.configure_schemas.subject or command.delete_schemas.subject
             return _has_rules(before.schemas, subject) and not _has_rules(draft.schemas, subject)

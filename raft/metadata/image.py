@@ -18,6 +18,7 @@ from penstock.protocol.address import Address as Address
 from penstock.protocol.keys import partition_of
 from penstock.raft.cluster_uuid import UNKNOWN, UPGRADED
 from penstock.raft.metadata.access import NO_ACCESS_TABLE, AccessControlImage
+from penstock.raft.metadata.prefix_quotas import PrefixQuotaTable
 from penstock.raft.metadata.queues import QueueInfo
 from penstock.raft.metadata.quotas import QuotaTable
 from penstock.raft.metadata.schemas import EMPTY_REGISTRY, SchemaRegistryImage
@@ -176,6 +177,11 @@ class TopicInfo:
     config_epoch: int = 0
     """Raft index of the last change of `config`. The next change must name it (compare-and-set)."""
 
+    @property
+    def is_exempt_from_quota(self) -> bool:
+        """Whether no prefix's quota refuses its growth. Restored and mirrored topics count for one all the same."""
+        return self.internal or bool(self.config.mirror or self.config.restoring)
+
 
 class GroupPartition(NamedTuple):
     """A partition in a group. Identified by the topic's id."""
@@ -298,6 +304,8 @@ class MetadataImage:
     """The last catalog that a backup has committed to the location of the tiers, and the report of the last run."""
     backup_reports: Mapping[str, BackupReport] = field(default_factory=dict)
     """What runs of backups have reported, by location. The one that has changed last is last."""
+    prefix_quotas: PrefixQuotaTable = field(default_factory=dict)
+    """Limits for what is kept under prefixes of names. `raft.metadata.prefix_usage` compares them with the usage."""
 
     @property
     def known_uuid(self) -> str:

@@ -26,6 +26,7 @@ from penstock.raft.metadata.image import (
     RestartReservation,
     TopicInfo,
 )
+from penstock.raft.metadata.prefix_quotas import prefix_quota_records, prefix_quotas_of
 from penstock.raft.metadata.queues import queue_of
 from penstock.raft.metadata.quotas import QuotaSnapshotEncoder, quotas_of
 from penstock.raft.metadata.schemas import SchemaSnapshotEncoder, registry_of
@@ -124,6 +125,7 @@ def encode_image(
         origins=sorted(image.origins),
         tier_location=image.tier_location if image.tier_location.ByteSize() else None,
         backup_reports=image.backup_reports.values(),
+        prefix_quotas=prefix_quota_records(image.prefix_quotas),
     )
     # The parts are in the order of their field numbers, so this equals a serialization of the complete message.
     return b"".join(
@@ -183,6 +185,7 @@ def decode_image(data: bytes) -> MetadataImage:
         },
         tier_location=copy(snapshot.tier_location),
         backup_reports={report.location: copy(report) for report in snapshot.backup_reports},
+        prefix_quotas=prefix_quotas_of(snapshot.prefix_quotas),
     )
 
 

@@ -17,6 +17,7 @@ from penstock.raft.metadata import (
     apply_groups,
     apply_nodes,
     apply_partitions,
+    apply_prefix_quotas,
     apply_queues,
     apply_schemas,
     apply_tiers,
@@ -60,6 +61,8 @@ _HANDLERS: dict[str, Callable[[MetadataImageBuilder, Any, int], pb.MetadataResul
     "alter_queue": apply_queues.alter_queue,
     "set_tiers": apply_tiers.set_tiers,
     "alter_backup_reports": apply_backup_reports.alter_backup_reports,
+    "alter_prefix_quota": apply_prefix_quotas.alter_prefix_quota,
+    "note_prefix_usage": apply_prefix_quotas.note_prefix_usage,
 }
 
 

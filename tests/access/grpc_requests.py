@@ -165,6 +165,8 @@ REQUESTS: dict[str, Callable[[World], Requests]] = {
     ),
     "QuotaService/ListQuotas": lambda w: w.has_limits() and quota.ListQuotasRequest(),
     "QuotaService/AlterQuotas": lambda w: quota.AlterQuotasRequest(changes=[w.limits]),
+    "QuotaService/ListPrefixQuotas": lambda w: w.has_prefix_quota() and quota.ListPrefixQuotasRequest(),
+    "QuotaService/AlterPrefixQuota": lambda w: w.prefix_quota,
     "RestorePointService/PauseCommits": lambda _: restore_point.PauseCommitsRequest(),
     "RestorePointService/ResumeCommits": lambda _: restore_point.ResumeCommitsRequest(),
     "RestorePointService/ListTransactionalOffsets": lambda _: restore_point.ListTransactionalOffsetsRequest(),

@@ -31,6 +31,8 @@ AccessService/RemoveAcls                  | ALTER cluster             | refused 
 AccessService/CheckAccess                 | DESCRIBE cluster          | refused | refused | denied  | answers
 QuotaService/ListQuotas                   | DESCRIBE_CONFIGS cluster  | refused | refused | denied  | shows
 QuotaService/AlterQuotas                  | ALTER_CONFIGS cluster     | refused | refused | denied  | changes
+QuotaService/ListPrefixQuotas             | DESCRIBE topic            | refused | refused | nothing | shows
+QuotaService/AlterPrefixQuota             | ALTER_CONFIGS cluster     | refused | refused | denied  | changes
 RestorePointService/PauseCommits          | ALTER cluster             | refused | refused | denied  | answers
 RestorePointService/ResumeCommits         | ALTER cluster             | refused | refused | denied  | answers
 RestorePointService/ListTransactionalOffsets | ALTER cluster             | refused | refused | denied  | answers

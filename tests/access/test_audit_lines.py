@@ -122,6 +122,7 @@ DETAILS: dict[str, Expected] = {
 SETTINGS: dict[str, Expected] = {
     "AlterQuotas": lambda w: [{"name": "producer_byte_rate", "user": w.user, "old": None, "new": 1e9}],
     "AlterClientQuotas": lambda w: [{"name": "producer_byte_rate", "user": w.user, "old": None, "new": 1e9}],
+    "AlterPrefixQuota": lambda w: [{"name": "groups", "prefix": w.topic, "old": None, "new": 5}],
     "SetCopyThrottle": lambda _: [{"name": "copy_bytes_per_second", "new": None}],
 }
 """The calls of which `settings` says all."""

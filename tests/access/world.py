@@ -173,6 +173,16 @@ class World:
         self._root.call(self._quotas.AlterQuotas, request)
         return True
 
+    @property
+    def prefix_quota(self) -> quota_service_pb2.AlterPrefixQuotaRequest:
+        """The prefix is the topic's name."""
+        return quota_service_pb2.AlterPrefixQuotaRequest(prefix=self.topic, put={"groups": 5})
+
+    def has_prefix_quota(self) -> bool:
+        """It is set."""
+        self._root.call(self._quotas.AlterPrefixQuota, self.prefix_quota)
+        return True
+
     def is_restored(self) -> str:
         """The topic is being restored from the backup whose name is returned."""
         config = topic_service_pb2.TopicConfig(restoring=self.mark)
@@ -244,7 +254,8 @@ class World:
 
     def _limits(self) -> list[str]:
         listed = self._root.call(self._quotas.ListQuotas, quota_service_pb2.ListQuotasRequest())
-        return [str(one) for one in listed.quotas if self.mark in one.entity.user]
+        of_prefixes = self._root.call(self._quotas.ListPrefixQuotas, quota_service_pb2.ListPrefixQuotasRequest())
+        return [str(one) for one in (*listed.quotas, *of_prefixes.quotas) if self.mark in str(one)]
 
     def _topics(self) -> list[object]:
         root = self._root

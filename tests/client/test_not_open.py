@@ -43,6 +43,7 @@ ARGUMENTS: dict[str, Any] = {
     "matching": [],
     "user": "alice",
     "token_id": "t",
+    "prefix": "ads.",
     "operation": "read",
     "resource_type": "topic",
     "resource_name": "orders",

@@ -77,6 +77,7 @@ STATE_KINDS = (
     StateKind("request ids of CreateTopic", ("requests",)),
     StateKind("progress of mirrors", ("__offsets.mirror",)),
     # These describe the cluster itself.
+    StateKind("quotas of prefixes", ("prefix_quotas",)),
     StateKind("nodes", ("nodes", "voter_change", "restart", "copy_bytes_per_second")),
     StateKind(
         "cluster identity",

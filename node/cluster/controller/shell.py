@@ -59,7 +59,6 @@ from penstock.raft.errors import OutcomeUnknown, SubmitRefused
 from penstock.raft.machine import MAX_COMMAND_BYTES
 from penstock.raft.metadata.apply_cluster import MAX_BLOCK
 from penstock.raft.metadata.command import (
-    ACCESS_LEVEL,
     BACKUP_REPORT_LEVEL,
     GROUP_LEVEL,
     QUEUE_LEVEL,
@@ -116,6 +115,7 @@ _REASONS = {
     metadata.REFUSAL_TOPIC_EXISTS: Reason.TOPIC_EXISTS,
     metadata.REFUSAL_REQUEST_REUSED: Reason.INVALID_ARGUMENT,
     metadata.REFUSAL_MALFORMED: Reason.INVALID_ARGUMENT,
+    metadata.REFUSAL_LIMIT: Reason.PARTITION_LIMIT,
 }
 
 
@@ -801,9 +801,11 @@ class Controller:
             command = metadata.MetadataCommand(alter_acls=request.acls)
         elif request.WhichOneof("change") == "quotas":
             command = metadata.MetadataCommand(alter_quotas=request.quotas)
+        elif request.WhichOneof("change") == "prefix_quota":
+            command = metadata.MetadataCommand(alter_prefix_quota=request.prefix_quota)
         else:
             raise PenstockError(Reason.UNSUPPORTED, "this controller does not know the change: upgrade it")
-        await self._reach_level(ACCESS_LEVEL, timeout_s)
+        await self._reach_level(level_of(command), timeout_s)
         outcome = await self.submit(command, timeout_s)
         return pb.AlterAccessResponse(result=outcome.result, metadata_version=outcome.index)
 

@@ -17,6 +17,7 @@ from penstock.node.settings.config import NodeLimits
 from penstock.node.settings.topic_defaults import DEFAULT_MINIMUM
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_PARTITIONS_PER_TOPIC, topic_name_problem
+from penstock.protocol.prefix_quotas import QuotaKey
 from penstock.protocol.reasons import Reason
 from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.protocol.topology import ClusterTopology
@@ -40,6 +41,7 @@ from penstock.raft.metadata.image import (
     TopicInfo,
 )
 from penstock.raft.metadata.isr import is_full, is_live
+from penstock.raft.metadata.prefix_usage import growth_problem
 from penstock.raft.metadata.records import config_record
 from penstock.v1 import common_pb2 as common
 from penstock.v1 import topic_service_pb2 as v1
@@ -68,6 +70,8 @@ def plan_create(image: MetadataImage, request: v1.CreateTopicRequest, topic_id: 
     if request.name in image.topic_ids:
         text = f"a topic named {request.name!r} already exists"
         raise PenstockError(Reason.TOPIC_EXISTS, text, {"topic": request.name})
+    if not (request.config.mirror or request.config.restoring):
+        _check_quota(image, request.name, len(request.assignments) or request.partitions or 1)
     assigned = _assigned(image, request) if request.assignments else _placed(image, request, seed)
     config = _storable(image, _as_chosen(_initial_config(request.config, len(assigned[0])), request.config))
     _check_queues(image, request.name, None, config)
@@ -83,6 +87,12 @@ def plan_create(image: MetadataImage, request: v1.CreateTopicRequest, topic_id: 
     )
     topic = TopicInfo(topic_id, request.name, config, preview(image, placements, 0))
     return TopicChangePlan(pb.MetadataCommand(create_topic=command), topic)
+
+
+def _check_quota(image: MetadataImage, name: str, more: int) -> None:
+    """Refuse partitions before they are placed, which takes long for many. The metadata checks the quota again."""
+    if problem := growth_problem(image, QuotaKey.PARTITIONS, name, more):
+        raise PenstockError(Reason.PARTITION_LIMIT, problem, {"topic": name})
 
 
 def check_name(name: str) -> None:
@@ -322,6 +332,8 @@ def plan_add(image: MetadataImage, request: v1.AddPartitionsRequest, seed: int) 
         )
         raise PenstockError(Reason.INVALID_ARGUMENT, text, {"partitions": str(present)})
     _check_partitions(request.partitions)
+    if not topic.is_exempt_from_quota:
+        _check_quota(image, topic.name, request.partitions - present)
     factor = len(topic.partitions[0].settled)
     if request.assignments:
         added = _assigned_further(image, request, present, factor)

@@ -231,6 +231,8 @@ _SERVICES: dict[str, dict[str, MethodAccessRule]] = {
     "penstock.v1.QuotaService": {
         "ListQuotas": MethodAccessRule(_cluster(DESCRIBE_CONFIGS)),
         "AlterQuotas": MethodAccessRule(_cluster(ALTER_CONFIGS), is_change=True),
+        "ListPrefixQuotas": MethodAccessRule(),
+        "AlterPrefixQuota": MethodAccessRule(_cluster(ALTER_CONFIGS), is_change=True),
     },
     "penstock.v1.BackupService": {
         "ReadMetadata": MethodAccessRule(

@@ -18,6 +18,7 @@ from penstock.node.requests.queues.settings import check_dead_letter_topic, chec
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.command import QUEUE_LEVEL, check_level
+from penstock.raft.metadata.prefix_usage import queue_growth_problem
 from penstock.raft.metadata.queues import QueueInfo, QueueSettings, settings_problem, settings_record
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import queue_service_pb2 as v1
@@ -94,6 +95,7 @@ class QueueChanges:
         while (existing := self._view.image.queues.get(name)) is None:
             if validate_only:
                 check_level(self._view.image, QUEUE_LEVEL)
+                self._check_quota(name, settings)
                 return settings
             with after_write(may_have_written=is_attempted):
                 await self.prepare(name, deadline_s - loop_s())
@@ -117,9 +119,16 @@ class QueueChanges:
                 altered = metadata.AlterQueue(
                     name=name, queue_epoch=info.queue_epoch, settings=settings_record(settings)
                 )
+                if validate_only:
+                    self._check_quota(name, settings)
                 if validate_only or await self._submit(altered, deadline_s):
                     return settings
             is_attempted = True
+
+    def _check_quota(self, name: str, settings: QueueSettings) -> None:
+        """Refuse a dry run as the metadata would refuse the change."""
+        if problem := queue_growth_problem(self._view.image, name, settings.max_open):
+            raise PenstockError(Reason.QUEUE_LIMIT, problem)
 
     async def _check_target(self, info: QueueInfo, target: str, deadline_s: float) -> None:
         if target and target != info.settings.dead_letter_topic:

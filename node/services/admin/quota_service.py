@@ -1,10 +1,14 @@
-"""QuotaService: quotas of users, clients and addresses. `node.guard.quotas` enforces them."""
+"""QuotaService: the quotas of users, clients and addresses, which `node.guard.quotas` enforces, and of prefixes."""
 
+from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.cluster.access_changes import AccessChangeSubmitter
+from penstock.node.guard.access.authorizer import PERMISSIONS
+from penstock.node.guard.access.call_rules import CLUSTER, CLUSTER_NAME, DESCRIBE, DESCRIBE_CONFIGS, TOPIC
 from penstock.node.guard.quotas.rules import QuotaAlteration, command_of
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.services.rpc.paging import MAX_PAGE, page
 from penstock.node.services.rpc.status import Context
+from penstock.raft.metadata.prefix_usage import usages
 from penstock.raft.metadata.quotas import QuotaEntity, order_of
 from penstock.v1 import quota_service_pb2 as pb
 from penstock.v1 import quota_service_pb2_grpc as services
@@ -47,6 +51,29 @@ class QuotaService(services.QuotaServiceServicer):
             for change in request.changes
         )
         if command.changes and not request.validate_only:
-            timeout_s = min(DEFAULT_TIMEOUT_S, context.time_remaining() or DEFAULT_TIMEOUT_S)
-            await self._changes.alter_quotas(command, timeout_s)
+            await self._changes.alter_quotas(command, _timeout_s(context))
         return pb.AlterQuotasResponse(metadata_version=self._reader.view.image.version)
+
+    async def ListPrefixQuotas(  # noqa: N802
+        self, request: pb.ListPrefixQuotasRequest, context: Context
+    ) -> pb.ListPrefixQuotasResponse:
+        """List the limits of those prefixes that the caller may see, with their usage."""
+        image, may = await self._reader.at_least(request.min_metadata_version, context), PERMISSIONS.get().may
+        sees_all = may(DESCRIBE_CONFIGS, CLUSTER, CLUSTER_NAME)
+        shown = [usage for usage in usages(image) if sees_all or may(DESCRIBE, TOPIC, usage.prefix)]
+        return pb.ListPrefixQuotasResponse(quotas=[pb.PrefixQuota(**usage._asdict()) for usage in shown])
+
+    async def AlterPrefixQuota(  # noqa: N802
+        self, request: pb.AlterPrefixQuotaRequest, context: Context
+    ) -> pb.AlterPrefixQuotaResponse:
+        """Set and remove limits of one prefix, atomically."""
+        change = metadata.AlterPrefixQuota(prefix=request.prefix, put=request.put, removed=request.removed)
+        if request.validate_only:
+            self._changes.check_prefix_quota(change)
+        else:
+            await self._changes.alter_prefix_quota(change, _timeout_s(context))
+        return pb.AlterPrefixQuotaResponse(metadata_version=self._reader.view.image.version)
+
+
+def _timeout_s(context: Context) -> float:
+    return min(DEFAULT_TIMEOUT_S, context.time_remaining() or DEFAULT_TIMEOUT_S)

@@ -252,3 +252,154 @@ class AlterQuotasResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___AlterQuotasResponse: _TypeAlias = AlterQuotasResponse  # noqa: Y015
+
+@_typing.final
+class PrefixQuota(_message.Message):
+    """One limit for all topics, groups, queues, subjects or transactional ids whose names begin with a prefix."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    USED_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
+    key: _builtins.str
+    """stored_bytes, partitions, groups, queues, open_jobs, schema_versions or transactional_ids"""
+    limit: _builtins.int
+    used: _builtins.int
+    """absent: it is not measured yet"""
+    def __init__(
+        self,
+        *,
+        prefix: _builtins.str = ...,
+        key: _builtins.str = ...,
+        limit: _builtins.int = ...,
+        used: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_used", b"_used", "used", b"used"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_used", b"_used", "key", b"key", "limit", b"limit", "prefix", b"prefix", "used", b"used"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__used: _TypeAlias = _typing.Literal["used"]  # noqa: Y015
+    _WhichOneofArgType__used: _TypeAlias = _typing.Literal["_used", b"_used"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__used) -> _WhichOneofReturnType__used | None: ...
+
+Global___PrefixQuota: _TypeAlias = PrefixQuota  # noqa: Y015
+
+@_typing.final
+class ListPrefixQuotasRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MIN_METADATA_VERSION_FIELD_NUMBER: _builtins.int
+    min_metadata_version: _builtins.int
+    """the answer shows all changes up to this one"""
+    def __init__(
+        self,
+        *,
+        min_metadata_version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["min_metadata_version", b"min_metadata_version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListPrefixQuotasRequest: _TypeAlias = ListPrefixQuotasRequest  # noqa: Y015
+
+@_typing.final
+class ListPrefixQuotasResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    QUOTAS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def quotas(self) -> _containers.RepeatedCompositeFieldContainer[Global___PrefixQuota]:
+        """by prefix; there are at most 200 prefixes"""
+
+    def __init__(
+        self,
+        *,
+        quotas: _abc.Iterable[Global___PrefixQuota] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["quotas", b"quotas"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListPrefixQuotasResponse: _TypeAlias = ListPrefixQuotasResponse  # noqa: Y015
+
+@_typing.final
+class AlterPrefixQuotaRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class PutEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PUT_FIELD_NUMBER: _builtins.int
+    REMOVED_FIELD_NUMBER: _builtins.int
+    VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
+    """it must not begin with another prefix that has a quota, nor that one with it"""
+    validate_only: _builtins.bool
+    @_builtins.property
+    def put(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """limits by key"""
+
+    @_builtins.property
+    def removed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """keys"""
+
+    def __init__(
+        self,
+        *,
+        prefix: _builtins.str = ...,
+        put: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        removed: _abc.Iterable[_builtins.str] | None = ...,
+        validate_only: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["prefix", b"prefix", "put", b"put", "removed", b"removed", "validate_only", b"validate_only"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AlterPrefixQuotaRequest: _TypeAlias = AlterPrefixQuotaRequest  # noqa: Y015
+
+@_typing.final
+class AlterPrefixQuotaResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    METADATA_VERSION_FIELD_NUMBER: _builtins.int
+    metadata_version: _builtins.int
+    """which shows the change"""
+    def __init__(
+        self,
+        *,
+        metadata_version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["metadata_version", b"metadata_version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AlterPrefixQuotaResponse: _TypeAlias = AlterPrefixQuotaResponse  # noqa: Y015

@@ -26,8 +26,8 @@ if _version_not_supported:
 
 
 class QuotaServiceStub(object):
-    """Manages the quotas of users, clients and addresses, as in Kafka: see docs/security.md. Each node enforces them
-    separately. Any node answers.
+    """Manages quotas: see docs/security.md. Those of users, clients and addresses limit rates, as in Kafka, and each node
+    enforces them separately. Those of prefixes limit what the whole cluster keeps under such names. Any node answers.
     """
 
     def __init__(self, channel):
@@ -46,11 +46,21 @@ class QuotaServiceStub(object):
                 request_serializer=penstock_dot_v1_dot_quota__service__pb2.AlterQuotasRequest.SerializeToString,
                 response_deserializer=penstock_dot_v1_dot_quota__service__pb2.AlterQuotasResponse.FromString,
                 _registered_method=True)
+        self.ListPrefixQuotas = channel.unary_unary(
+                '/penstock.v1.QuotaService/ListPrefixQuotas',
+                request_serializer=penstock_dot_v1_dot_quota__service__pb2.ListPrefixQuotasRequest.SerializeToString,
+                response_deserializer=penstock_dot_v1_dot_quota__service__pb2.ListPrefixQuotasResponse.FromString,
+                _registered_method=True)
+        self.AlterPrefixQuota = channel.unary_unary(
+                '/penstock.v1.QuotaService/AlterPrefixQuota',
+                request_serializer=penstock_dot_v1_dot_quota__service__pb2.AlterPrefixQuotaRequest.SerializeToString,
+                response_deserializer=penstock_dot_v1_dot_quota__service__pb2.AlterPrefixQuotaResponse.FromString,
+                _registered_method=True)
 
 
 class QuotaServiceServicer(object):
-    """Manages the quotas of users, clients and addresses, as in Kafka: see docs/security.md. Each node enforces them
-    separately. Any node answers.
+    """Manages quotas: see docs/security.md. Those of users, clients and addresses limit rates, as in Kafka, and each node
+    enforces them separately. Those of prefixes limit what the whole cluster keeps under such names. Any node answers.
     """
 
     def ListQuotas(self, request, context):
@@ -61,6 +71,21 @@ class QuotaServiceServicer(object):
 
     def AlterQuotas(self, request, context):
         """Sets and removes quotas, atomically. It may be repeated.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListPrefixQuotas(self, request, context):
+        """Lists the quotas of prefixes with their usage. Without DESCRIBE_CONFIGS on the cluster, a caller gets those of the
+        prefixes whose topics it may describe.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AlterPrefixQuota(self, request, context):
+        """Sets and removes limits of one prefix, atomically. It may be repeated. It needs feature level 22.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -79,6 +104,16 @@ def add_QuotaServiceServicer_to_server(servicer, server):
                     request_deserializer=penstock_dot_v1_dot_quota__service__pb2.AlterQuotasRequest.FromString,
                     response_serializer=penstock_dot_v1_dot_quota__service__pb2.AlterQuotasResponse.SerializeToString,
             ),
+            'ListPrefixQuotas': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListPrefixQuotas,
+                    request_deserializer=penstock_dot_v1_dot_quota__service__pb2.ListPrefixQuotasRequest.FromString,
+                    response_serializer=penstock_dot_v1_dot_quota__service__pb2.ListPrefixQuotasResponse.SerializeToString,
+            ),
+            'AlterPrefixQuota': grpc.unary_unary_rpc_method_handler(
+                    servicer.AlterPrefixQuota,
+                    request_deserializer=penstock_dot_v1_dot_quota__service__pb2.AlterPrefixQuotaRequest.FromString,
+                    response_serializer=penstock_dot_v1_dot_quota__service__pb2.AlterPrefixQuotaResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'penstock.v1.QuotaService', rpc_method_handlers)
@@ -88,8 +123,8 @@ def add_QuotaServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class QuotaService(object):
-    """Manages the quotas of users, clients and addresses, as in Kafka: see docs/security.md. Each node enforces them
-    separately. Any node answers.
+    """Manages quotas: see docs/security.md. Those of users, clients and addresses limit rates, as in Kafka, and each node
+    enforces them separately. Those of prefixes limit what the whole cluster keeps under such names. Any node answers.
     """
 
     @staticmethod
@@ -136,6 +171,60 @@ class QuotaService(object):
             '/penstock.v1.QuotaService/AlterQuotas',
             penstock_dot_v1_dot_quota__service__pb2.AlterQuotasRequest.SerializeToString,
             penstock_dot_v1_dot_quota__service__pb2.AlterQuotasResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListPrefixQuotas(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.v1.QuotaService/ListPrefixQuotas',
+            penstock_dot_v1_dot_quota__service__pb2.ListPrefixQuotasRequest.SerializeToString,
+            penstock_dot_v1_dot_quota__service__pb2.ListPrefixQuotasResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AlterPrefixQuota(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.v1.QuotaService/AlterPrefixQuota',
+            penstock_dot_v1_dot_quota__service__pb2.AlterPrefixQuotaRequest.SerializeToString,
+            penstock_dot_v1_dot_quota__service__pb2.AlterPrefixQuotaResponse.FromString,
             options,
             channel_credentials,
             insecure,

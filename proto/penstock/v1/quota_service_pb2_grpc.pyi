@@ -27,8 +27,8 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class QuotaServiceStub:
-    """Manages the quotas of users, clients and addresses, as in Kafka: see docs/security.md. Each node enforces them
-    separately. Any node answers.
+    """Manages quotas: see docs/security.md. Those of users, clients and addresses limit rates, as in Kafka, and each node
+    enforces them separately. Those of prefixes limit what the whole cluster keeps under such names. Any node answers.
     """
 
     @_typing.overload
@@ -38,21 +38,33 @@ class QuotaServiceStub:
     ListQuotas: _grpc.UnaryUnaryMultiCallable[_quota_service_pb2.ListQuotasRequest, _quota_service_pb2.ListQuotasResponse]
     AlterQuotas: _grpc.UnaryUnaryMultiCallable[_quota_service_pb2.AlterQuotasRequest, _quota_service_pb2.AlterQuotasResponse]
     """Sets and removes quotas, atomically. It may be repeated."""
+    ListPrefixQuotas: _grpc.UnaryUnaryMultiCallable[_quota_service_pb2.ListPrefixQuotasRequest, _quota_service_pb2.ListPrefixQuotasResponse]
+    """Lists the quotas of prefixes with their usage. Without DESCRIBE_CONFIGS on the cluster, a caller gets those of the
+    prefixes whose topics it may describe.
+    """
+    AlterPrefixQuota: _grpc.UnaryUnaryMultiCallable[_quota_service_pb2.AlterPrefixQuotaRequest, _quota_service_pb2.AlterPrefixQuotaResponse]
+    """Sets and removes limits of one prefix, atomically. It may be repeated. It needs feature level 22."""
 
 @_typing.type_check_only
 class QuotaServiceAsyncStub(QuotaServiceStub):
-    """Manages the quotas of users, clients and addresses, as in Kafka: see docs/security.md. Each node enforces them
-    separately. Any node answers.
+    """Manages quotas: see docs/security.md. Those of users, clients and addresses limit rates, as in Kafka, and each node
+    enforces them separately. Those of prefixes limit what the whole cluster keeps under such names. Any node answers.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     ListQuotas: _aio.UnaryUnaryMultiCallable[_quota_service_pb2.ListQuotasRequest, _quota_service_pb2.ListQuotasResponse]  # type: ignore[assignment]
     AlterQuotas: _aio.UnaryUnaryMultiCallable[_quota_service_pb2.AlterQuotasRequest, _quota_service_pb2.AlterQuotasResponse]  # type: ignore[assignment]
     """Sets and removes quotas, atomically. It may be repeated."""
+    ListPrefixQuotas: _aio.UnaryUnaryMultiCallable[_quota_service_pb2.ListPrefixQuotasRequest, _quota_service_pb2.ListPrefixQuotasResponse]  # type: ignore[assignment]
+    """Lists the quotas of prefixes with their usage. Without DESCRIBE_CONFIGS on the cluster, a caller gets those of the
+    prefixes whose topics it may describe.
+    """
+    AlterPrefixQuota: _aio.UnaryUnaryMultiCallable[_quota_service_pb2.AlterPrefixQuotaRequest, _quota_service_pb2.AlterPrefixQuotaResponse]  # type: ignore[assignment]
+    """Sets and removes limits of one prefix, atomically. It may be repeated. It needs feature level 22."""
 
 class QuotaServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Manages the quotas of users, clients and addresses, as in Kafka: see docs/security.md. Each node enforces them
-    separately. Any node answers.
+    """Manages quotas: see docs/security.md. Those of users, clients and addresses limit rates, as in Kafka, and each node
+    enforces them separately. Those of prefixes limit what the whole cluster keeps under such names. Any node answers.
     """
 
     @_abc_1.abstractmethod
@@ -69,5 +81,23 @@ class QuotaServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_quota_service_pb2.AlterQuotasResponse, _abc.Awaitable[_quota_service_pb2.AlterQuotasResponse]]:
         """Sets and removes quotas, atomically. It may be repeated."""
+
+    @_abc_1.abstractmethod
+    def ListPrefixQuotas(
+        self,
+        request: _quota_service_pb2.ListPrefixQuotasRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_quota_service_pb2.ListPrefixQuotasResponse, _abc.Awaitable[_quota_service_pb2.ListPrefixQuotasResponse]]:
+        """Lists the quotas of prefixes with their usage. Without DESCRIBE_CONFIGS on the cluster, a caller gets those of the
+        prefixes whose topics it may describe.
+        """
+
+    @_abc_1.abstractmethod
+    def AlterPrefixQuota(
+        self,
+        request: _quota_service_pb2.AlterPrefixQuotaRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_quota_service_pb2.AlterPrefixQuotaResponse, _abc.Awaitable[_quota_service_pb2.AlterPrefixQuotaResponse]]:
+        """Sets and removes limits of one prefix, atomically. It may be repeated. It needs feature level 22."""
 
 def add_QuotaServiceServicer_to_server(servicer: QuotaServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

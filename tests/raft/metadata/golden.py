@@ -596,6 +596,42 @@ def history_21() -> World:
     return world
 
 
+def history_22() -> World:
+    """Quotas of prefixes: too early; set, overlapping, noted and removed; each count at its limit and beyond it."""
+    world = World.with_nodes(3, level=21)
+    limit_prefix(world, "early.", groups=1)
+    world.supported_level = 22
+    for node_id in (1, 2, 3):
+        world.register(node_id)
+    world.do(raise_feature_level=pb.RaiseFeatureLevel(feature_level=22))
+    make_offsets(world)
+    limit_prefix(world, "ads.", partitions=2, groups=1, queues=2, open_jobs=25, schema_versions=1, stored_bytes=9)
+    for prefix in ("ads", "ads.old.", "", "gone.", "shop."):
+        limit_prefix(world, prefix, transactional_ids=3, stored_bytes=2**40)
+    note_usage(world, ("ads.", "stored_bytes", 10), ("ads.", "groups", 7), ("none.", "stored_bytes", 1))
+    note_usage(world, ("shop.", "stored_bytes", 5), ("shop.", "transactional_ids", 2))
+    limit_prefix(world, "shop.", "stored_bytes")
+    limit_prefix(world, "gone.", "stored_bytes", "transactional_ids")
+    for number, max_open in enumerate((10, 20, 10, 1)):
+        world.create(f"ads.{number}")
+        alter(world, change(world, group_id=f"ads.group-{number}"))
+        settings = settings_record(QueueSettings(max_open=max_open))
+        world.do(alter_queue=pb.AlterQueue(name=f"ads.queue-{number}", settings=settings))
+        register(world, "ads.0-value", f"schema {number}")
+    return world
+
+
+def limit_prefix(world: World, prefix: str, *removed: str, **put: int) -> pb.MetadataResult:
+    """Remove and set limits of a prefix."""
+    return world.do(alter_prefix_quota=pb.AlterPrefixQuota(prefix=prefix, put=put, removed=removed))
+
+
+def note_usage(world: World, *usages: tuple[str, str, int]) -> pb.MetadataResult:
+    """Note what is used of each prefix and key."""
+    noted = [pb.PrefixUsage(prefix=prefix, key=key, used=used) for prefix, key, used in usages]
+    return world.do(note_prefix_usage=pb.NotePrefixUsage(usages=noted))
+
+
 def report_backup(world: World, location: str, time_ms: int, every_ms: int = 0, **event: object) -> pb.MetadataResult:
     """Apply what ReportBackup submits."""
     report = {"location": location, "every_ms": every_ms, **event}
@@ -671,6 +707,7 @@ HISTORIES = {
     19: history_19,
     20: history_20,
     21: history_21,
+    22: history_22,
 }
 
 

@@ -533,6 +533,13 @@ async def alter_quotas(caller):
 
 
 @plays()
+async def alter_prefix_quota(caller):
+    prefix = f"{caller.name()}."
+    request = quotas.AlterPrefixQuotaRequest(prefix=prefix, put={"groups": 1})
+    return Write(request, caller.ever(lambda image: prefix in image.prefix_quotas))
+
+
+@plays()
 async def restore_metadata(caller):
     """Takes two commands."""
     names = caller.name(), caller.name()

@@ -70,7 +70,7 @@ class _RefusalEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Refusal.Value
     REFUSAL_NOT_COORDINATOR: _Refusal.ValueType  # 13
     """the sender does not coordinate the group in that epoch (rule 31)"""
     REFUSAL_LIMIT: _Refusal.ValueType  # 14
-    """of groups, or of the members or partitions of one; of the schema registry; of users, ACLs or quotas"""
+    """of groups, or of the members or partitions of one; of the schema registry; of users, ACLs or quotas; of a prefix"""
     REFUSAL_SCHEMA_IN_USE: _Refusal.ValueType  # 15
     """other schemas refer to it"""
     REFUSAL_NAME_TAKEN: _Refusal.ValueType  # 16
@@ -102,7 +102,7 @@ REFUSAL_INVALID: Refusal.ValueType  # 12
 REFUSAL_NOT_COORDINATOR: Refusal.ValueType  # 13
 """the sender does not coordinate the group in that epoch (rule 31)"""
 REFUSAL_LIMIT: Refusal.ValueType  # 14
-"""of groups, or of the members or partitions of one; of the schema registry; of users, ACLs or quotas"""
+"""of groups, or of the members or partitions of one; of the schema registry; of users, ACLs or quotas; of a prefix"""
 REFUSAL_SCHEMA_IN_USE: Refusal.ValueType  # 15
 """other schemas refer to it"""
 REFUSAL_NAME_TAKEN: Refusal.ValueType  # 16
@@ -150,6 +150,8 @@ class MetadataCommand(_message.Message):
     SET_COPY_THROTTLE_FIELD_NUMBER: _builtins.int
     SET_TIERS_FIELD_NUMBER: _builtins.int
     ALTER_BACKUP_REPORTS_FIELD_NUMBER: _builtins.int
+    ALTER_PREFIX_QUOTA_FIELD_NUMBER: _builtins.int
+    NOTE_PREFIX_USAGE_FIELD_NUMBER: _builtins.int
     feature_level: _builtins.int
     """The feature level that this command needs. If it is above the cluster's level, the command is refused. If it is
     above what this version supports, the node stops.
@@ -254,6 +256,14 @@ class MetadataCommand(_message.Message):
     def alter_backup_reports(self) -> Global___AlterBackupReports:
         """feature level 21"""
 
+    @_builtins.property
+    def alter_prefix_quota(self) -> Global___AlterPrefixQuota:
+        """feature level 22"""
+
+    @_builtins.property
+    def note_prefix_usage(self) -> Global___NotePrefixUsage:
+        """feature level 22"""
+
     def __init__(
         self,
         *,
@@ -290,12 +300,14 @@ class MetadataCommand(_message.Message):
         set_copy_throttle: Global___SetCopyThrottle | None = ...,
         set_tiers: Global___SetTiers | None = ...,
         alter_backup_reports: Global___AlterBackupReports | None = ...,
+        alter_prefix_quota: Global___AlterPrefixQuota | None = ...,
+        note_prefix_usage: Global___NotePrefixUsage | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_backup_reports", b"alter_backup_reports", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_queue", b"alter_queue", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node", "reserve_restart", b"reserve_restart", "set_copy_throttle", b"set_copy_throttle", "set_tiers", b"set_tiers"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_backup_reports", b"alter_backup_reports", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_prefix_quota", b"alter_prefix_quota", "alter_queue", b"alter_queue", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_prefix_usage", b"note_prefix_usage", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node", "reserve_restart", b"reserve_restart", "set_copy_throttle", b"set_copy_throttle", "set_tiers", b"set_tiers"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_backup_reports", b"alter_backup_reports", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_queue", b"alter_queue", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "feature_level", b"feature_level", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node", "reserve_restart", b"reserve_restart", "set_copy_throttle", b"set_copy_throttle", "set_tiers", b"set_tiers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_backup_reports", b"alter_backup_reports", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_prefix_quota", b"alter_prefix_quota", "alter_queue", b"alter_queue", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "feature_level", b"feature_level", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_prefix_usage", b"note_prefix_usage", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node", "reserve_restart", b"reserve_restart", "set_copy_throttle", b"set_copy_throttle", "set_tiers", b"set_tiers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["genesis", "raise_feature_level", "register_node", "fence_node", "drain_node", "admit_voter", "create_topic", "alter_topic_config", "add_partitions", "delete_topic", "alter_isr", "elect_leaders", "alter_replicas", "allocate_producer_ids", "reassign_partitions", "complete_reassignments", "note_store_state", "alter_groups", "register_schema", "delete_schemas", "configure_schemas", "alter_users", "alter_acls", "alter_quotas", "remove_node", "change_voters", "identify_cluster", "alter_queue", "reserve_restart", "set_copy_throttle", "set_tiers", "alter_backup_reports"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["genesis", "raise_feature_level", "register_node", "fence_node", "drain_node", "admit_voter", "create_topic", "alter_topic_config", "add_partitions", "delete_topic", "alter_isr", "elect_leaders", "alter_replicas", "allocate_producer_ids", "reassign_partitions", "complete_reassignments", "note_store_state", "alter_groups", "register_schema", "delete_schemas", "configure_schemas", "alter_users", "alter_acls", "alter_quotas", "remove_node", "change_voters", "identify_cluster", "alter_queue", "reserve_restart", "set_copy_throttle", "set_tiers", "alter_backup_reports", "alter_prefix_quota", "note_prefix_usage"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -2513,6 +2525,176 @@ class QuotaChange(_message.Message):
 Global___QuotaChange: _TypeAlias = QuotaChange  # noqa: Y015
 
 @_typing.final
+class AlterPrefixQuota(_message.Message):
+    """Changes the quota of a prefix of names. It states the resulting values, so it is idempotent."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class PutEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PUT_FIELD_NUMBER: _builtins.int
+    REMOVED_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
+    @_builtins.property
+    def put(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """by key, such as stored_bytes"""
+
+    @_builtins.property
+    def removed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """keys"""
+
+    def __init__(
+        self,
+        *,
+        prefix: _builtins.str = ...,
+        put: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        removed: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["prefix", b"prefix", "put", b"put", "removed", b"removed"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AlterPrefixQuota: _TypeAlias = AlterPrefixQuota  # noqa: Y015
+
+@_typing.final
+class NotePrefixUsage(_message.Message):
+    """Records what the nodes have measured for the quotas of prefixes. Usage that it does not name stays as it is."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    USAGES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def usages(self) -> _containers.RepeatedCompositeFieldContainer[Global___PrefixUsage]: ...
+    def __init__(
+        self,
+        *,
+        usages: _abc.Iterable[Global___PrefixUsage] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["usages", b"usages"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NotePrefixUsage: _TypeAlias = NotePrefixUsage  # noqa: Y015
+
+@_typing.final
+class PrefixUsage(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    USED_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
+    key: _builtins.str
+    """stored_bytes or transactional_ids"""
+    used: _builtins.int
+    def __init__(
+        self,
+        *,
+        prefix: _builtins.str = ...,
+        key: _builtins.str = ...,
+        used: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "prefix", b"prefix", "used", b"used"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PrefixUsage: _TypeAlias = PrefixUsage  # noqa: Y015
+
+@_typing.final
+class PrefixQuotaRecord(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class LimitsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class NotedEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    PREFIX_FIELD_NUMBER: _builtins.int
+    LIMITS_FIELD_NUMBER: _builtins.int
+    NOTED_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
+    @_builtins.property
+    def limits(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]: ...
+    @_builtins.property
+    def noted(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """the measured usage"""
+
+    def __init__(
+        self,
+        *,
+        prefix: _builtins.str = ...,
+        limits: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        noted: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits", "noted", b"noted", "prefix", b"prefix"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PrefixQuotaRecord: _TypeAlias = PrefixQuotaRecord  # noqa: Y015
+
+@_typing.final
 class QuotaEntityRecord(_message.Message):
     """The entity that a quota applies to. An absent field is not part of the entity. An empty one is the default, for each
     name without a quota of its own.
@@ -2867,6 +3049,7 @@ class MetadataSnapshot(_message.Message):
     ORIGINS_FIELD_NUMBER: _builtins.int
     TIER_LOCATION_FIELD_NUMBER: _builtins.int
     BACKUP_REPORTS_FIELD_NUMBER: _builtins.int
+    PREFIX_QUOTAS_FIELD_NUMBER: _builtins.int
     format: _builtins.int
     """1"""
     version: _builtins.int
@@ -2935,6 +3118,10 @@ class MetadataSnapshot(_message.Message):
     def backup_reports(self) -> _containers.RepeatedCompositeFieldContainer[_backup_service_pb2.BackupReport]:
         """feature level 21; the oldest first"""
 
+    @_builtins.property
+    def prefix_quotas(self) -> _containers.RepeatedCompositeFieldContainer[Global___PrefixQuotaRecord]:
+        """feature level 22; by prefix"""
+
     def __init__(
         self,
         *,
@@ -2960,10 +3147,11 @@ class MetadataSnapshot(_message.Message):
         origins: _abc.Iterable[_builtins.str] | None = ...,
         tier_location: _backup_service_pb2.TierLocationState | None = ...,
         backup_reports: _abc.Iterable[_backup_service_pb2.BackupReport] | None = ...,
+        prefix_quotas: _abc.Iterable[Global___PrefixQuotaRecord] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second", "_has_removed_rights", b"_has_removed_rights", "access", b"access", "copy_bytes_per_second", b"copy_bytes_per_second", "has_removed_rights", b"has_removed_rights", "quotas", b"quotas", "restart", b"restart", "schemas", b"schemas", "tier_location", b"tier_location", "voter_change", b"voter_change"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second", "_has_removed_rights", b"_has_removed_rights", "access", b"access", "backup_reports", b"backup_reports", "cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "copy_bytes_per_second", b"copy_bytes_per_second", "feature_level", b"feature_level", "format", b"format", "groups", b"groups", "has_removed_rights", b"has_removed_rights", "next_producer_id", b"next_producer_id", "nodes", b"nodes", "origins", b"origins", "queues", b"queues", "quotas", b"quotas", "requests", b"requests", "restart", b"restart", "schemas", b"schemas", "tier_location", b"tier_location", "tiers", b"tiers", "topics", b"topics", "version", b"version", "voter_change", b"voter_change"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second", "_has_removed_rights", b"_has_removed_rights", "access", b"access", "backup_reports", b"backup_reports", "cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "copy_bytes_per_second", b"copy_bytes_per_second", "feature_level", b"feature_level", "format", b"format", "groups", b"groups", "has_removed_rights", b"has_removed_rights", "next_producer_id", b"next_producer_id", "nodes", b"nodes", "origins", b"origins", "prefix_quotas", b"prefix_quotas", "queues", b"queues", "quotas", b"quotas", "requests", b"requests", "restart", b"restart", "schemas", b"schemas", "tier_location", b"tier_location", "tiers", b"tiers", "topics", b"topics", "version", b"version", "voter_change", b"voter_change"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__copy_bytes_per_second: _TypeAlias = _typing.Literal["copy_bytes_per_second"]  # noqa: Y015
     _WhichOneofArgType__copy_bytes_per_second: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second"]  # noqa: Y015

@@ -1,0 +1,91 @@
+"""Quotas for what a team keeps under a prefix of names: their keys, their states, and the words for them. Pure.
+
+Refusals, health, the command line and the console take their texts from here.
+"""
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from enum import StrEnum
+from typing import NamedTuple
+
+from penstock.protocol.count_limits import WARNING_PERCENT
+
+MAX_PREFIXES = 200
+MAX_PREFIX = 249
+"""The most characters of a prefix. No name is longer."""
+MAX_LIMIT = 2**63 - 1
+
+
+class QuotaKey(StrEnum):
+    """What a prefix's quota limits."""
+
+    STORED_BYTES = "stored_bytes"
+    PARTITIONS = "partitions"
+    GROUPS = "groups"
+    QUEUES = "queues"
+    OPEN_JOBS = "open_jobs"
+    SCHEMA_VERSIONS = "schema_versions"
+    TRANSACTIONAL_IDS = "transactional_ids"
+
+
+KEYS = tuple(key.value for key in QuotaKey)
+MEASURED_KEYS = frozenset({QuotaKey.STORED_BYTES.value, QuotaKey.TRANSACTIONAL_IDS.value})
+"""The keys whose usage the nodes measure and report. That of the others is counted in the metadata."""
+
+REMEDIES: dict[str, str] = {
+    QuotaKey.STORED_BYTES: "trim or delete topics, or shorten their retention (`penstock topic list` has the sizes)",
+    QuotaKey.PARTITIONS: "delete topics that are not used",
+    QuotaKey.GROUPS: "delete groups that are not used (`penstock group list --state empty`)",
+    QuotaKey.QUEUES: "delete queues that are not used",
+    QuotaKey.OPEN_JOBS: "each queue counts with its max_open, so give queues a lower one (--max-open)",
+    QuotaKey.SCHEMA_VERSIONS: "delete versions for good (`penstock schema delete SUBJECT`, then with --permanent)",
+    QuotaKey.TRANSACTIONAL_IDS: "reuse ids, or wait until unused ones expire",
+}
+"""How a team makes room by itself."""
+
+
+class QuotaUsage(NamedTuple):
+    """One limit of a prefix, and how much of it is used."""
+
+    prefix: str
+    key: str
+    limit: int
+    used: int | None
+    """None until the nodes have measured it for the first time, which takes some seconds."""
+
+    @property
+    def is_reached(self) -> bool:
+        """Whether growth is refused."""
+        return (self.used or 0) >= self.limit
+
+    @property
+    def is_near(self) -> bool:
+        """Whether an operator should be warned. That is so also when it is reached."""
+        return 100 * (self.used or 0) >= WARNING_PERCENT * self.limit
+
+    def refusal(self, more: int = 1) -> str:
+        """Return the message for a growth by `more` that this limit does not allow."""
+        wanted = "" if more == 1 else f", and this needs {more} more"
+        return (
+            f"the prefix {self.prefix!r} uses {self.used or 0} of its quota {self.key}={self.limit}{wanted}: "
+            f"{REMEDIES[self.key]}, or have the quota raised"
+        )
+
+
+def prefix_of(name: str, prefixes: Sequence[str]) -> str | None:
+    """Return the one of these prefixes with which a name begins. They must be sorted, and must not overlap."""
+    above = bisect_right(prefixes, name)
+    return prefixes[above - 1] if above and name.startswith(prefixes[above - 1]) else None
+
+
+def change_problem(prefix: str, put: dict[str, int], removed: list[str]) -> str | None:
+    """Return what is wrong with a change of a prefix's quota, whatever quotas there are."""
+    if not 0 < len(prefix) <= MAX_PREFIX:
+        return f"a prefix has 1 to {MAX_PREFIX} characters, not {len(prefix)}"
+    if put and "*" in prefix:
+        return f"a prefix is the beginning of names, without a wildcard: write {prefix.partition('*')[0]!r}"
+    if unknown := sorted({*put, *removed}.difference(KEYS)):
+        return f"a prefix has no quota {unknown[0][:100]!r}; there are {', '.join(KEYS)}"
+    if both := sorted(put.keys() & removed):
+        return f"{both[0]} is both set and removed"
+    return next((f"{key} is not in 0..{MAX_LIMIT}" for key, limit in put.items() if not 0 <= limit <= MAX_LIMIT), None)
