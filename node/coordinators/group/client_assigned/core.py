@@ -275,7 +275,7 @@ class ClientAssignedGroupCore:
         ):
             member.request, member.heard_ms, member.connection_id = request, now_ms, request.connection_id
             if self.phase is ClassicGroupPhase.STABLE and self._is_storing_takeover:  # it may be this one's
-                member.waits = True
+                member.waits = member.has_synced = True  # it cannot sync in time while its answer is held
                 return []
             return [self._joined(request.member_id)]
         if member is not None:

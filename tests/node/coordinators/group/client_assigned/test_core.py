@@ -304,6 +304,19 @@ def test_that_share_stays_if_somebody_comes_in_time(comes) -> None:
     assert (driver.verdict(holder), driver.core.member_count) == (ClassicMemberStatus.OK, 3)
 
 
+def test_that_share_stays_while_its_member_waits_for_the_coordinator() -> None:
+    driver = with_absent_member()
+    driver.join(request("static", instance_id="j"), request("b"), request("c"))
+    driver.wait(REBALANCE_MS)
+    driver.sync("b", "c", "static")
+    driver.is_slow = True
+    driver.join(request("successor", instance_id="j"), request("away", instance_id="i"))
+    driver.wait(REBALANCE_MS, "b", "c")
+    driver.store()
+    driver.wait(1)
+    assert (driver.verdict("away"), driver.core.member_count) == (ClassicMemberStatus.OK, 4)
+
+
 def test_rule_46_who_was_replaced_learns_it_after_several_successors_and_from_the_next_coordinator() -> None:
     driver = Driver()
     for name in ("old", "new", "newest"):
