@@ -62,6 +62,7 @@ LONG = (
     "node/schemas/test_rest_codes.py",
     "node/test_main.py",
     "quotas/test_calls.py",
+    "quotas/test_commands.py",
     "quotas/test_kafkas_clients.py",
     "raft/test_cluster.py",
     "raft/test_namesakes.py",

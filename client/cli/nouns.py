@@ -24,7 +24,7 @@ _NOUNS = {
     "transaction": ("Inspect transactions, and abort them.", "records.transaction"),
     "schema": ("Register schemas, and check what they may change.", "records.schema"),
     "client": ("The programs that use the cluster.", "access.client"),
-    "quota": ("Limit what users and clients use.", "access.quota"),
+    "quota": ("Limit what users, clients and teams use.", "access.quota"),
     "cluster": ("The cluster as a whole.", "nodes.cluster"),
     "broker": ("The cluster's nodes.", "nodes.broker"),
     "backup": ("Back up a cluster, and restore it.", "tools.backup"),

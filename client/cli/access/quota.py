@@ -1,4 +1,4 @@
-"""`penstock quota`: lists, sets and removes the quotas of users, client ids and IP addresses."""
+"""`penstock quota`: lists, sets and removes the quotas of users, client ids, IP addresses and prefixes of names."""
 
 import math
 from collections.abc import Sequence
@@ -6,12 +6,13 @@ from typing import Annotated, Any, NamedTuple
 
 import typer
 
-from penstock.client import Admin
+from penstock.client import AccessDeniedError, Admin
+from penstock.client.cli.access import prefix_quota
 from penstock.client.cli.common.arguments import UNITS
-from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, OutputTable, ask, printable, show
+from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, OutputTable, ask, printable, say, show
 from penstock.client.cli.settings import Settings, command
 
-app = typer.Typer(help="Limit what users and clients use.", no_args_is_help=True, rich_markup_mode=None)
+app = typer.Typer(help="Limit what users, clients and teams use.", no_args_is_help=True, rich_markup_mode=None)
 COLUMNS = ("user", "client", "address", "limit", "value")
 DEFAULT = "(default)"
 """The label of the default quotas, which apply to everybody without their own."""
@@ -31,18 +32,28 @@ Address = Annotated[str | None, typer.Option("--ip", metavar="ADDRESS", help="An
 EachUser = Annotated[bool, typer.Option("--user-defaults", help="Each user without limits of its own.")]
 EachClient = Annotated[bool, typer.Option("--client-defaults", help="Each client without limits of its own.")]
 EachAddress = Annotated[bool, typer.Option("--ip-defaults", help="Each address without limits of its own.")]
+Prefix = Annotated[
+    str | None, typer.Option("--prefix", metavar="PREFIX", help="All names that begin so, as those of a team.")
+]
 
 
 @command(app, "list", "bootstrap", "timeout", "watch")
 def list_(settings: Settings) -> int:
-    """List all limits.
+    """List all limits, and how much each prefix uses of its own. A team sees the prefixes of its topics.
 
     \b
     Example: penstock quota list
     """
 
     async def once(admin: Admin) -> int:
-        found = await admin.list_quotas()
+        usages = await prefix_quota.visible_usages(admin)
+        try:
+            found = await admin.list_quotas()
+        except AccessDeniedError:
+            if not usages:
+                raise
+            found = []
+            say("penstock: the limits of users, clients and addresses are left out: you may not see them")
         quotas = [(QuotaEntityOptions(quota.user, quota.client_id, quota.ip), quota.limits) for quota in found]
         rows = [
             (*("" if name is None else name or DEFAULT for name in entity), limit, _number(value))
@@ -50,7 +61,11 @@ def list_(settings: Settings) -> int:
             for limit, value in limits.items()
         ]
         document = {"quotas": [{**_document(entity), "limits": dict(limits)} for entity, limits in quotas]}
-        show(settings, document, OutputTable(COLUMNS, rows))
+        parts: list[OutputTable | str] = [OutputTable(COLUMNS, rows)]
+        if usages:
+            document["prefixes"] = prefix_quota.usage_document(usages)
+            parts = [*([*parts, ""] if rows else []), prefix_quota.usage_table(settings, usages)]
+        show(settings, document, *parts)
         return EXIT_OK
 
     return ask(settings, once)
@@ -67,8 +82,9 @@ def set_(  # noqa: PLR0913  the options of the command
     user_defaults: EachUser = False,
     client_defaults: EachClient = False,
     ip_defaults: EachAddress = False,
+    prefix: Prefix = None,
 ) -> int:
-    """Set limits. Each node enforces them by itself, and throttles clients that exceed one.
+    """Set limits. Each node throttles clients that exceed a rate. A prefix at its limit cannot grow.
 
     \b
     Limits of users and clients:
@@ -78,13 +94,27 @@ def set_(  # noqa: PLR0913  the options of the command
     Limits of addresses, at the ports for Kafka's clients and for schemas:
       connection_creation_rate=10   new connections per second
       connections=100               connections at the same time
+    Limits of a prefix, in the whole cluster:
+      stored_bytes=200G             bytes of all replicas on the nodes' disks
+      partitions=1000               partitions of its topics
+      groups=500                    groups
+      queues=100                    queues
+      open_jobs=1M                  the sum of its queues' --max-open
+      schema_versions=1000          versions of its subjects
+      transactional_ids=1000        transactional ids
+    The units k, M and G are powers of 1000. Bytes also take Ki, Mi and Gi.
 
     \b
     Examples:
       penstock quota set producer_byte_rate=1M --user alice
       penstock quota set consumer_byte_rate=5M --user-defaults
+      penstock quota set stored_bytes=200G partitions=1000 groups=500 --prefix ads.
     """
-    entity = _entity_of((user, client_id, ip), (user_defaults, client_defaults, ip_defaults))
+    names, defaults = (user, client_id, ip), (user_defaults, client_defaults, ip_defaults)
+    _check_prefix("set", limits, prefix, names_somebody=any(defaults) or names != (None, None, None))
+    if prefix is not None:
+        return prefix_quota.set_limits(settings, prefix, limits)
+    entity = _entity_of(names, defaults)
     new_limits = dict(_limit(text) for text in limits)
 
     async def once(admin: Admin) -> int:
@@ -113,13 +143,20 @@ def remove(  # noqa: PLR0913  the options of the command
     user_defaults: EachUser = False,
     client_defaults: EachClient = False,
     ip_defaults: EachAddress = False,
+    prefix: Prefix = None,
 ) -> int:
     """Remove limits. Exit code 1 if there were none.
 
     \b
-    Example: penstock quota remove producer_byte_rate --user alice
+    Examples:
+      penstock quota remove producer_byte_rate --user alice
+      penstock quota remove --prefix ads.
     """
-    entity = _entity_of((user, client_id, ip), (user_defaults, client_defaults, ip_defaults))
+    names, defaults = (user, client_id, ip), (user_defaults, client_defaults, ip_defaults)
+    _check_prefix("remove", limits or (), prefix, names_somebody=any(defaults) or names != (None, None, None))
+    if prefix is not None:
+        return prefix_quota.remove_limits(settings, prefix, limits or ())
+    entity = _entity_of(names, defaults)
 
     async def once(admin: Admin) -> int:
         removed = await admin.remove_quota(
@@ -133,13 +170,25 @@ def remove(  # noqa: PLR0913  the options of the command
     return ask(settings, once)
 
 
+def _check_prefix(verb: str, limits: Sequence[str], prefix: str | None, *, names_somebody: bool) -> None:
+    if prefix is None:
+        prefix_quota.check_without_prefix(verb, limits, names_somebody=names_somebody)
+    elif names_somebody:
+        raise typer.BadParameter(
+            "a prefix's limits count for all users and clients: give --prefix a command of its own, "
+            f"as `penstock quota {verb} {'partitions=1000 ' if verb == 'set' else ''}--prefix ads.`"
+        )
+    elif not prefix:
+        raise typer.BadParameter("a prefix must not be empty")
+
+
 def _entity_of(names: Sequence[str | None], defaults: Sequence[bool]) -> QuotaEntityOptions:
     if any(name is not None and is_default for name, is_default in zip(names, defaults, strict=True)):
         raise typer.BadParameter("give a name or the defaults, not both")
     if any(name == "" for name in names):
         raise typer.BadParameter("a name must not be empty; for a default, use an option like --user-defaults")
     if not any(names) and not any(defaults):
-        raise typer.BadParameter("say for whom: --user, --client-id or --ip, or one of the defaults")
+        raise typer.BadParameter("say for whom: --user, --client-id or --ip, one of the defaults, or --prefix")
     return QuotaEntityOptions._make(
         "" if is_default else name for name, is_default in zip(names, defaults, strict=True)
     )
