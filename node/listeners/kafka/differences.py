@@ -647,7 +647,8 @@ OF_GROUPS = (
         "is then fenced, with KIP-848 too. A classic member has to ask again every 20 s.",
         kafka="In the classic protocol it fences the running member at once. With KIP-848 it refuses the new one.",
         reason="That member goes on reading until its next heartbeat, so both would have the partitions (rule 21).",
-        remedy="Stop the former process. If its machine may vanish without closing connections, keep the session short.",
+        remedy="Stop the former process. If its machine may vanish without closing connections, "
+        "keep the session short.",
         errors=_AGAIN,
         clients="They join again, as for `late-join`.",
     ),
