@@ -26,6 +26,7 @@ from penstock.node.parts.health import HealthSubsystem
 from penstock.node.parts.membership import MembershipSubsystem
 from penstock.node.parts.partitions import PartitionSubsystem
 from penstock.node.parts.platform import HostPlatform
+from penstock.node.parts.prefix_quotas import PrefixQuotaSubsystem
 from penstock.node.parts.queues import FinishedRecordSubsystem, QueueSubsystem
 from penstock.node.parts.records import RecordSubsystem
 from penstock.node.parts.storage import StorageSubsystem
@@ -165,6 +166,7 @@ class Broker:
         transactions = add(TransactionSubsystem(node, cluster, records, groups, calls))
         queues = add(QueueSubsystem(node, cluster, membership, access, records, groups.leaders))
         finished = add(FinishedRecordSubsystem(node, cluster, records, queues))
+        prefix_quotas = add(PrefixQuotaSubsystem(node, storage, cluster, membership, partitions))
         health = HealthSubsystem(
             node,
             tuple(made),
@@ -187,6 +189,7 @@ class Broker:
             groups,
             transactions,
             queues,
+            prefix_quotas,
             membership,
             add(health),
         )

@@ -64,6 +64,7 @@ LONG = (
     "quotas/test_calls.py",
     "quotas/test_commands.py",
     "quotas/test_kafkas_clients.py",
+    "quotas/test_measured.py",
     "raft/test_cluster.py",
     "raft/test_namesakes.py",
     "testing/test_broker.py",

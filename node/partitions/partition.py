@@ -11,7 +11,7 @@ Rule numbers refer to docs/internals/replication-rules.md.
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from time import perf_counter
@@ -33,6 +33,7 @@ from penstock.node.partitions.requests import (
     PendingAppend,
     TimestampAndOffset,
 )
+from penstock.node.partitions.stored_bytes import ReachedQuota
 from penstock.node.partitions.tier.partition_tier import PartitionTier
 from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
 from penstock.node.partitions.transactions import has_transactions, visible
@@ -96,6 +97,7 @@ class PartitionDependencies(ReplicaDependencies[ReplicaShell], Protocol):
     """The part of the node that a partition needs."""
 
     tiers: TierPort | None
+    reached_quotas: Mapping[bytes, ReachedQuota]
 
 
 class Partition:
@@ -568,6 +570,9 @@ class Partition:
         self._check_open(core)
         if header.transactional or self.participant.is_used:
             self.participant.check(header)
+        # This comes before the sequence, so that the batches behind a refused one are told the same reason.
+        if self.key.topic_id in self._dependencies.reached_quotas and verdict is not SequenceRefusal.FENCED:
+            self._dependencies.reached_quotas[self.key.topic_id].check(request, self.name)
         if type(verdict) is SequenceRefusal:
             raise self._out_of_sequence(header, verdict)
         self._check_offset_and_room(expected_offset)

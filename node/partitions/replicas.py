@@ -30,6 +30,7 @@ from penstock.node.partitions.replication.proposals import Alter, AlterPartition
 from penstock.node.partitions.replication.shell import AppendOutcome, ReplicaShell
 from penstock.node.partitions.replication.source import ReassignmentThrottle, ReplicationServer
 from penstock.node.partitions.replication.tail import TailCacheBudget
+from penstock.node.partitions.stored_bytes import ReachedQuota
 from penstock.node.partitions.transaction_ports import TransactionRegistrar
 from penstock.node.process.counters import NodeCounters
 from penstock.node.process.threads import Work, in_thread
@@ -159,6 +160,8 @@ class ReplicaManager:
         self.unfit: frozenset[int] = frozenset()
         """The other nodes that cannot do their work, for example with a failing disk (rule 69). It is empty while this
         node is in that state itself. The broker keeps it current."""
+        self.reached_quotas: Mapping[bytes, ReachedQuota] = {}
+        """The topics that must not grow, by id. The broker keeps it current."""
         self._has_appended = False
         self.own_wait_ms = 0  # see `LeaderCore.own_wait_ms`; it is kept current with `unfit`
         self.lag_max_ms, self.credit_bytes = options.replica_lag_max_ms, options.replication_credit_bytes

@@ -35,6 +35,12 @@ class AppendRequest(NamedTuple):
     """Whether the producer keeps its sequence in a new epoch (node/listeners/kafka/records/sequences.py)."""
 
 
+class DeadLetterAppend(AppendRequest):
+    """A batch of a queue's dead letters. No quota refuses it, or the queue's jobs could never be finished."""
+
+    __slots__ = ()
+
+
 class AppendResult(NamedTuple):
     """The answer to an appended batch. `durability` is v1.Durability."""
 

@@ -67,7 +67,7 @@ class QueueSubsystem(CoordinatingSubsystem):
             reader=QueueSourceReader(self._reads.ask, lambda *key: locator.known(*key)[1].leader),
             find_offsets=partial(leaders.find, isolation=COMMITTED),
             check_letters=self._check_letters,
-            publish=partial(records.publisher.publish, time_remaining_s=LETTER_TIMEOUT_S),
+            publish=partial(records.publisher.publish, time_remaining_s=LETTER_TIMEOUT_S, is_dead_letters=True),
             cache_bytes=limits.queue_cache_bytes,
             open_jobs=limits.queue_open_jobs,
         )

@@ -8,6 +8,7 @@ from penstock.node.parts.groups import ConsumerGroupSubsystem
 from penstock.node.parts.health import HealthSubsystem
 from penstock.node.parts.membership import MembershipSubsystem
 from penstock.node.parts.partitions import PartitionSubsystem
+from penstock.node.parts.prefix_quotas import PrefixQuotaSubsystem
 from penstock.node.parts.queues import FinishedRecordSubsystem, QueueSubsystem
 from penstock.node.parts.records import RecordSubsystem
 from penstock.node.parts.storage import StorageSubsystem
@@ -30,5 +31,6 @@ class Subsystems(NamedTuple):
     groups: ConsumerGroupSubsystem
     transactions: TransactionSubsystem
     queues: QueueSubsystem
+    prefix_quotas: PrefixQuotaSubsystem
     membership: MembershipSubsystem
     health: HealthSubsystem

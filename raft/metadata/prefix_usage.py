@@ -58,6 +58,20 @@ def usages(image: MetadataImage) -> list[QuotaUsage]:
     ]
 
 
+def measured_usages(image: MetadataImage) -> list[QuotaUsage]:
+    """Return those of `usages` that the nodes measure. Nothing has to be counted for them."""
+    return [
+        QuotaUsage(prefix, key, quota.limits[key], quota.noted.get(key))
+        for prefix, quota in sorted(image.prefix_quotas.items())
+        for key in sorted(quota.limits.keys() & MEASURED_KEYS)
+    ]
+
+
+def limited_prefixes(image: MetadataImage, key: str) -> list[str]:
+    """Return the prefixes that have a limit for this key, sorted."""
+    return sorted(prefix for prefix, quota in image.prefix_quotas.items() if key in quota.limits)
+
+
 def growth_problem(metadata: Metadata, key: str, name: str, more: int = 1) -> str | None:
     """Return why the usage of a name's prefix may not grow by `more`. What shrinks or stays has no problem."""
     usage = usage_of(metadata, key, name) if more > 0 else None

@@ -23,6 +23,7 @@ from penstock.node.cluster.controller.election import (
 from penstock.node.cluster.controller.heartbeats import ClusterWallTime, HeartbeatReports, NodeSession, NodeSessionTable
 from penstock.node.cluster.controller.reassignments import COMPLETIONS_PER_COMMAND, ReassignmentTracker
 from penstock.node.cluster.controller.registrations import FormerIncarnationIds
+from penstock.node.cluster.controller.usage_tally import PrefixUsageTally
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.command import SUPPORTED_LEVEL, UUID_LEVEL
@@ -83,6 +84,7 @@ class ControllerCore:
         self._first_sessions_end_ms = now_ms + timing.session_timeout_ms
         self._reassignments = ReassignmentTracker()
         self._reports = HeartbeatReports()
+        self._usage = PrefixUsageTally()
         self.former_starts = FormerIncarnationIds()  # the start ids (one for each run of a node) of ended processes
         self._stopping: dict[int, int] = {}
         """The node_epoch of nodes that want to stop."""
@@ -110,7 +112,7 @@ class ControllerCore:
         if store_state_commands:
             return ControllerDecision(store_state_commands)
         commands = self._drains(image) + self._changes(now_ms) + self._identification(image)
-        return ControllerDecision(commands, self._probes(image, now_ms))
+        return ControllerDecision(commands + self._usage.take_commands(image), self._probes(image, now_ms))
 
     def trouble(self, node_id: int, now_ms: int) -> str:
         """Say why a node has to be fenced."""
@@ -140,6 +142,7 @@ class ControllerCore:
         self._reports.heard(request, now_ms)
         answer = _answer(image, controller.HEARTBEAT_STATUS_OK)
         answer.wall_time_ms, answer.clocks_disagree, answer.median_high_ms = self.cluster_time(image, now_ms)
+        answer.id_grants.extend(self._usage.heard(image, request, now_ms))
         if request.draining:
             self._stopping[node.node_id] = node.node_epoch
             self._leaders.update(image, now_ms, self.suspects)
@@ -153,7 +156,7 @@ class ControllerCore:
 
     def has_store_changes(self, image: MetadataImage) -> bool:
         """Return whether a heartbeat reported something that needs a decision at once."""
-        return bool(self._reports.store_state_commands(image))
+        return self._usage.has_note or bool(self._reports.store_state_commands(image))
 
     def check_registration(self, image: MetadataImage, registration: pb.Registration, now_ms: int) -> None:
         """Raise NOT_SERVING if another live node has the same id: a mistake in a configuration."""

@@ -137,6 +137,8 @@ class BrokerLifecycleManager:
     """Called with the current start id of an answered registration: the store may forget earlier ones."""
     store_state: Callable[[], "common_pb2.StoreState.ValueType"]
     """Returns the store's state for heartbeats; see `tell`."""
+    usage: Callable[[], controller.UsageReport | None]
+    """Returns what a heartbeat reports of the quotas of prefixes."""
     on_cluster_time: list[Callable[[int, int, bool, bool], None]]
     """Called with the arguments of `ClockSkewDetector.on_cluster_time`."""
 
@@ -153,6 +155,7 @@ class BrokerLifecycleManager:
         self.on_change = []
         self.on_accepted = []
         self.on_cluster_time = []
+        self.usage = lambda: None
         self._registration = registration
         own = registration()
         self._node_id, self._has_kafka = own.node_id, own.HasField("kafka_address")
@@ -326,6 +329,7 @@ class BrokerLifecycleManager:
             draining=output.draining,
             store_state=self.store_state(),
             wall_time_ms=self.wall_clock(),
+            usage=self.usage(),
         )
         sent_ms, image = self._clock(), self._view.image
         response = await self._controller.heartbeat(request, self._core.heartbeat_timeout_ms / 1000)

@@ -174,7 +174,9 @@ class PublishHandler:
 
     # ---- the calls of clients
 
-    async def publish(self, request: pb.PublishRequest, time_remaining_s: float | None) -> pb.PublishResponse:
+    async def publish(
+        self, request: pb.PublishRequest, time_remaining_s: float | None, *, is_dead_letters: bool = False
+    ) -> pb.PublishResponse:
         """Append the records of all partitions in parallel. All in-sync replicas must acknowledge them."""
         size, deadline = request.ByteSize(), _deadline(time_remaining_s)
         await self.unanswered.hold(size)
@@ -187,6 +189,8 @@ class PublishHandler:
                     raise
                 await self._locator.late_schemas.catch_up()  # the schema may just not have arrived yet
                 self.divide(call, request, size, self._limited(deadline))
+            for part in call.parts if is_dead_letters else ():
+                part.is_dead_letters = True
             self.enter(call)
             self.begin()
             return await call.response()
@@ -277,23 +281,26 @@ class PublishHandler:
             return self._waits.run(partial(self._first_position, forward, timeout_s), answer)
         batch, deadline = _ForwardedBatch(answer, self.passed_on), loop_s() + min(timeout_s, self.limit_s)
         part = PublishPart(batch, request, topic, request.partition, request.records[:], size, deadline)
+        part.is_dead_letters = forward.dead_letters
         self._led.add(part)
         self._led.begin_soon()
         return partial(batch.stop, part)
 
     async def _first_position(self, forward: forward_pb2.ForwardPublishRequest, timeout_s: float) -> bytes:
-        return (await self.append_here(forward.publish, forward.topic_id, timeout_s)).records[0].SerializeToString()
+        return (await self.append_here(forward, timeout_s)).records[0].SerializeToString()
 
     async def append_here(
-        self, request: pb.PublishRequest, topic_id: bytes, time_remaining_s: float | None
+        self, forward: forward_pb2.ForwardPublishRequest, time_remaining_s: float | None
     ) -> pb.PublishResponse:
         """Append the records that another node has passed on, to a partition that this node must lead."""
+        request, topic_id = forward.publish, forward.topic_id
         size, deadline = request.ByteSize(), _deadline(time_remaining_s)
         await self.passed_on.hold(size)
         try:
             topic, _ = self._locator.known(topic_id, request.partition)
             call, deadline = _AwaitedCall(), self._limited(deadline)
             part = PublishPart(call, request, topic, request.partition, request.records[:], size, deadline)
+            part.is_dead_letters = forward.dead_letters
             call.parts.append(part)
             self._led.add(part)
             self._led.begin()
@@ -313,7 +320,7 @@ class LeaderForwardService(forward_pb2_grpc.ForwardServiceServicer):
         self, request: forward_pb2.ForwardPublishRequest, context: Context
     ) -> forward_pb2.ForwardPublishResponse:
         """Append on this node. Raises NOT_LEADER if it does not lead the partition."""
-        response = await self._publisher.append_here(request.publish, request.topic_id, context.time_remaining())
+        response = await self._publisher.append_here(request, context.time_remaining())
         return forward_pb2.ForwardPublishResponse(publish=response)
 
     async def ForwardRead(  # noqa: N802  the generated name

@@ -16,6 +16,7 @@ from penstock.internal.v1 import forward_pb2, forward_pb2_grpc
 from penstock.node.cluster.forwarding import Effect, Forwarder, Owner, Retries, SentAttempt, Stop, leader_of, pause
 from penstock.node.cluster.multiplexer import MultiplexClient
 from penstock.node.partitions import AppendRequest, AppendResult, Done, Partition
+from penstock.node.partitions.requests import DeadLetterAppend
 from penstock.node.process.clock import loop_s, monotonic_ms, wall_ms
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.requests.validation import check_records, check_size
@@ -133,7 +134,9 @@ class BatchAppender:
         check_size(topic, len(payload))
         deadline_ms, kind = monotonic_ms() + int(1000 * time_left_s(batch.deadline)), topic.config.timestamp_type
         request = AppendRequest(header, payload, ACKS_ALL, now_ms, deadline_ms, batch.expected_offset, None, kind)
-        partition.append_batch(request, done)
+        partition.append_batch(
+            DeadLetterAppend(*request) if batch.request_id and batch.is_dead_letters else request, done
+        )
         return partition, header, records
 
 
@@ -237,7 +240,7 @@ def _forward_request(batch: PublishBatch) -> forward_pb2.ForwardPublishRequest:
     publish.topic, publish.partition = batch.topic.name, batch.partition
     publish.records.extend(batch.take())
     if batch.request_id:
-        publish.request_id = batch.request_id
+        publish.request_id, request.dead_letters = batch.request_id, batch.is_dead_letters
     if batch.expected_offset is not None:
         publish.expected_offset = batch.expected_offset
     return request

@@ -66,6 +66,7 @@ class PublishPart:
         "batch",
         "caller",
         "deadline",
+        "is_dead_letters",
         "may_share",
         "partition",
         "queue",
@@ -90,6 +91,8 @@ class PublishPart:
         self.caller, self.request, self.topic, self.partition = caller, request, topic, partition
         self.records, self.size, self.deadline = records, size, deadline
         self.may_share = may_share(request, records, size)
+        self.is_dead_letters = False
+        """Dead letters have a request_id, so they share no batch."""
         self.reroute: Callable[[PublishPart], None] | None = None
         """What takes the part over if its batch finds that the partition has another leader."""
         self.accumulator: PublishBatchAccumulator | None = None
@@ -151,6 +154,11 @@ class PublishBatch:
         """Whether an attempt before the present one may have appended the records."""
         self.stop: Callable[[], object] | None = None
         """What ends the present attempt or pause. It is called if the last part leaves."""
+
+    @property
+    def is_dead_letters(self) -> bool:
+        """Whether the records are a queue's dead letters, which no quota refuses."""
+        return any(part.is_dead_letters for part in self.parts)
 
     def take(self) -> Records:
         """Begin an attempt: return the records, which must be sent without any further wait."""

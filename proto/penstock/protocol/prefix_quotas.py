@@ -14,6 +14,8 @@ MAX_PREFIXES = 200
 MAX_PREFIX = 249
 """The most characters of a prefix. No name is longer."""
 MAX_LIMIT = 2**63 - 1
+QUOTA = "quota"
+"""The entry of an error's metadata that names the key of a measured quota that is reached."""
 
 
 class QuotaKey(StrEnum):
@@ -70,6 +72,10 @@ class QuotaUsage(NamedTuple):
             f"the prefix {self.prefix!r} uses {self.used or 0} of its quota {self.key}={self.limit}{wanted}: "
             f"{REMEDIES[self.key]}, or have the quota raised"
         )
+
+    def details(self) -> dict[str, str]:
+        """Return the metadata of a refusal. By it, programs tell a quota from a full disk or a busy node."""
+        return {QUOTA: self.key, "prefix": self.prefix, "limit": str(self.limit), "used": str(self.used or 0)}
 
 
 def prefix_of(name: str, prefixes: Sequence[str]) -> str | None:

@@ -86,6 +86,7 @@ class Replica:
         if end is not None:
             self.committer.commit([Truncate(self.log, leader_epoch, end)])
         self.committer.commit([CheckpointHighWatermark(self.log, mark)])
+        self.reached_quotas = {}
         self.partition = Partition(self.key, self)
         self.partition.topic_name = "t"
         self.partition.shell.attach(self.log)

@@ -208,8 +208,8 @@ def watched(history: History, scheduler: Scheduler) -> Iterator[None]:
         publisher.limit_s = min(publisher.limit_s, limit_s)
 
     def handled(handle: Any) -> Any:
-        async def call(publisher: PublishHandler, request: pb.PublishRequest, *more: Any, **named: Any) -> Any:
-            ended = opened(request)
+        async def call(publisher: PublishHandler, request: Any, *more: Any, **named: Any) -> Any:
+            ended = opened(request.publish if isinstance(request, ForwardPublishRequest) else request)
             try:
                 return await handle(publisher, request, *more, **named)
             finally:

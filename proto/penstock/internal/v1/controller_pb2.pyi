@@ -408,6 +408,7 @@ class HeartbeatRequest(_message.Message):
     DRAINING_FIELD_NUMBER: _builtins.int
     STORE_STATE_FIELD_NUMBER: _builtins.int
     WALL_TIME_MS_FIELD_NUMBER: _builtins.int
+    USAGE_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     node_epoch: _builtins.int
     draining: _builtins.bool
@@ -416,6 +417,10 @@ class HeartbeatRequest(_message.Message):
     """penstock.v1.StoreState"""
     wall_time_ms: _builtins.int
     """the node's clock, ms since the Unix epoch; 0: not told"""
+    @_builtins.property
+    def usage(self) -> Global___UsageReport:
+        """absent unless a prefix has a quota that nodes measure"""
+
     def __init__(
         self,
         *,
@@ -424,14 +429,170 @@ class HeartbeatRequest(_message.Message):
         draining: _builtins.bool = ...,
         store_state: _builtins.int = ...,
         wall_time_ms: _builtins.int = ...,
+        usage: Global___UsageReport | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["draining", b"draining", "node_epoch", b"node_epoch", "node_id", b"node_id", "store_state", b"store_state", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["draining", b"draining", "node_epoch", b"node_epoch", "node_id", b"node_id", "store_state", b"store_state", "usage", b"usage", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___HeartbeatRequest: _TypeAlias = HeartbeatRequest  # noqa: Y015
+
+@_typing.final
+class UsageReport(_message.Message):
+    """One node's part of the usage of prefixes. The maps are by prefix, and leave out what is 0."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class StoredBytesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class WantedIdsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    METADATA_VERSION_FIELD_NUMBER: _builtins.int
+    STORED_BYTES_FIELD_NUMBER: _builtins.int
+    COORDINATORS_FIELD_NUMBER: _builtins.int
+    WANTED_IDS_FIELD_NUMBER: _builtins.int
+    metadata_version: _builtins.int
+    """of the metadata by which the node has counted"""
+    @_builtins.property
+    def stored_bytes(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]: ...
+    @_builtins.property
+    def coordinators(self) -> _containers.RepeatedCompositeFieldContainer[Global___CoordinatorIds]:
+        """those that have loaded their partition"""
+
+    @_builtins.property
+    def wanted_ids(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """new transactional ids that wait for a grant"""
+
+    def __init__(
+        self,
+        *,
+        metadata_version: _builtins.int = ...,
+        stored_bytes: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        coordinators: _abc.Iterable[Global___CoordinatorIds] | None = ...,
+        wanted_ids: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["coordinators", b"coordinators", "metadata_version", b"metadata_version", "stored_bytes", b"stored_bytes", "wanted_ids", b"wanted_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UsageReport: _TypeAlias = UsageReport  # noqa: Y015
+
+@_typing.final
+class CoordinatorIds(_message.Message):
+    """The transactional ids of one partition of __transactions, including those that are granted and not written yet."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class IdsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    PARTITION_FIELD_NUMBER: _builtins.int
+    LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    IDS_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
+    leader_epoch: _builtins.int
+    @_builtins.property
+    def ids(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]: ...
+    def __init__(
+        self,
+        *,
+        partition: _builtins.int = ...,
+        leader_epoch: _builtins.int = ...,
+        ids: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ids", b"ids", "leader_epoch", b"leader_epoch", "partition", b"partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CoordinatorIds: _TypeAlias = CoordinatorIds  # noqa: Y015
+
+@_typing.final
+class TransactionalIdGrant(_message.Message):
+    """The answer to one entry of `wanted_ids`. It is valid until the node's next heartbeat."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    USED_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
+    count: _builtins.int
+    """how many of them may be created"""
+    used: _builtins.int
+    """the ids that all coordinators have reported, without any grants"""
+    def __init__(
+        self,
+        *,
+        prefix: _builtins.str = ...,
+        count: _builtins.int = ...,
+        used: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "prefix", b"prefix", "used", b"used"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TransactionalIdGrant: _TypeAlias = TransactionalIdGrant  # noqa: Y015
 
 @_typing.final
 class HeartbeatResponse(_message.Message):
@@ -443,6 +604,7 @@ class HeartbeatResponse(_message.Message):
     WALL_TIME_MS_FIELD_NUMBER: _builtins.int
     CLOCKS_DISAGREE_FIELD_NUMBER: _builtins.int
     MEDIAN_HIGH_MS_FIELD_NUMBER: _builtins.int
+    ID_GRANTS_FIELD_NUMBER: _builtins.int
     status: Global___HeartbeatStatus.ValueType
     metadata_version: _builtins.int
     """of the controller"""
@@ -456,6 +618,10 @@ class HeartbeatResponse(_message.Message):
     """The upper median of the clocks, for use in timestamps. It is a separate field because older versions would treat it
     as agreed if it were in wall_time_ms.
     """
+    @_builtins.property
+    def id_grants(self) -> _containers.RepeatedCompositeFieldContainer[Global___TransactionalIdGrant]:
+        """empty until all coordinators have reported"""
+
     def __init__(
         self,
         *,
@@ -465,10 +631,11 @@ class HeartbeatResponse(_message.Message):
         wall_time_ms: _builtins.int = ...,
         clocks_disagree: _builtins.bool = ...,
         median_high_ms: _builtins.int = ...,
+        id_grants: _abc.Iterable[Global___TransactionalIdGrant] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["clocks_disagree", b"clocks_disagree", "leaderships", b"leaderships", "median_high_ms", b"median_high_ms", "metadata_version", b"metadata_version", "status", b"status", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["clocks_disagree", b"clocks_disagree", "id_grants", b"id_grants", "leaderships", b"leaderships", "median_high_ms", b"median_high_ms", "metadata_version", b"metadata_version", "status", b"status", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

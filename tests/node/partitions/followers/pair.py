@@ -51,6 +51,7 @@ class Node(Replica):
         self.clock_ms, self.tail_budget, self.registrar = 0, TailCacheBudget(1 << 20), self
         self.during_read: Callable[[], None] = lambda: None
         self.is_serving = True
+        self.reached_quotas = {}
         self.partition = Partition(KEY, self)
         self.partition.shell.attach(self.log)
         self.locator = lone_locator(node_id, view, self, lambda: self.is_serving)

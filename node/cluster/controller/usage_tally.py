@@ -1,0 +1,216 @@
+"""Adds up what the nodes report of the measured quotas, and decides what to note in the metadata (ADR 109). Pure.
+
+There is one instance for each controller's term. It works only when a heartbeat arrives.
+
+- A report counts only if its node knew the present live nodes and quotas, because both decide what a node counts.
+- Until all live nodes have reported, the sum is a lower bound: it can stop a prefix, but it releases none.
+- Nobody can measure a partition whose replicas are all down. It counts with what the sum lost when they failed.
+- New transactional ids are granted in the answers to heartbeats, so that coordinators together stay within a limit.
+"""
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from penstock.internal.v1 import controller_pb2 as controller
+from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.protocol.prefix_quotas import QuotaKey, QuotaUsage, prefix_of
+from penstock.raft.metadata.image import NO_LEADER, TRANSACTIONS_TOPIC, MetadataImage
+from penstock.raft.metadata.prefix_usage import measured_usages
+
+NOTE_INTERVAL_MS = 10_000
+"""Usage that has changed without crossing a limit or its warning share is noted at most this often."""
+AGREEMENT_MS = 1_000
+"""How long a crossing waits for reports of one metadata version. Others may count a moved replica twice."""
+
+_Quota = tuple[str, str]  # a prefix and a key
+_Partitions = frozenset[tuple[bytes, int]]
+
+
+class _Report(NamedTuple):
+    metadata_version: int
+    stored_bytes: dict[str, int]
+    ids: dict[tuple[int, int], dict[str, int]]
+    """By partition of __transactions and leader epoch, and then by prefix."""
+
+
+class _Sums(NamedTuple):
+    by_prefix: Counter[str]
+    is_whole: bool
+    """False if a part has not been reported."""
+
+
+class _Offline(NamedTuple):
+    """The partitions of a prefix that have no live replica, and the bytes that they count with."""
+
+    partitions: _Partitions
+    size_bytes: int
+
+
+_NONE_OFFLINE = _Offline(frozenset(), 0)
+
+
+class PrefixUsageTally:
+    """The usage of the measured quotas, from the last heartbeat of each live node."""
+
+    def __init__(self) -> None:
+        self._basis: tuple[dict[int, int], set[_Quota]] = ({}, set())
+        """The live nodes with their epochs, and the quotas. They have been so since the version `_since`."""
+        self._since = 0
+        self._reports: dict[int, _Report] = {}
+        self._granted: dict[int, dict[str, int]] = {}
+        """The new ids that each node was granted after its last report. Its next one counts those that it has used."""
+        self._totals: dict[str, int] = {}
+        """The stored bytes by prefix when all nodes had last reported."""
+        self._offline: dict[str, _Offline] = {}
+        self._looked_at: tuple[object, dict[str, _Partitions]] = (None, {})
+        """The topics in which offline partitions were last looked for, and the result."""
+        self._crossed_ms: dict[_Quota, int] = {}
+        self._routine_ms = 0
+        self._due: list[QuotaUsage] = []
+
+    @property
+    def has_note(self) -> bool:
+        """Whether `take_commands` has something."""
+        return bool(self._due)
+
+    def heard(
+        self, image: MetadataImage, request: controller.HeartbeatRequest, now_ms: int
+    ) -> list[controller.TransactionalIdGrant]:
+        """Take a heartbeat of a node's current registration. Return the answers to its wishes for new ids."""
+        noted = measured_usages(image)
+        self._follow(image, noted)
+        if not noted:
+            return []
+        report = request.usage
+        if self._since <= report.metadata_version <= image.version:
+            ids = {(one.partition, one.leader_epoch): dict(one.ids) for one in report.coordinators}
+            self._reports[request.node_id] = _Report(report.metadata_version, dict(report.stored_bytes), ids)
+            self._granted.pop(request.node_id, None)
+        else:
+            report = controller.UsageReport()
+        sums = {
+            QuotaKey.STORED_BYTES.value: self._stored_bytes(image, noted),
+            QuotaKey.TRANSACTIONAL_IDS.value: self._ids(image, noted),
+        }
+        self._plan(noted, sums, now_ms)
+        ids_sums = sums[QuotaKey.TRANSACTIONAL_IDS]
+        if not (report.wanted_ids and ids_sums.is_whole):
+            return []
+        return self._grant(request.node_id, report.wanted_ids, noted, ids_sums.by_prefix)
+
+    def take_commands(self, image: MetadataImage) -> list[pb.MetadataCommand]:
+        """Return the note that is due, once. If it fails, the next heartbeat makes another."""
+        due, self._due = self._due, []
+        usages = [
+            pb.PrefixUsage(prefix=prefix, key=key, used=used or 0)
+            for prefix, key, _, used in due
+            if prefix in image.prefix_quotas and image.prefix_quotas[prefix].noted.get(key) != used
+        ]
+        return [pb.MetadataCommand(note_prefix_usage=pb.NotePrefixUsage(usages=usages))] if usages else []
+
+    def _follow(self, image: MetadataImage, noted: list[QuotaUsage]) -> None:
+        """Forget all reports if the live nodes or the quotas have changed."""
+        live = {node_id: node.node_epoch for node_id, node in image.nodes.items() if not node.fenced} if noted else {}
+        basis = (live, {(usage.prefix, usage.key) for usage in noted})
+        if basis == self._basis:
+            return
+        self._basis, self._since, self._reports, self._looked_at = basis, image.version, {}, (None, {})
+        self._granted = {node_id: granted for node_id, granted in self._granted.items() if node_id in live}
+        limited = {prefix for prefix, key in basis[1] if key == QuotaKey.STORED_BYTES}
+        self._totals = {prefix: total for prefix, total in self._totals.items() if prefix in limited}
+        self._offline = {prefix: offline for prefix, offline in self._offline.items() if prefix in limited}
+
+    @property
+    def _has_all_reports(self) -> bool:
+        return len(self._reports) == len(self._basis[0])
+
+    # ---- stored bytes
+
+    def _stored_bytes(self, image: MetadataImage, noted: list[QuotaUsage]) -> _Sums:
+        sums = Counter[str]()
+        for report in self._reports.values():
+            sums.update(report.stored_bytes)
+        if not self._has_all_reports:
+            return _Sums(sums, is_whole=False)
+        former = {one.prefix: one.used or 0 for one in noted if one.key == QuotaKey.STORED_BYTES} | self._totals
+        if self._looked_at[0] is not image.topics:
+            self._looked_at = (image.topics, _offline_partitions(image, sorted(former)))
+        self._offline = {
+            prefix: _estimate(self._offline.get(prefix, _NONE_OFFLINE), partitions, former[prefix] - sums[prefix])
+            for prefix, partitions in self._looked_at[1].items()
+        }
+        sums.update({prefix: offline.size_bytes for prefix, offline in self._offline.items()})
+        self._totals = {prefix: sums[prefix] for prefix in former}
+        return _Sums(sums, is_whole=True)
+
+    # ---- transactional ids
+
+    def _ids(self, image: MetadataImage, noted: list[QuotaUsage]) -> _Sums:
+        """Add up the present coordinators' counts. While a partition has no leader, the usage does not fall."""
+        topic = image.topics.get(image.topic_ids.get(TRANSACTIONS_TOPIC, b""))
+        partitions = () if topic is None else topic.partitions
+        sums, is_whole = Counter[str](), self._has_all_reports
+        led = [info for info in partitions if info.leader != NO_LEADER]
+        for info in led:
+            report = self._reports.get(info.leader)
+            counts = None if report is None else report.ids.get((info.partition, info.leader_epoch))
+            sums.update(counts or {})
+            is_whole &= counts is not None
+        if len(led) < len(partitions):
+            sums |= Counter({one.prefix: one.used or 0 for one in noted if one.key == QuotaKey.TRANSACTIONAL_IDS})
+        return _Sums(sums, is_whole)
+
+    def _grant(
+        self, node_id: int, wanted: Mapping[str, int], noted: list[QuotaUsage], counts: Counter[str]
+    ) -> list[controller.TransactionalIdGrant]:
+        grants = []
+        for prefix, key, limit, _ in noted:
+            if key == QuotaKey.TRANSACTIONAL_IDS and prefix in wanted:
+                used = counts[prefix] + sum(granted.get(prefix, 0) for granted in self._granted.values())
+                count = max(0, min(wanted[prefix], limit - used))
+                grants.append(controller.TransactionalIdGrant(prefix=prefix, count=count, used=counts[prefix]))
+        self._granted[node_id] = {grant.prefix: grant.count for grant in grants}
+        return grants
+
+    # ---- notes
+
+    def _plan(self, noted: list[QuotaUsage], sums: Mapping[str, _Sums], now_ms: int) -> None:
+        changed, crossed_ms = [], {}
+        for old in noted:
+            by_prefix, is_whole = sums[old.key]
+            used = by_prefix[old.prefix]
+            if used == old.used or not (is_whole or used > (old.used or 0)):
+                continue
+            new, quota = old._replace(used=used), (old.prefix, old.key)
+            if (old.used is None and is_whole) or (new.is_near, new.is_reached) != (old.is_near, old.is_reached):
+                crossed_ms[quota] = self._crossed_ms.get(quota, now_ms)
+            if is_whole or quota in crossed_ms:
+                changed.append(new)
+        self._crossed_ms = crossed_ms
+        do_agree = len({report.metadata_version for report in self._reports.values()}) == 1
+        waiting = {quota for quota, at_ms in crossed_ms.items() if not do_agree and now_ms < at_ms + AGREEMENT_MS}
+        self._due = [usage for usage in changed if (usage.prefix, usage.key) not in waiting]
+        if len(waiting) == len(crossed_ms) and now_ms < self._routine_ms:
+            self._due = []
+        if self._due:
+            self._routine_ms = now_ms + NOTE_INTERVAL_MS
+
+
+def _offline_partitions(image: MetadataImage, prefixes: list[str]) -> dict[str, _Partitions]:
+    """Return, by prefix, the partitions that have no replica on a live node."""
+    live = {node_id for node_id, node in image.nodes.items() if not node.fenced}
+    found: dict[str, list[tuple[bytes, int]]] = {}
+    for topic in image.topics.values() if len(live) < len(image.nodes) else ():
+        if not topic.internal and (prefix := prefix_of(topic.name, prefixes)) is not None:
+            for info in topic.partitions:
+                if live.isdisjoint(info.replicas):
+                    found.setdefault(prefix, []).append((topic.topic_id, info.partition))
+    return {prefix: frozenset(partitions) for prefix, partitions in found.items()}
+
+
+def _estimate(former: _Offline, partitions: _Partitions, lost_bytes: int) -> _Offline:
+    """Return what offline partitions count with. One that is deleted or comes back takes an equal share with it."""
+    if partitions <= former.partitions:
+        return _Offline(partitions, former.size_bytes * len(partitions) // len(former.partitions))
+    return _Offline(partitions, max(0, lost_bytes))

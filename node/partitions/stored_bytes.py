@@ -1,0 +1,123 @@
+"""A node's part in the quota `stored_bytes` (ADR 109): what it counts, and which appends it refuses. No IO.
+
+Each replica of a partition counts once. The copies that a move adds do not count until it is complete, and logs that
+have moved away do not count, because a team cannot help either. A replica whose node is down counts with the size of
+the first live one, which it will have again when it returns.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from penstock.internal.v1 import columns_pb2
+from penstock.node.partitions.requests import AppendRequest, DeadLetterAppend
+from penstock.protocol.batch import BatchHeader, InvalidBatchError
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.kafka_batch import is_kafka
+from penstock.protocol.kafka_records import decode_records, decode_some
+from penstock.protocol.limits import MAX_COMPACTED_RECORDS_SIZE
+from penstock.protocol.payload import kafka_data, record_batch_of, record_set_data
+from penstock.protocol.prefix_quotas import QuotaKey, QuotaUsage, prefix_of
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import MetadataImage, PartitionInfo, TopicInfo
+from penstock.raft.metadata.prefix_usage import measured_usages
+from penstock.storage import Log, PartitionKey
+
+MEASURE_INTERVAL_MS = 900
+"""The logs are measured for the first heartbeat after this time, or after a change of topics, nodes or quotas."""
+
+
+class _CountedTopic(NamedTuple):
+    topic: TopicInfo
+    prefix: str | None
+    logs: list[tuple[PartitionKey, int]]
+    """This node's logs, and the number of replicas that each counts for."""
+
+
+class StoredBytesMeter:
+    """The sums of one node's logs by prefix. `log_of` looks a log up in the store, so no replica has to run yet."""
+
+    def __init__(self, node_id: int, log_of: Callable[[PartitionKey], Log | None]) -> None:
+        self._node_id, self._log_of = node_id, log_of
+        self._basis: tuple[list[str], set[int]] = ([], set())  # the prefixes, and the live nodes
+        self._topics: Mapping[bytes, TopicInfo] | None = None
+        self._counted: dict[bytes, _CountedTopic] = {}
+        self._sums: dict[str, int] = {}
+        self._due_ms = 0
+
+    def measure(self, image: MetadataImage, prefixes: list[str], now_ms: int) -> dict[str, int]:
+        """Return the bytes of these sorted prefixes. Those without any are left out."""
+        basis = (prefixes, {node_id for node_id, node in image.nodes.items() if not node.fenced})
+        if basis != self._basis:
+            self._basis, self._topics, self._counted = basis, None, {}
+        if not prefixes:
+            return {}
+        if image.topics is not self._topics:
+            self._topics, self._due_ms = image.topics, now_ms
+            self._counted = {topic_id: self._count(topic) for topic_id, topic in image.topics.items()}
+        if now_ms >= self._due_ms:
+            self._sums, self._due_ms = self._sum(), now_ms + MEASURE_INTERVAL_MS
+        return self._sums
+
+    def _count(self, topic: TopicInfo) -> _CountedTopic:
+        if (known := self._counted.get(topic.topic_id)) is not None and known.topic is topic:
+            return known
+        prefix = None if topic.internal else prefix_of(topic.name, self._basis[0])
+        own = [info for info in topic.partitions if self._node_id in info.replicas] if prefix else []
+        logs = [(PartitionKey(topic.topic_id, info.partition), self._copies(info)) for info in own]
+        return _CountedTopic(topic, prefix, logs)
+
+    def _copies(self, info: PartitionInfo) -> int:
+        live, original = self._basis[1], info.original
+        is_first = next((node_id for node_id in info.replicas if node_id in live), None) == self._node_id
+        return (self._node_id in original) + (sum(node_id not in live for node_id in original) if is_first else 0)
+
+    def _sum(self) -> dict[str, int]:
+        sums, log_of = Counter[str](), self._log_of
+        for _, prefix, logs in self._counted.values():
+            if prefix is not None and logs:
+                sums[prefix] += sum([copies * log.state.size_bytes for key, copies in logs if (log := log_of(key))])
+        return dict(+sums)
+
+
+class ReachedQuota(NamedTuple):
+    """The quota that keeps a topic from growing."""
+
+    usage: QuotaUsage
+    takes_tombstones: bool
+
+    def check(self, request: AppendRequest, partition_name: str) -> None:
+        """Raise STORE_FULL, unless the batch has dead letters, or only tombstones for a compacted topic."""
+        if isinstance(request, DeadLetterAppend):
+            return
+        if self.takes_tombstones and _has_only_tombstones(request.header, request.payload):
+            return
+        usage = self.usage
+        raise PenstockError(Reason.STORE_FULL, f"partition {partition_name}: {usage.refusal()}", usage.details())
+
+
+def reached_quotas(image: MetadataImage) -> dict[bytes, ReachedQuota]:
+    """Return the topics that must not grow, by id."""
+    usages = measured_usages(image)
+    reached = {usage.prefix: usage for usage in usages if usage.key == QuotaKey.STORED_BYTES and usage.is_reached}
+    prefixes = sorted(reached)
+    return {
+        topic.topic_id: ReachedQuota(reached[prefix], topic.config.compacts)
+        for topic in (image.topics.values() if reached else ())
+        if not topic.internal and (prefix := prefix_of(topic.name, prefixes)) is not None
+    }
+
+
+def _has_only_tombstones(header: BatchHeader, payload: bytes) -> bool:
+    try:
+        if not is_kafka(payload):
+            data = record_set_data(record_batch_of(payload), MAX_COMPACTED_RECORDS_SIZE)
+            return not columns_pb2.RecordSetColumns.FromString(data).records.value
+        data = kafka_data(payload, MAX_COMPACTED_RECORDS_SIZE)
+        if decode_some(data, 0, 1)[0].values[0] is not None:  # the usual case, without reading all records
+            return False
+        return all(value is None for value in decode_records(data, header.record_count).values)
+    except (InvalidBatchError, DecodeError):
+        return False
