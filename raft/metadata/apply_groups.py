@@ -59,7 +59,7 @@ from penstock.raft.metadata.image import (
     PartitionInfo,
     offsets_index,
 )
-from penstock.raft.metadata.prefix_usage import check_growth
+from penstock.raft.metadata.prefix_usage import Metadata, check_growth
 from penstock.raft.metadata.queues import name_of_queue
 from penstock.raft.metadata.records import member_of
 
@@ -76,6 +76,13 @@ def alter_groups(draft: MetadataImageBuilder, command: pb.AlterGroups, index: in
     return result
 
 
+def cluster_problem(metadata: Metadata) -> str | None:
+    """Return why the cluster has no room for another group."""
+    if len(metadata.groups) < MAX_GROUPS:
+        return None
+    return over_limit(CountLimit.GROUPS, f"there are already {MAX_GROUPS} groups").detail
+
+
 def _alter(draft: MetadataImageBuilder, change: pb.GroupChange, index: int) -> None:
     check_change(change)
     _check_coordinator(draft, change)
@@ -88,9 +95,9 @@ def _alter(draft: MetadataImageBuilder, change: pb.GroupChange, index: int) -> N
         return
     if change.group_id in draft.queues:
         raise CommandRefused(pb.REFUSAL_NAME_TAKEN, name_of_queue(change.group_id))
-    if existing is None and len(draft.groups) >= MAX_GROUPS:
-        raise over_limit(CountLimit.GROUPS, f"there are already {MAX_GROUPS} groups")
     if existing is None:
+        if problem := cluster_problem(draft):
+            raise CommandRefused(pb.REFUSAL_LIMIT, problem)
         check_growth(draft, QuotaKey.GROUPS, change.group_id)
     before = existing or ConsumerGroupMetadata(change.group_id, group_epoch=0)
     after = _changed(before, change, index)

@@ -330,7 +330,7 @@ class GroupMemberCore:
         if not self.wants_stream:
             return
         self.phase = MembershipPhase.AWAY
-        if isinstance(error, RefusedError):
+        if error is not None and (isinstance(error, RefusedError) or _is_beyond_quota(error)):
             self._error = error
             self.phase = MembershipPhase.RESTING
             return
@@ -602,3 +602,8 @@ def _subscription(subscribed: TopicSubscription, denied: frozenset[str] = frozen
 # Former names, which programs may still import.
 MemberCore = GroupMemberCore
 Phase = MembershipPhase
+
+
+def _is_beyond_quota(error: PenstockError) -> bool:
+    """Return whether the quota of a prefix has refused the group. Waiting would not help: the team must make room."""
+    return error.reason is Reason.GROUP_FULL and "prefix" in error.metadata

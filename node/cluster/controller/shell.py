@@ -23,6 +23,7 @@ from penstock.node.cluster.controller.election import preferred_election, resign
 from penstock.node.cluster.controller.event_log import EventLogLine, event_lines
 from penstock.node.cluster.controller.handover import follow_links
 from penstock.node.cluster.controller.move_requests import outdated
+from penstock.node.cluster.controller.new_groups import NewGroupCheck
 from penstock.node.cluster.controller.placement import count_replicas
 from penstock.node.cluster.controller.reassignments import reassignment
 from penstock.node.cluster.controller.registrations import (
@@ -251,6 +252,7 @@ class Controller:
         """`refuses` returns whether a node's peer address refuses connections. `rng`: for topic ids and placement."""
         self.raft = raft
         self.view = view
+        self._new_groups = NewGroupCheck(view.image)
         self.limits = limits
         self.rng = rng or random.SystemRandom()
         self.clock = clock
@@ -759,7 +761,10 @@ class Controller:
             text = f"the request has {len(request.changes)} changes of groups, the limit is {MAX_GROUP_CHANGES}"
             raise PenstockError(Reason.INVALID_ARGUMENT, text)
         await self._reach_level(GROUP_LEVEL, timeout_s)
-        results = [oversize_refusal(change, MAX_COMMAND_BYTES) for change in request.changes]
+        if self._new_groups.image is not self.view.image:
+            self._new_groups = NewGroupCheck(self.view.image)
+        no_room = self._new_groups.refusal
+        results = [oversize_refusal(change, MAX_COMMAND_BYTES) or no_room(change) for change in request.changes]
         fitting = [change for change, refusal in zip(request.changes, results, strict=True) if refusal is None]
         applied: list[metadata.ChangeResult] = []
         for command in group_commands(fitting, MAX_COMMAND_BYTES):

@@ -119,7 +119,7 @@ class InFlightGroupChange:
         if result is None or refusal in _AWAITED or self._is_deposed:
             return None
         if refusal == pb.REFUSAL_LIMIT:
-            return PenstockError(Reason.GROUP_FULL, result.detail)
+            return PenstockError(Reason.GROUP_FULL, result.detail, {"prefix": result.prefix} if result.prefix else None)
         if refusal == pb.REFUSAL_NAME_TAKEN:
             return PenstockError(Reason.INVALID_GROUP_ID, result.detail)
         return PenstockError(Reason.INTERNAL, f"the controller refused a change of the group: {result.detail}")

@@ -29,6 +29,7 @@ from penstock.node.coordinators.group.membership.streams import (
 )
 from penstock.node.coordinators.group.membership.subscription import SubscribableTopics
 from penstock.node.process.clock import wait_with_timeout
+from penstock.node.process.log_output import RateLimitedLogger
 from penstock.node.process.scheduling import take_turn
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason
@@ -81,13 +82,17 @@ class GroupChangeSender:
         self._due = asyncio.Event()
         self._at_limit: dict[str, str] = {}
         """The groups whose last change was refused because of a limit, each with the message that was logged."""
+        self._not_created = RateLimitedLogger(_log)
 
-    def _log_refusal(self, group_id: str, result: Result) -> None:
+    def _log_refusal(self, change: metadata_pb2.GroupChange, result: Result) -> None:
         """Log a refusal. A group at a limit stays unchanged and retries, so its refusal is logged only once."""
+        group_id = change.group_id
         if result.refusal != metadata_pb2.REFUSAL_LIMIT:
             self._at_limit.pop(group_id, None)
             if result.refusal:
                 _log.info("the controller refused a change of group %r: %s", group_id, result.detail)
+        elif not change.group_epoch:  # nothing is kept of a group that does not exist: there may be any number
+            self._not_created.say(f"group {group_id!r} cannot be created: {result.detail}")
         elif self._at_limit.get(group_id) != result.detail:
             self._at_limit[group_id] = result.detail
             _log.warning("group %r cannot be rebalanced and stays as it is: %s", group_id, result.detail)
@@ -142,7 +147,7 @@ class GroupChangeSender:
             _log.exception("sending the changes of %s failed; they are retried", _groups(proposals))
         for (core, change), result in zip(proposals, results, strict=True):
             if result is not None:
-                self._log_refusal(change.group_id, result)
+                self._log_refusal(change, result)
             outputs = core.on_answer(result, self._dependencies.now_ms())
             self._perform(core, outputs if definite_error is None else [*outputs, *core.on_refused(definite_error)])
 

@@ -3005,17 +3005,21 @@ class ChangeResult(_message.Message):
 
     REFUSAL_FIELD_NUMBER: _builtins.int
     DETAIL_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
     refusal: Global___Refusal.ValueType
     detail: _builtins.str
+    prefix: _builtins.str
+    """the prefix whose quota has no room for a new group, if the controller saw that beforehand"""
     def __init__(
         self,
         *,
         refusal: Global___Refusal.ValueType = ...,
         detail: _builtins.str = ...,
+        prefix: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["detail", b"detail", "refusal", b"refusal"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["detail", b"detail", "prefix", b"prefix", "refusal", b"refusal"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -8,6 +8,7 @@ from penstock.internal.v1 import controller_pb2 as pb
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.protocol.reasons import Outcome, Reason
 from penstock.raft.machine import MAX_COMMAND_BYTES
+from penstock.raft.metadata import apply_groups
 from penstock.raft.metadata.command import (
     GROUP_LEVEL,
     KAFKA_LEVEL,
@@ -50,6 +51,28 @@ async def alter(driver: ControllerDriver, *changes: metadata.GroupChange) -> lis
     response = await driver.controller.alter_groups(pb.AlterGroupsRequest(changes=changes), T)
     assert response.metadata_version == driver.view.image.version
     return [result.refusal for result in response.changes]
+
+
+@pytest.mark.parametrize("prefix", ["ads.", ""], ids=["quota", "cluster"])
+async def test_groups_without_room_write_nothing_to_the_log(
+    driver: ControllerDriver, monkeypatch: pytest.MonkeyPatch, prefix: str
+) -> None:
+    await ensure(driver)
+    if prefix:
+        quota = metadata.AlterPrefixQuota(prefix=prefix, put={"groups": 1})
+        await driver.controller.alter_access(pb.AlterAccessRequest(prefix_quota=quota), T)
+    else:
+        monkeypatch.setattr(apply_groups, "MAX_GROUPS", 1)
+    assert await alter(driver, change(driver, "ads.a"), change(driver, "ads.b")) == [APPLIED, metadata.REFUSAL_LIMIT]
+    version = driver.view.image.version
+    request = pb.AlterGroupsRequest(changes=[change(driver, f"ads.{number}") for number in range(100)])
+    results = (await driver.controller.alter_groups(request, T)).changes
+    assert {(one.refusal, one.prefix) for one in results} == {(metadata.REFUSAL_LIMIT, prefix)}
+    assert driver.view.image.version == version
+    assert await alter(driver, change(driver, "ads.a")) == [metadata.REFUSAL_STALE]  # the repetition of a creation
+    epoch = driver.view.image.groups["ads.a"].group_epoch
+    assert await alter(driver, change(driver, "ads.a", group_epoch=epoch, delete=True)) == [APPLIED]
+    assert await alter(driver, change(driver, "ads.b")) == [APPLIED]
 
 
 # ---- the topic __offsets
