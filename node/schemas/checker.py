@@ -11,7 +11,10 @@ import sys
 from typing import Protocol
 
 from penstock.internal.v1 import schemas_pb2 as pb
+from penstock.node.guard.access.authorizer import PERMISSIONS
 from penstock.node.process.scheduling import shielded
+from penstock.node.process.shared_slots import SharedSlots
+from penstock.node.process.shares import has_room
 from penstock.node.process.threads import wait_for_exit
 from penstock.node.schemas.checker_process import LENGTH, MEMORY_BYTES, TASK_CPU_S
 from penstock.protocol.errors import PenstockError
@@ -22,7 +25,7 @@ _log = logging.getLogger("penstock.node.schemas.checker")
 COMMAND = ("-P", "-m", "penstock.node.schemas.checker_process")
 """The arguments with which this Python interpreter is run."""
 MAX_WAITING = 200
-"""How many tasks may wait for the process."""
+"""How many tasks may wait for the process. Users have shares of this, and take turns."""
 TASK_S = 60.0
 """Longest time for a task, also on a busy machine. Its processor time is limited by the process itself."""
 IDLE_S = 300.0
@@ -75,17 +78,20 @@ class SchemaCheckerProcess:
 
     def __init__(self) -> None:
         self._connection: _CheckerSubprocess | None = None
-        self._turn = asyncio.Lock()
-        self._running: set[asyncio.Task[pb.SchemaAnswer]] = set()
+        self._turn = SharedSlots(1)
+        self._running: dict[asyncio.Task[pb.SchemaAnswer], str] = {}  # each with its user
         self._idle: asyncio.TimerHandle | None = None
 
     async def run(self, task: pb.SchemaTask) -> pb.SchemaAnswer:
         """Answer a task. Raises OVERLOADED."""
-        if len(self._running) >= MAX_WAITING:
-            raise PenstockError(Reason.OVERLOADED, f"{MAX_WAITING} schemas are already waiting to be read on this node")
-        exchange = asyncio.get_running_loop().create_task(self._exchange(task))
-        self._running.add(exchange)
-        exchange.add_done_callback(self._running.discard)
+        user = PERMISSIONS.get().identity.user
+        own = sum(other == user for other in self._running.values())
+        if not has_room(MAX_WAITING, len(self._running), own):
+            text = f"{len(self._running)} schemas are already waiting to be read on this node"
+            raise PenstockError(Reason.OVERLOADED, f"{text}, {own} of them for user {user!r}")
+        exchange = asyncio.get_running_loop().create_task(self._exchange(task, user))
+        self._running[exchange] = user
+        exchange.add_done_callback(self._running.pop)
         return await shielded(exchange)  # a caller that gives up must not leave half an answer in the pipe
 
     async def close(self) -> None:
@@ -95,8 +101,8 @@ class SchemaCheckerProcess:
         await asyncio.gather(*self._running, return_exceptions=True)
         await self._end()
 
-    async def _exchange(self, task: pb.SchemaTask) -> pb.SchemaAnswer:
-        async with self._turn:
+    async def _exchange(self, task: pb.SchemaTask, user: str) -> pb.SchemaAnswer:
+        async with self._turn.slot(user):
             if self._idle is not None:
                 self._idle.cancel()
             try:

@@ -13,6 +13,7 @@ from penstock.node.coordinators.queue.contents import BatchSplitter, JobContent,
 from penstock.node.coordinators.queue.partition import NO_EPOCH
 from penstock.node.coordinators.queue.reads import QueueRead, ReadResult
 from penstock.node.partitions.batch_formats import AT_ONCE_BYTES
+from penstock.node.process.shared_slots import SharedSlots
 from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.batch import InvalidBatchError
 from penstock.protocol.transcoding import PIECE_RECORDS
@@ -24,7 +25,10 @@ STRICT_BYTES = 256 * 1024
 """Replaces KEPT_BYTES for reads at the end of a log, since every partition may have such a read."""
 RECORDS_BYTES = 256 * 1024
 UNBOUNDED_READS = 4
-"""The limit on concurrent reads that return at least one batch of any size. Per leader, as one may hang."""
+"""The limit on concurrent reads that return at least one batch of any size. Per leader, as one may hang.
+
+Topics have shares of it, since the reads of one may hang too: in its tier, or on a damaged disk.
+"""
 
 
 class QueueSourceReader:
@@ -39,7 +43,7 @@ class QueueSourceReader:
         self._leader_of = leader_of
         self._large = asyncio.Lock()
         """Held while a large batch is decompressed and split, which may take 128 MiB."""
-        self._unbounded: dict[int, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(UNBOUNDED_READS))
+        self._unbounded: dict[int, SharedSlots] = defaultdict(lambda: SharedSlots(UNBOUNDED_READS))
 
     async def read(self, read: QueueRead) -> ReadResult:
         """Make a read that the core has planned."""
@@ -67,7 +71,7 @@ class QueueSourceReader:
     async def _read(self, request: pb.QueueReadRequest) -> ReadResult:
         if request.is_strict:
             return await self._read_now(request)
-        async with self._unbounded[self._leader_of(request.topic_id, request.partition)]:
+        async with self._unbounded[self._leader_of(request.topic_id, request.partition)].slot(request.topic_id):
             return await self._read_now(request)
 
     async def _read_now(self, request: pb.QueueReadRequest) -> ReadResult:

@@ -13,7 +13,7 @@ import contextlib
 import contextvars
 import logging
 import secrets
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -30,6 +30,8 @@ from penstock.node.guard.quotas.rules import CONSUMED, REQUESTS
 from penstock.node.network.loop_grpc.budgeted_call import budgeted
 from penstock.node.process.clock import loop_s
 from penstock.node.process.scheduling import take_turn
+from penstock.node.process.shared_slots import SharedSlots
+from penstock.node.process.shares import has_room
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.coordination.group_service import check_topics
 from penstock.node.services.rpc.status import Context
@@ -43,10 +45,13 @@ from penstock.protocol.count_limits import Count, CountLimit
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_MEMBER_ID
 from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.apply_groups import cluster_problem
+from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import consumer_service_pb2 as pb
 from penstock.v1.access_service_pb2 import OPERATION_READ, RESOURCE_TYPE_GROUP
 
 SERVICE = "penstock.v1.ConsumerService"
+WARNING_HEADER = "penstock-warning"
 PATIENCE_S = 10.0
 """How long a stream goes on while its node has no contact with the controller."""
 FORWARD_S = 30.0
@@ -75,6 +80,7 @@ class _SubscribeStreamSlot:
     """A stream's entry in the node's limited table of streams. `subscription` is None while the stream is starting."""
 
     group: str
+    user: str
     limit: asyncio.Timeout
     """A timeout without a deadline. `close` makes it expire, which ends the stream when this node stops."""
     subscription: SubscribeStreamHandler | None = None
@@ -102,7 +108,7 @@ class SubscriptionService:
         self._streams: dict[str, _SubscribeStreamSlot] = {}
         self._closing: set[asyncio.Task[None]] = set()
         self._is_stopping = False
-        self._starts, self._closes = asyncio.Semaphore(AT_A_TIME), asyncio.Semaphore(AT_A_TIME)
+        self._starts, self._closes = SharedSlots(AT_A_TIME), SharedSlots(AT_A_TIME)
         self._response_turns = asyncio.Semaphore(TURN_RESPONSES)
         self._next_check: asyncio.TimerHandle | None = None
 
@@ -120,7 +126,7 @@ class SubscriptionService:
         options, permissions = options_of(request), PERMISSIONS.get()
         _check_permissions(permissions, options)
         self._locator.check_serving()
-        self._check_room()
+        self._check_room(user := permissions.identity.user)
         if (call := budgeted(context)) is not None:
             # These responses are exempt from the node's memory budget, which ends calls when it is exceeded:
             # limits.subscribers bounds them, and with auto_acknowledge an unsent one is acknowledged already.
@@ -128,7 +134,7 @@ class SubscriptionService:
         stream_id = secrets.token_hex(8)
         try:
             async with asyncio.timeout(None) as limit:
-                stream = self._streams[stream_id] = _SubscribeStreamSlot(options.group, limit)
+                stream = self._streams[stream_id] = _SubscribeStreamSlot(options.group, user, limit)
                 self._check_later()
                 try:
                     with connected(self._quotas, context) as meter:
@@ -154,13 +160,16 @@ class SubscriptionService:
         )
         return [(group, acks.oldest_ms) for group, acks in handlers if acks and acks.oldest_ms is not None]
 
-    def _check_room(self) -> None:
-        most = self._config.limits.subscribers
+    def _check_room(self, user: str) -> None:
+        most, used = self._config.limits.subscribers, len(self._streams)
         if self._is_stopping:
             raise PenstockError(Reason.NOT_SERVING, "this node is stopping: subscribe at another node")
-        if len(self._streams) >= most:
-            text = f"this node serves {most} subscribers already: {CountLimit.SUBSCRIBERS.remedy}"
-            raise PenstockError(Reason.OVERLOADED, text)
+        if used < most:
+            return
+        own = sum(stream.user == user for stream in self._streams.values())
+        if not has_room(most, used, own):
+            text = f"this node serves {used} subscribers already, {own} of them for user {user!r}"
+            raise PenstockError(Reason.OVERLOADED, f"{text}: {CountLimit.SUBSCRIBERS.remedy}")
 
     def _check_later(self) -> None:
         """Schedule the next check of all streams. Its empty context keeps it from inheriting this call's variables."""
@@ -183,9 +192,10 @@ class SubscriptionService:
         context: Context,
         meter: QuotaMeter,
     ) -> None:
-        await context.send_initial_metadata(())  # a proxy times out on headers, and the first record may be late
+        # A proxy times out on headers, and the first record may be late.
+        await context.send_initial_metadata(_warning(self._locator.image, options.group))
         async with kept_alive(context.write, options.keepalive_interval_ms) as write:
-            async with _slot(self._starts, STARTING_S):
+            async with self._starts.slot(stream.user, STARTING_S):
                 stream.subscription = self._new_subscription(stream_id, options, context, write, meter)
                 await stream.subscription.start()
             await stream.subscription.run()
@@ -223,7 +233,7 @@ class SubscriptionService:
         try:
             if stream.subscription is not None:
                 stream.subscription.end()
-                async with _slot(self._closes, CLOSING_S):
+                async with self._closes.slot(stream.user, CLOSING_S):
                     await stream.subscription.close()
         except PenstockError as error:
             _log.warning("the consumer of a subscriber did not end well: %s", error)
@@ -316,14 +326,10 @@ class SubscriptionService:
                 await asyncio.gather(*(stream.is_over.wait() for stream in streams))
 
 
-@contextlib.asynccontextmanager
-async def _slot(slots: asyncio.Semaphore, most_s: float) -> AsyncIterator[None]:
-    """Wait, in order, for a slot. It is released after the block, or after `most_s`."""
-    await slots.acquire()
-    with contextlib.ExitStack() as held:  # it releases only once
-        held.callback(slots.release)
-        held.callback(asyncio.get_running_loop().call_later(most_s, held.close).cancel)
-        yield
+def _warning(image: MetadataImage, group: str) -> tuple[tuple[str, str], ...]:
+    """Return the header that says why a subscriber of a new group waits, if the cluster has no room for one."""
+    problem = cluster_problem(image) if group and group not in image.groups else None
+    return () if problem is None else ((WARNING_HEADER, problem),)
 
 
 def _check_permissions(permissions: CallerPermissions, options: SubscribeOptions) -> None:

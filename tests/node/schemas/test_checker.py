@@ -6,7 +6,10 @@ from collections.abc import AsyncIterator
 import pytest
 
 from penstock.internal.v1 import schemas_pb2 as pb
-from penstock.node.schemas.checker import SchemaCheckerProcess
+from penstock.node.guard.access.authorizer import PERMISSIONS, CallerPermissions
+from penstock.node.guard.access.identity import CallerIdentity
+from penstock.node.schemas.checker import MAX_WAITING, SchemaCheckerProcess
+from penstock.protocol.reasons import Reason
 from penstock.v1 import schema_service_pb2 as v1
 
 
@@ -38,6 +41,20 @@ async def test_a_caller_that_gives_up_does_not_disturb_the_next(checker: SchemaC
     await asyncio.sleep(0)
     first.cancel()
     assert (await checker.run(task("{"))).invalid
+
+
+async def test_a_user_with_many_schemas_neither_shuts_out_nor_holds_up_another(checker: SchemaCheckerProcess) -> None:
+    answered = []
+
+    async def check(user: str) -> None:
+        PERMISSIONS.set(CallerPermissions(None, CallerIdentity(user, "")))
+        await checker.run(task('"int"'))
+        answered.append(user)
+
+    users = ["ads"] * (MAX_WAITING + 1) + ["shop"]
+    *served, refused, neighbour = await asyncio.gather(*map(check, users), return_exceptions=True)
+    assert (set(served), neighbour, answered.index("shop")) == ({None}, None, 2)
+    assert (refused.reason, "200 of them for user 'ads'" in refused.message) == (Reason.OVERLOADED, True)
 
 
 async def test_a_task_beyond_its_processor_time_ends_the_process_and_is_refused(

@@ -12,7 +12,7 @@ Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import hashlib
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple, TypeAlias
 
@@ -20,6 +20,7 @@ from penstock.node.coordinators.queue.messages import AGAIN, EXTEND, Job, Settle
 from penstock.node.guard.access.identity import ANONYMOUS_USER
 from penstock.node.listeners.kafka.connection_order import StaleConnectionFence
 from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.node.process.shares import has_room
 from penstock.protocol.limits import MAX_QUEUE_PARTITIONS, MAX_WORKER_NAME, UNSETTLED_REASON
 
 OPENS, CLOSES = 0, -1
@@ -28,7 +29,10 @@ MAX_EPOCH = 2**31 - 1
 MAX_SESSIONS = 10_000
 MAX_PARTITIONS = 500_000
 MAX_LEASES = 500_000
-"""These three are for all sessions of a node. A partition or a lease takes about 200 bytes."""
+"""These three are for all sessions of a node. A partition or a lease takes about 200 bytes.
+
+Users have shares of the first two.
+"""
 MAX_SESSION_PARTITIONS = MAX_QUEUE_PARTITIONS
 MAX_SESSION_LEASES = 10_000
 """Above this number, or the node's MAX_LEASES, a session forgets its oldest leases."""
@@ -119,6 +123,7 @@ class ShareSessions:
         self._sessions: OrderedDict[SessionKey, ShareSession] = OrderedDict()
         """The sessions, least recently used first."""
         self._partitions = 0
+        self._user_sessions, self._user_partitions = Counter[str](), Counter[str]()
         self._leases = 0
         self._swept_ms = 0
 
@@ -152,31 +157,42 @@ class ShareSessions:
 
     def _open(self, request: SessionRequest, session: ShareSession | None, now_ms: int) -> ShareSession:
         """Open a session. A reopened one keeps its leases: the client may still acknowledge them."""
+        user = request.key.user
         if session is None:
-            if len(self._sessions) >= MAX_SESSIONS and not self._evict(now_ms):
-                text = f"this node has {MAX_SESSIONS} share sessions, the limit"
+            if len(self._sessions) >= MAX_SESSIONS:
+                self._evict(now_ms)
+            if not has_room(MAX_SESSIONS, len(self._sessions), own := self._user_sessions[user]):
+                text = f"this node has {len(self._sessions)} share sessions already, {own} of them for user {user!r}"
                 raise SessionError(ErrorCode.SHARE_SESSION_LIMIT_REACHED, text)
+            self._user_sessions[user] += 1
             session = self._sessions[request.key] = ShareSession()
             session.admits(request)
         session.supersede()
-        self._partitions -= len(session.partitions)
+        self._count_partitions(user, -len(session.partitions))
         session.partitions.clear()
         return session
 
     def _update(self, request: SessionRequest, session: ShareSession, now_ms: int) -> None:
-        before = len(session.partitions)
+        before, user = len(session.partitions), request.key.user
         session.partitions.update(request.added if request.epoch != CLOSES else ())
         session.partitions.difference_update(request.forgotten)
-        self._partitions += len(session.partitions) - before
+        if len(session.partitions) == before:
+            return
+        self._count_partitions(user, len(session.partitions) - before)
         text = f"a share session may have {MAX_SESSION_PARTITIONS} partitions"
         if len(session.partitions) <= MAX_SESSION_PARTITIONS:
             while self._partitions > MAX_PARTITIONS and self._evict(now_ms):
                 pass
-            if self._partitions <= MAX_PARTITIONS:
+            own = self._user_partitions[user]
+            if len(session.partitions) < before or has_room(MAX_PARTITIONS, self._partitions - 1, own - 1):
                 return
-            text = f"the share sessions of a node may have {MAX_PARTITIONS} partitions"
+            text = f"the share sessions of a node may have {MAX_PARTITIONS} partitions, and user {user!r} wants {own}"
         self._drop(request.key)
         raise SessionError(ErrorCode.SHARE_SESSION_LIMIT_REACHED, text)
+
+    def _count_partitions(self, user: str, more: int) -> None:
+        self._partitions += more
+        self._user_partitions[user] += more
 
     def note_sent(self, session: ShareSession, jobs: Iterable[Job], lease: bytes, lease_ms: int) -> None:
         """Record the leases of jobs that are sent to the member."""
@@ -230,6 +246,9 @@ class ShareSessions:
     def _drop(self, key: SessionKey) -> ShareSession:
         session = self._sessions.pop(key)
         session.supersede()
-        self._partitions -= len(session.partitions)
+        self._count_partitions(key.user, -len(session.partitions))
+        self._user_sessions[key.user] -= 1
+        if not self._user_sessions[key.user]:
+            del self._user_sessions[key.user], self._user_partitions[key.user]
         self._leases -= len(session.leases)
         return session

@@ -211,6 +211,24 @@ async def test_a_read_at_the_end_of_a_log_is_small_also_if_many_batches_expand()
     assert (await QueueSourceReader(ask).read(at_the_end)).next_offset == 3
 
 
+async def test_a_topic_whose_reads_hang_holds_up_no_other_topic_of_its_leader():
+    asked = []
+
+    async def ask(request):
+        asked.append(request.topic_id)
+        if request.topic_id == b"ads":
+            await asyncio.Event().wait()
+        return pb.QueueReadResponse(last_stable_offset=7)
+
+    own = QueueSourceReader(ask)
+    reads = [asyncio.create_task(own.records(topic, 0, 0)) for topic in [b"ads"] * 50 + [b"shop"]]
+    await asyncio.sleep(0)
+    assert asked == [b"ads"] * reader.UNBOUNDED_READS + [b"shop"]
+    assert (await reads[-1]).end_offset == 7
+    for task in reads:
+        task.cancel()
+
+
 async def test_a_silent_leader_holds_up_no_reads_at_others():
     async def ask(request):
         if request.partition == 0:

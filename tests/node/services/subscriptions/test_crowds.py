@@ -1,13 +1,15 @@
 """How a node spreads the work of many subscribers."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
 from penstock.node.process.scheduling import take_turn
 from penstock.node.services.subscriptions.consuming import session_timeout_ms
-from penstock.node.services.subscriptions.service import _slot
+from penstock.node.services.subscriptions.service import _warning
 from penstock.node.settings.config import NodeLimits
+from penstock.raft.metadata import apply_groups
 
 
 @pytest.mark.parametrize(("subscribers", "expected_ms"), [(1, 10_000), (333, 10_000), (500, 15_000), (2_000, 30_000)])
@@ -18,6 +20,14 @@ def test_sessions_are_longer_in_a_crowd(subscribers: int, expected_ms: int) -> N
 def test_a_session_is_one_that_the_settings_allow() -> None:
     assert session_timeout_ms(2_000, NodeLimits(group_session_timeout_max_ms=5_000)) == 5_000
     assert session_timeout_ms(1, NodeLimits(group_session_timeout_min_ms=45_000)) == 45_000
+
+
+def test_a_subscriber_that_waits_for_room_in_the_cluster_is_told_so(monkeypatch: pytest.MonkeyPatch) -> None:
+    image = SimpleNamespace(groups={"old": None})
+    assert _warning(image, "new") == ()
+    monkeypatch.setattr(apply_groups, "MAX_GROUPS", 1)
+    assert "there are already 1 groups" in dict(_warning(image, "new"))["penstock-warning"]
+    assert _warning(image, "old") == _warning(image, "") == ()
 
 
 async def test_other_work_runs_between_the_turns_of_a_crowd() -> None:
@@ -34,11 +44,3 @@ async def test_other_work_runs_between_the_turns_of_a_crowd() -> None:
         steps.append(len(done) - before)
     assert done == list(range(40))
     assert max(steps) == 4
-
-
-async def test_a_start_that_hangs_gives_up_its_place_once() -> None:
-    places = asyncio.Semaphore(1)
-    async with asyncio.timeout(60), _slot(places, 0), _slot(places, 60):
-        assert places.locked()
-    await places.acquire()
-    assert places.locked()

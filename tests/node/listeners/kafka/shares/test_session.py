@@ -126,6 +126,20 @@ def test_a_full_node_refuses_sessions_until_one_is_idle(monkeypatch):
     assert [sessions.has(key) for key in (a, b, c)] == [True, False, True]
 
 
+@pytest.mark.parametrize("limit", ["MAX_SESSIONS", "MAX_PARTITIONS"])
+def test_a_user_that_fills_the_node_leaves_room_for_another_and_keeps_its_own(monkeypatch, limit):
+    monkeypatch.setattr(module, limit, 4)
+    sessions, (*ads, late) = ShareSessions(), (KEY._replace(member_id=name, user="ads") for name in "abcde")
+    for key in ads:
+        sessions.enter(fetch(OPENS, FIRST, key=key), 0)
+    assert refusal(sessions, fetch(OPENS, FIRST, key=late)) == ErrorCode.SHARE_SESSION_LIMIT_REACHED
+    for key in (shop := KEY._replace(user="shop")), *ads:
+        assert sessions.enter(fetch(OPENS if key is shop else 1, FIRST, key=key), 0).partitions == {FIRST}
+    sessions.close(shop)
+    sessions.close(ads[0])
+    assert sessions.enter(fetch(OPENS, FIRST, key=late), 0).partitions == {FIRST}
+
+
 def test_partitions_are_limited_in_a_session_and_in_the_node(monkeypatch):
     monkeypatch.setattr(module, "MAX_SESSION_PARTITIONS", 2)
     monkeypatch.setattr(module, "MAX_PARTITIONS", 3)
