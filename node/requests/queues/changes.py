@@ -2,7 +2,9 @@
 
 import asyncio
 import contextlib
+import logging
 from collections.abc import Callable
+from weakref import WeakValueDictionary
 
 from penstock.internal.v1 import controller_pb2
 from penstock.internal.v1 import metadata_pb2 as metadata
@@ -13,6 +15,7 @@ from penstock.node.coordinators.queue.local_coordinators import LocalQueueCoordi
 from penstock.node.guard.access.audit import note_settings
 from penstock.node.guard.access.authorizer import CallerPermissions
 from penstock.node.process.clock import loop_s
+from penstock.node.process.log_output import RateLimitedLogger
 from penstock.node.requests.queues.router import CHECK_UNUSED, QueueRouter
 from penstock.node.requests.queues.settings import check_dead_letter_topic, check_name
 from penstock.protocol.errors import PenstockError
@@ -24,6 +27,7 @@ from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import queue_service_pb2 as v1
 from penstock.v1.access_service_pb2 import OPERATION_WRITE, RESOURCE_TYPE_TOPIC
 
+_log = logging.getLogger("penstock.node.coordinators.queue")
 SPREAD_S = 2.0
 """How long a change waits for all nodes to know it. A slower node learns of it after it was confirmed."""
 _REASONS = {
@@ -62,8 +66,9 @@ class QueueChanges:
         self._others = others
         self._coordinators = coordinators
         self._router = router
-        self._creating = asyncio.Lock()
-        """Serializes creations, so that a hundred workers which start together make one change."""
+        self._creating = WeakValueDictionary[str, asyncio.Lock]()
+        """A lock for each queue that is being created, so that a hundred workers make one change."""
+        self._refusals = RateLimitedLogger(_log)
 
     async def prepare(self, name: str, timeout_s: float) -> None:
         """Check that a queue may have this name, and see to it that it has a coordinator. Raises UNSUPPORTED."""
@@ -76,7 +81,7 @@ class QueueChanges:
         """Return a queue. If it does not exist, it is created with these settings, which have no dead-letter topic."""
         deadline_s = loop_s() + timeout_s
         while (info := self._view.image.queues.get(name)) is None:
-            async with self._creating:
+            async with self._creating.setdefault(name, asyncio.Lock()):
                 if name not in self._view.image.queues:
                     await self.prepare(name, deadline_s - loop_s())
                     await self._submit(metadata.AlterQueue(name=name, settings=settings_record(settings)), deadline_s)
@@ -171,6 +176,8 @@ class QueueChanges:
         request = controller_pb2.ChangeQueueRequest(change=change)
         response = await self._controller.change_queue(request, deadline_s - loop_s())
         refusal = response.result.refusal
+        if refusal == metadata.REFUSAL_LIMIT and not change.queue_epoch:  # some of Kafka's clients show no message
+            self._refusals.say(f"queue {change.name!r} cannot be created: {response.result.detail}")
         if refusal not in {metadata.REFUSAL_UNSPECIFIED, metadata.REFUSAL_STALE}:
             raise PenstockError(_REASONS.get(refusal, Reason.INTERNAL), response.result.detail)
         with contextlib.suppress(TimeoutError):

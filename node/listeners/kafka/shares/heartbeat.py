@@ -29,6 +29,7 @@ from penstock.node.process.clock import monotonic_ms
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_MEMBER_HOST, MAX_MEMBER_ID
 from penstock.protocol.reasons import Outcome, Reason
+from penstock.raft.metadata.prefix_usage import queue_growth_problem
 
 INTERVAL_MS = 5_000
 """The heartbeat interval, which is Kafka's default."""
@@ -55,8 +56,17 @@ async def share_group_heartbeat(
         share_groups(context).leave(request.group_id, term_of(context, request.group_id), beat, monotonic_ms())
         return ShareGroupHeartbeatResponse(member_id=beat.member_id, member_epoch=LEAVES)
     except PenstockError as error:
-        code = expected("ShareGroupHeartbeat", error, _CODES.get(error.reason) or member_code(error, is_classic=False))
+        code = expected("ShareGroupHeartbeat", error, _code(error, request.group_id, context))
         return ShareGroupHeartbeatResponse(0, code, error.message, None, request.member_epoch)
+
+
+def _code(error: PenstockError, name: str, context: RequestContext) -> ErrorCode:
+    """Return an error's code. librdkafka shows only that, so a group beyond a quota must not be an invalid request."""
+    image = context.services.image
+    is_not_created = error.reason is Reason.QUEUE_LIMIT and name not in image.queues
+    if is_not_created and queue_growth_problem(image, name, SHARE_DEFAULTS.max_open):
+        return ErrorCode.GROUP_MAX_SIZE_REACHED
+    return _CODES.get(error.reason) or member_code(error, is_classic=False)
 
 
 def _heartbeat(request: ShareGroupHeartbeatRequest, context: RequestContext) -> ShareHeartbeat:
