@@ -58,7 +58,7 @@ class AuthenticationInterceptor(grpc.aio.ServerInterceptor):
         )
         identity = await self._guard.identify(credentials, name, admits_everybody=rule.for_everybody)
         if identity.is_known or not rule.for_everybody:
-            authenticate(context)  # from now on, the connection's limits are those of an authenticated one
+            authenticate(context, identity.user)  # from now on, the connection has the limits of a user's
         PERMISSIONS.set(self._guard.permissions(identity, name))
 
 

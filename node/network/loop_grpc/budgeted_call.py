@@ -73,6 +73,10 @@ class BudgetedConnection(Holder, Protocol):
     account: ConnectionAccount
     is_handler_ahead: bool
     """Whether data for a handler's first request has arrived since the last whole call."""
+    user: str | None
+
+    def count_for(self, user: str) -> None:
+        """Count the connection as a user's. Raises OVERLOADED, and ends it, if that user has no room for it."""
 
     def count_unauthenticated(self) -> None:
         """Tell the account what the connection holds now."""
@@ -130,8 +134,10 @@ class BudgetedCall(ServedCall):
         self._is_unwinding = False
         """Whether the cancelled handler is still running. It then holds a response, or may still read one."""
 
-    def authenticate(self) -> None:
-        """Mark the call's connection as authenticated, now that the caller is known."""
+    def authenticate(self, user: str) -> None:
+        """Mark the call's connection as authenticated, now that the caller is known. Raises OVERLOADED."""
+        if (connection := cast("BudgetedConnection", self.holder)).user is None:
+            connection.count_for(user)
         self._account.authenticated()
 
     @property
@@ -391,10 +397,10 @@ def budgeted(context: object) -> BudgetedCall | None:
     return context if type(context) is BudgetedCall else None
 
 
-def authenticate(context: object) -> None:
-    """Mark the connection of a call as authenticated, if the call has a budget."""
+def authenticate(context: object, user: str = "") -> None:
+    """Mark the connection of a call as a user's, if the call has a budget. Raises OVERLOADED."""
     if (call := budgeted(context)) is not None:
-        call.authenticate()
+        call.authenticate(user)
 
 
 def set_aside(context: object) -> None:

@@ -9,6 +9,7 @@ import asyncio
 import contextvars
 import socket
 import ssl
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
@@ -40,8 +41,11 @@ from penstock.node.network.loop_grpc.served_call import Caller, FindHandler, Ser
 from penstock.node.network.loop_grpc.whole_calls import MAX_CALLS, AdmittedHeaders, CallAdmission, WholeCall, WholeCalls
 from penstock.node.network.tls.port import BACKLOG, ConnectionAcceptor, ListeningPort, listening_sockets
 from penstock.node.network.tls.protocol_detection import DetectedProtocol
+from penstock.node.process.shares import has_room, with_headroom
 from penstock.protocol.address import Address, unmapped
+from penstock.protocol.errors import PenstockError
 from penstock.protocol.keepalive import ChannelOptions
+from penstock.protocol.reasons import Reason
 
 HANDLERS_PER_STREAM = 2
 """How many handlers a connection may have per allowed stream: those of cancelled calls take a while to end."""
@@ -102,6 +106,8 @@ class LoopServer(grpc.aio.Server):
         self.limits = limits_of(options)
         self.admission = Admission(NodeBudget(), lambda _: True)
         self.connections: set[_ServerConnection] = set()
+        self.users = Counter[str]()
+        """The number of connections of each user."""
         self.quiet: set[QuietConnection] = set()
         self.handlers: set[asyncio.Task[None]] = set()
         self.whole_calls = WholeCalls()
@@ -278,6 +284,7 @@ class _ServerConnection(Http2Connection):
         "_begun",
         "_caller",
         "_handler_count",
+        "_is_beyond_limit",
         "_is_draining",
         "_is_secure",
         "_known",
@@ -294,6 +301,7 @@ class _ServerConnection(Http2Connection):
         "is_handler_ahead",
         "reserved_bytes",
         "slow_until_s",
+        "user",
     )
 
     def __init__(self, server: LoopServer, *, is_secure: bool = False, promise: Promise = FIRST_CALL) -> None:
@@ -315,6 +323,9 @@ class _ServerConnection(Http2Connection):
         self._unread: bytes | memoryview = b""
         """The received bytes that wait for a later turn."""
         self._is_draining = False
+        self._is_beyond_limit = False  # it came when the server was full
+        self.user: str | None = None
+        """The user of its first authenticated call, for whom it counts."""
         self._last_calls: asyncio.TimerHandle | None = None  # the timer for LAST_CALLS_S
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -323,15 +334,18 @@ class _ServerConnection(Http2Connection):
         self._caller = caller_of(transport, is_secure=self._is_secure)
         self.account = ConnectionAccount(admission.budget, transport)
         self._small_account = self.account.for_small_reads()
-        if not server.is_serving or len(server.connections) >= server.limits.connections:
+        is_known, limit = admission.is_known(self._caller), server.limits.connections
+        may_have_share = self._memory is not None and not is_known  # its first call will tell whose it is
+        if not server.is_serving or len(server.connections) >= (with_headroom(limit) if may_have_share else limit):
             transport.close()
             return
+        self._is_beyond_limit = len(server.connections) >= limit
         server.connections.add(self)
         if self._memory is not None:
             self._memory.holders.add(self)
             cast("asyncio.Transport", transport).set_write_buffer_limits(WRITE_BUFFER_BYTES)
         super().connection_made(transport)
-        if not admission.is_known(self._caller):
+        if not is_known:
             abort = partial(self.abort, "too many connections have not authenticated")
             self.account.expect_login(abort, self._expire, self._promise)
 
@@ -349,6 +363,10 @@ class _ServerConnection(Http2Connection):
     def connection_lost(self, exc: Exception | None) -> None:
         """Free the connection's slot."""
         self._server.connections.discard(self)
+        if self.user is not None:
+            self._server.users[self.user] -= 1
+            if not self._server.users[self.user]:
+                del self._server.users[self.user]
         self.account.close()
         if self._last_calls is not None:
             self._last_calls.cancel()
@@ -404,6 +422,20 @@ class _ServerConnection(Http2Connection):
             self.transport.resume_reading()
 
     # ---- before a call is authenticated
+
+    def count_for(self, user: str) -> None:
+        """See BudgetedConnection."""
+        server = self._server
+        if self not in server.connections:
+            return
+        others, own = len(server.connections) - 1, server.users[user]
+        if self._is_beyond_limit and not has_room(server.limits.connections, others, own):
+            if not self._is_draining:
+                self.drain()
+            text = f"this node has {others} connections already, {own} of them for user {user!r}"
+            raise PenstockError(Reason.OVERLOADED, f"{text}: close those that are not used, or share one")
+        self.user = user
+        server.users[user] += 1
 
     def count_unauthenticated(self) -> None:
         """Tell the budget how much memory the connection takes, as long as it has not authenticated."""

@@ -16,10 +16,10 @@ from tests.nodes import formatted, running
 
 
 @contextmanager
-def secured_node(folder: Path, **security: Any) -> Iterator[DevCluster]:
+def secured_node(folder: Path, limits: dict[str, int] | None = None, **security: Any) -> Iterator[DevCluster]:
     """Run it with more settings of its section `security`. The file `token` is for its first administrator, `root`."""
     ports = free_ports(3)
-    plan = make_plan(ports[:2], security={"access_control": "on", **security})
+    plan = make_plan(ports[:2], security={"access_control": "on", **security}, limits=limits or {})
     cluster = formatted(folder, replace(plan, nodes=(replace(plan.nodes[0], kafka_port=ports[2]),)))
     (cluster.home / "token").write_text(name_administrator(cluster.data_dir(1), "root", wall_ms()))
     with running(cluster):

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from penstock.node.guard.access.audit import NoAuditLog
 from penstock.node.guard.access.authorizer import CallerPermissions
-from penstock.node.guard.access.identity import CallerIdentity, anonymous, logged_text
+from penstock.node.guard.access.identity import ANONYMOUS_USER, CallerIdentity, anonymous, logged_text
 from penstock.node.guard.access.scram_exchange import MECHANISMS, LoginError, ScramExchange, WrongProofError
 from penstock.node.listeners.kafka.api import (
     ConnectionState,
@@ -69,6 +69,15 @@ class ConnectionAuthenticator:
         except PenstockError:
             return True
         return False
+
+    def user_at_start(self, connection: ConnectionState) -> str | None:
+        """Return the user of a new connection: that of its certificate, or ANONYMOUS. None if it must log in."""
+        if self.must_log_in(connection):
+            return None
+        if not self._is_unguarded and self._access.is_on:
+            with suppress(PenstockError):
+                return self._without_login(connection).user
+        return ANONYMOUS_USER
 
     def identify(self, connection: ConnectionState, api: str) -> None:
         """Identify a client by its certificate if it skips the SASL login. `permissions` checks whether it may."""

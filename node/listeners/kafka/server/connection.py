@@ -24,6 +24,7 @@ from functools import partial
 from typing import Any, NamedTuple, cast
 
 from penstock.node.guard.access.authorizer import CallerPermissions
+from penstock.node.guard.access.identity import ANONYMOUS_USER
 from penstock.node.guard.quotas.throttling import admit
 from penstock.node.guard.quotas.usage import MeteredCaller
 from penstock.node.listeners.kafka import throttling
@@ -61,6 +62,7 @@ from penstock.node.listeners.kafka.shared_limits import (
 from penstock.node.listeners.kafka.wire import Buffer, KafkaDecodeError, TooManyItemsError
 from penstock.node.network.budget import REQUEST_US, ConnectionAccount, NodeBudget
 from penstock.node.network.tls.subject import subject_of_connection
+from penstock.node.process import shares
 from penstock.node.process.clock import agreed_ms
 from penstock.node.process.log_output import RateLimitedLogger
 from penstock.protocol.address import unmapped
@@ -218,6 +220,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.is_stranger = False
         """Whether the client must log in before it may do anything else. Then it counts in the budget, not the pool."""
         self._stranger_bytes = self._stranger_requests = 0
+        self._is_beyond_limit = False  # it came when the node was full, and its user's share is not checked yet
         self._account: ConnectionAccount  # its share of the node's budget
         self._pause: asyncio.TimerHandle | None = None  # a delay for the connection quota or `info.rest_s`
         self._transport: asyncio.Transport
@@ -243,11 +246,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.info.limits, self._account = shared.limits, ConnectionAccount(shared.budget, transport)
         self.info.listener = self._listener
         self.info.is_encrypted = transport.get_extra_info("sslcontext") is not None
-        limit = shared.services.config.limits.kafka_connections
-        if len(shared.connections) >= limit or shared.stopping:
-            shared.complain(
-                f"refused a Kafka client at {self.info.host}: {len(shared.connections)} connections are open"
-            )
+        self._is_beyond_limit = len(shared.connections) >= shared.services.config.limits.kafka_connections
+        problem = "the node is stopping" if shared.stopping else None
+        if problem is None and self._is_beyond_limit:
+            problem = self._share_problem(shared.authenticator.user_at_start(self.info))
+        if problem is not None:
+            shared.complain(f"refused a Kafka client at {self.info.host}: {problem}")
             stream.abort()
             return
         self._loop = asyncio.get_running_loop()
@@ -270,6 +274,21 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if pause_s:
             self._pause = self._loop.call_later(pause_s, self._resume)
             self.check_room()
+
+    def _share_problem(self, user: str | None) -> str | None:
+        """Return why this connection gets none of the headroom beyond the limit. `user` is None before a login."""
+        others = [other for other in self._shared.connections.values() if other is not self]
+        own = 0 if user is None else sum(other.user == user for other in others)
+        if shares.has_room(self._shared.services.config.limits.kafka_connections, len(others), own):
+            return None
+        return f"{len(others)} connections are open" + ("" if user is None else f", {own} of them for user {user!r}")
+
+    @property
+    def user(self) -> str | None:
+        """The client's user. None while it must still log in."""
+        if self.info.identity is not None:
+            return self.info.identity.user
+        return None if self.is_stranger else ANONYMOUS_USER
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the buffer to receive into."""
@@ -567,8 +586,17 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._pause, self.info.rest_s = self._loop.call_later(self.info.rest_s, self._resume), 0.0
             self.check_room()
         self._deliver()
+        if self._is_beyond_limit and self.info.identity is not None:
+            self._check_share()
         if self._bytes or not self._may_read or self._phase is _DRAINING:  # else nothing waits for this answer
             self._proceed()
+
+    def _check_share(self) -> None:
+        """Close the connection if its user has no room. The login is answered, or clients would blame the password."""
+        self._is_beyond_limit = False
+        if problem := self._share_problem(self.user):
+            self._shared.complain(f"refused a Kafka client at {self.info.host}: {problem}")
+            self.close()
 
     def _follow_login(self) -> None:
         """Set the limits of a stranger after one of its requests. Raises DisconnectError if it has had too many."""

@@ -26,6 +26,7 @@ from penstock.node.network.loop_grpc.server import Admission
 from penstock.node.services.rpc.server import new_server
 from penstock.protocol.address import Address
 from penstock.protocol.calls import from_call
+from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.certificates import Authority
 from tests.nghttp2 import needs_nghttp2
@@ -352,6 +353,32 @@ async def test_a_connection_that_ends_while_it_waits_for_a_turn_is_freed(monkeyp
         del connection
         await spin_until(lambda: left() is None)
         turn._renew()
+
+
+async def test_a_user_with_all_connections_leaves_room_for_another() -> None:
+    async with serving(CallMemory(MIB, 0), is_known=False) as served, contextlib.AsyncExitStack() as clients:
+        served.server.limits = served.server.limits._replace(connections=4)
+
+        async def connect(user: str) -> None:
+            client, began = await clients.enter_async_context(raw_client(served.address)), served.service.began
+            client.writer.write(call(1, "Late"))
+            await served.service.until(lambda: served.service.began > began)
+            try:
+                authenticate(served.service.context, user)
+            except PenstockError:
+                assert await client.next(ends.GOAWAY) is not None
+                client.writer.close()
+                await spin_until(lambda: len(served.server.connections) == served.server.users.total())
+                raise
+
+        for _ in range(4):
+            await connect("ads")
+        with pytest.raises(PenstockError, match="4 connections already, 4 of them for user 'ads'"):
+            await connect("ads")
+        await connect("shop")
+        assert served.server.users == {"ads": 4, "shop": 1}
+        await clients.aclose()
+        await spin_until(lambda: not served.server.users)
 
 
 @pytest.mark.parametrize("client_does", ["nothing", "a request", "a login", "a watch"])
