@@ -126,12 +126,12 @@ class NodeLimits:
     shutdown_grace_ms: int = 5_000
     """How long a stopping node waits for its leaderships to move to other nodes."""
     kafka_connections: int = 4_000
-    """Most connections of Kafka's clients; further ones are closed at once."""
+    """Most connections of Kafka's clients; further ones are closed, unless their user is below its share."""
     quiet_connections: int = 6_000
     """With access control: most connections of gRPC that have [made no call yet](docs/security.md#connections), and at
     most half of the open-file limit. They take [memory](docs/operations/sizing.md#under-a-flood)."""
     subscribers: int = 100
-    """Most streams of [`Subscribe`](docs/protocol/consuming.md#subscribe); further ones are refused."""
+    """Most streams of [`Subscribe`](docs/protocol/consuming.md#subscribe), plus a headroom for other users."""
     store_journal_bytes: int = JOURNAL_BYTES[1]
     """Size to which the store's journal grows, from 1048576 to this default; at most a sixteenth of the file system or
     of `store_bytes`. A smaller one needs less disk and memory, but more checkpoints. A journal that is larger already
