@@ -311,7 +311,7 @@ async def create_queue(
 ) -> QueueSettings:
     """See `Admin.create_queue`."""
     request = pb.CreateQueueRequest(queue=name, settings=settings, topics=_names(topics), validate_only=validate_only)
-    return _settings((await _operate(caller, "CreateQueue", request)).settings)
+    return _settings((await operate(caller, "CreateQueue", request)).settings)
 
 
 async def alter_queue(
@@ -319,12 +319,12 @@ async def alter_queue(
 ) -> QueueSettings:
     """See `Admin.alter_queue`."""
     request = pb.AlterQueueRequest(queue=name, settings=settings, validate_only=validate_only)
-    return _settings((await _operate(caller, "AlterQueue", request, repeatable=True)).settings)
+    return _settings((await operate(caller, "AlterQueue", request, repeatable=True)).settings)
 
 
 async def delete_queue(caller: AdminCaller, name: str, *, force: bool, validate_only: bool) -> None:
     """See `Admin.delete_queue`."""
-    await _operate(caller, "DeleteQueue", pb.DeleteQueueRequest(queue=name, force=force, validate_only=validate_only))
+    await operate(caller, "DeleteQueue", pb.DeleteQueueRequest(queue=name, force=force, validate_only=validate_only))
 
 
 async def list_queues(caller: AdminCaller) -> list[QueueSummary]:
@@ -389,14 +389,14 @@ async def purge_queue(
     request = pb.PurgeQueueRequest(queue=name, below=_offset_messages(offsets), validate_only=validate_only)
     if not request.below:  # an empty list in the request would mean all
         return PurgedJobs(0, ())
-    answer = await _operate(caller, "PurgeQueue", request, repeatable=True)
+    answer = await operate(caller, "PurgeQueue", request, repeatable=True)
     return PurgedJobs(answer.purged, tuple(_offsets(answer.below)))
 
 
 async def _ends(caller: AdminCaller, name: str, topics: Iterable[str] | None) -> list[QueueOffset]:
     """Return the present ends of a queue's partitions, in these topics or in all that the user may describe."""
     wanted = None if topics is None else _names(topics)
-    answer = await _operate(caller, "PurgeQueue", pb.PurgeQueueRequest(queue=name, validate_only=True))
+    answer = await operate(caller, "PurgeQueue", pb.PurgeQueueRequest(queue=name, validate_only=True))
     if answer.purged and not answer.below:
         raise invalid(f"queue {name!r} has waiting jobs, but this user may not describe any of its topics")
     present = {one.topic for one in answer.below}
@@ -406,7 +406,7 @@ async def _ends(caller: AdminCaller, name: str, topics: Iterable[str] | None) ->
     return [one for one in _offsets(answer.below) if wanted is None or one.topic in wanted]
 
 
-async def _operate(caller: AdminCaller, method: str, request: Any, *, repeatable: bool = False) -> Any:
+async def operate(caller: AdminCaller, method: str, request: Any, *, repeatable: bool = False) -> Any:
     """Make a call. If it only validates, it changes nothing, so its outcome is never unknown."""
     returns = getattr(pb, f"{method}Response")
     if request.validate_only:
@@ -482,16 +482,14 @@ def _at(request: pb.ResetQueueRequest, topics: Sequence[str], position: object) 
 
 async def _reset(caller: AdminCaller, request: pb.ResetQueueRequest) -> list[QueueOffset]:
     """Send a reset. It is never retried, because a second reset would undo what workers did since the first."""
-    return _offsets((await _operate(caller, "ResetQueue", request)).offsets)
+    return _offsets((await operate(caller, "ResetQueue", request)).offsets)
 
 
 async def retry_jobs(caller: AdminCaller, name: str, max_jobs: int | None, *, validate_only: bool) -> RetriedJobs:
     """See `Admin.retry_jobs`. Dead letters are counted first, so jobs that fail again cannot make it loop forever."""
     job_limit = limits.MAX_OPEN_JOBS if max_jobs is None else max_jobs
     _check_number("max_jobs", job_limit, 1, _MAX_UINT32)
-    answer = await _operate(
-        caller, "RetryJobs", pb.RetryJobsRequest(queue=name, max_jobs=job_limit, validate_only=True)
-    )
+    answer = await operate(caller, "RetryJobs", pb.RetryJobsRequest(queue=name, max_jobs=job_limit, validate_only=True))
     if validate_only:
         return RetriedJobs(answer.retried, answer.skipped, answer.more)
     if not answer.more:
@@ -499,7 +497,7 @@ async def retry_jobs(caller: AdminCaller, name: str, max_jobs: int | None, *, va
         job_limit = min(job_limit, max(1, answer.retried + answer.skipped))
     retried = skipped = 0
     while True:
-        answer = await _operate(caller, "RetryJobs", pb.RetryJobsRequest(queue=name, max_jobs=job_limit - retried))
+        answer = await operate(caller, "RetryJobs", pb.RetryJobsRequest(queue=name, max_jobs=job_limit - retried))
         retried, skipped = retried + answer.retried, skipped + answer.skipped
         # Go on only while letters are left, the last call made progress, and the limit is not reached.
         if not (answer.more and (answer.retried or answer.skipped) and retried < job_limit):
@@ -516,5 +514,5 @@ async def change_jobs(
         held = await list_leases(caller, pb.ListLeasesRequest(queue=request.queue, worker=request.worker), None)
         jobs = [(one.topic, one.partition, one.offset) for one in held]
     request.jobs.extend(_offset_messages(wanted := list(dict.fromkeys(QueueOffset(*one) for one in jobs))))
-    answer = await _operate(caller, "ChangeJobs", request)
+    answer = await operate(caller, "ChangeJobs", request)
     return list(map(JobOutcome, wanted, answer.states, answer.changed))

@@ -50,20 +50,31 @@ async def alter_quota(caller: AdminCaller, change: pb.QuotaChange, *, validate_o
     )
 
 
-async def list_prefix_quotas(caller: AdminCaller) -> list[QuotaUsage]:
-    """See `Admin.list_prefix_quotas`."""
-    answer = await caller.read(
+async def read_prefix_quotas(caller: AdminCaller) -> pb.ListPrefixQuotasResponse:
+    """Return the answer of ListPrefixQuotas."""
+    return await caller.read(
         lambda c: services.QuotaServiceStub(c.channel).ListPrefixQuotas,
         pb.ListPrefixQuotasRequest(min_metadata_version=caller.version),
         pb.ListPrefixQuotasResponse,
     )
+
+
+async def list_prefix_quotas(caller: AdminCaller) -> list[QuotaUsage]:
+    """See `Admin.list_prefix_quotas`."""
+    answer = await read_prefix_quotas(caller)
     return [
         QuotaUsage(one.prefix, one.key, one.limit, one.used if one.HasField("used") else None) for one in answer.quotas
     ]
 
 
 async def alter_prefix_quota(
-    caller: AdminCaller, prefix: str, put: Mapping[str, int], removed: Iterable[str], *, validate_only: bool
+    caller: AdminCaller,
+    prefix: str,
+    put: Mapping[str, int],
+    removed: Iterable[str],
+    *,
+    validate_only: bool,
+    mirror_origin: str = "",
 ) -> None:
     """Set and remove limits of one prefix."""
     caller.open_session()  # a client that is not open says so first
@@ -75,7 +86,9 @@ async def alter_prefix_quota(
         raise InvalidRequestError(Reason.INVALID_ARGUMENT, problem)
     await caller.change(
         lambda c: services.QuotaServiceStub(c.channel).AlterPrefixQuota,
-        pb.AlterPrefixQuotaRequest(prefix=prefix, put=put, removed=removed, validate_only=validate_only),
+        pb.AlterPrefixQuotaRequest(
+            prefix=prefix, put=put, removed=removed, validate_only=validate_only, mirror_origin=mirror_origin
+        ),
         pb.AlterPrefixQuotaResponse,
         repeatable=True,
     )

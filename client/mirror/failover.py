@@ -120,6 +120,7 @@ class ForcedPromotionJob:
 
         return {
             kinds.SCHEMAS: None,  # no record has come before its schema (rule 67)
+            kinds.PREFIX_QUOTAS: None,
             kinds.ACLS: None,
             kinds.TOPICS: None if validate_only else topics,
             kinds.RECORDS: records,

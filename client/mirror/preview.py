@@ -19,6 +19,7 @@ from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.groups import COPIED_GROUPS, fitting, named_like_queues
 from penstock.client.mirror.partition import open_transaction
 from penstock.client.mirror.queues import QueueFollower, first_jobs
+from penstock.client.mirror.quotas import MirroredTopics, copy_quotas
 from penstock.client.mirror.retention import KEEP_UNREAD, expiring_offsets, retention_findings, still_reading
 from penstock.client.mirror.runner import TOPICS_AT_ONCE, MirrorOptions
 from penstock.client.mirror.schemas import SchemaPlan
@@ -34,6 +35,7 @@ from penstock.client.mirror.source import (
 )
 from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import (
+    TargetTopic,
     TopicAction,
     TopicPlan,
     TopicSelection,
@@ -133,6 +135,7 @@ async def preview_mirror(
     await job.choose_topics(plans)
     steps: dict[kinds.StateKind, Callable[[], Awaitable[list[str]]] | None] = {
         kinds.SCHEMAS: None if schemas is None else partial(job.add_schemas, schemas),
+        kinds.PREFIX_QUOTAS: partial(job.add_quotas, present),
         kinds.ACLS: job.add_acls if with_acls or options.with_acls else None,
         kinds.TOPICS: job.add_topics,
         kinds.RECORDS: job.add_records,
@@ -357,6 +360,13 @@ class _PreviewJob:
             self.result.notes += plan.notes
             self.result.obstacles += plan.conflicts
         return [] if plan is None else list(plan.added_names)
+
+    async def add_quotas(self, present: Mapping[str, TargetTopic]) -> list[str]:
+        names = {one.source_name: one.name for one in self.result.topics}
+        topics = MirroredTopics(self._cluster.cluster_id, self._options.topics, names, present)
+        plan = await copy_quotas(self._source, self._target, topics, validate_only=True)
+        self.result.notes += plan.notes
+        return [change.prefix for change in plan.changes if change.limits]
 
     async def add_acls(self) -> list[str]:
         names = {one.source_name: one.name for one in self.result.topics}

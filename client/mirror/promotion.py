@@ -210,6 +210,7 @@ class PromotionJob:
         groups = partial(self._follow_groups, ends)
         return {
             kinds.SCHEMAS: _Step(self.check_schemas, None if self._schemas is None else self._schemas.wait),
+            kinds.PREFIX_QUOTAS: _Step(None, None),  # only `run` copies them, since it knows the selection
             # Only `run --acls` copies them. By now the source may deny its producers what they need here.
             kinds.ACLS: _Step(None, None),
             # Only `run` copies the settings, since it knows those that the operator has overridden.

@@ -435,7 +435,7 @@ class QueueFollower:
             changes = asdict(settings)
             del changes["ordered"]  # it cannot be altered
             changes["dead_letter_topic"] = settings.dead_letter_topic or ""  # None would leave it as it is
-            await self._target.alter_queue(queue.name, validate_only=is_dry_run, **changes)
+            await self._target.alter_queue_copy(queue.name, validate_only=is_dry_run, **changes)
 
     async def _create(self, name: str, settings: QueueSettings, *, is_dry_run: bool) -> None:
         """Create a queue that starts at the log start, so that it skips no job if its progress never arrives."""
@@ -443,7 +443,7 @@ class QueueFollower:
         with contextlib.suppress(UnknownQueueError):
             await self._target.copy_queue_state(pb.CopyQueueStateRequest(queue=name))
         from_start = replace(settings, start="earliest", start_duration_ms=None)
-        await self._target.create_queue(name, validate_only=is_dry_run, **asdict(from_start))
+        await self._target.create_queue_copy(name, validate_only=is_dry_run, **asdict(from_start))
 
     async def _write_progress(self, name: str, progress: Progress, names: Names, *, is_dry_run: bool) -> None:
         """Write a queue's progress under the topics' names here. Topics that are not here yet are left out."""

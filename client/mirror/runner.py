@@ -23,6 +23,7 @@ from penstock.client.mirror.errors import FINAL_ERRORS, MirrorError, MirrorRepla
 from penstock.client.mirror.group_follower import GroupOffsetFollower
 from penstock.client.mirror.partition import NEVER_MS, MirrorCoverage, PartitionStop
 from penstock.client.mirror.queues import QueueFollower
+from penstock.client.mirror.quotas import MirroredTopics, QuotaFollower
 from penstock.client.mirror.schema_barrier import SchemaBarrier
 from penstock.client.mirror.source import MirrorSource, SchemaCopier, SourceCluster, SourceTopic
 from penstock.client.mirror.target import MirrorTarget
@@ -139,6 +140,7 @@ class MirrorRunner:
         self._tell = tell
         self._messages = _OperatorMessages(tell)
         self._schemas = None if schemas is None else SchemaBarrier(schemas, target.clock)
+        self._quotas = QuotaFollower(source, target, tell)
         self._copier: RecordCopier | None = None
         self._prefix = target.unique() + "-"
         self._tokens: Iterator[str] = (f"{self._prefix}{number}" for number in count(1))
@@ -236,6 +238,10 @@ class MirrorRunner:
             if self._schemas is not None:
                 await self._schemas.wait()
 
+        async def quotas() -> None:  # they refuse no copy, so nothing waits for them
+            if self._quotas.is_possible:
+                tasks.spawn(self._quotas.run())
+
         async def topics() -> None:
             self._can_wait_long = await self._follow_topics(copier)
             self.has_started = True
@@ -250,6 +256,7 @@ class MirrorRunner:
 
         return {
             kinds.SCHEMAS: schemas,
+            kinds.PREFIX_QUOTAS: quotas,
             kinds.ACLS: self._copy_acls,
             kinds.TOPICS: topics,
             kinds.RECORDS: records,
@@ -331,6 +338,7 @@ class MirrorRunner:
             self._leave_out("topics", [*(plan.note for plan in plans if plan.action in _LEFT_OUT), *refused])
             self._partitions = {name: one.partitions for name, one in cluster.topics.items()}
             self._coverage.topics_ms = max(self._coverage.topics_ms, began_ms)
+        self._quotas.follow_soon(MirroredTopics(cluster.cluster_id, selection, _copied_names(plans), present))
         await self._watch_promoted(cluster, plans)
         return not is_retry_due and all(plan.action is not TopicAction.PROMOTING for plan in plans)
 
@@ -516,6 +524,11 @@ class MirrorRunner:
         has_lasted = now_ms - self._troubled_ms.setdefault(name, now_ms) >= TOLD_TROUBLE_MS
         if has_lasted and not self._messages.was_told("trouble", name):
             self._messages.say("trouble", name, f"topic {name}, partition {troubled.index}: {troubled.core.trouble}")
+
+
+def _copied_names(plans: Sequence[TopicPlan]) -> dict[str, str]:
+    """Return the names here of the topics that are copied, by their names at the source."""
+    return {one.source.name: one.name for one in plans if one.source and one.action not in _NOT_COPIED}
 
 
 def _may_pass(error: PenstockError) -> bool:

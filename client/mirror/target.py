@@ -5,9 +5,10 @@ to end its mirroring and make it writable. `_caller.version` is the newest metad
 Rule numbers refer to docs/internals/replication-rules.md.
 """
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Literal
 
+from penstock.client.admin import quotas
 from penstock.client.admin.calls import PAGE_SIZE
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.clock import Clock
@@ -22,6 +23,7 @@ from penstock.client.records import TopicPartition
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.mirror_setting import CHOSEN_TOPICS, PROMOTED_AT, MirrorSetting
+from penstock.protocol.prefix_quotas import KEYS
 from penstock.protocol.reasons import Reason
 from penstock.protocol.topology import ClusterTopology
 from penstock.v1 import group_service_pb2 as group_pb
@@ -144,6 +146,13 @@ class MirrorTarget(BackupAdmin):
             lambda c: c.topics.AddPartitions, request, topic_pb.AddPartitionsResponse, repeatable=False
         )
         return TargetTopic.of(answer.topic)
+
+    async def copy_quota(self, prefix: str, limits: Mapping[str, int], origin: str, *, validate_only: bool) -> None:
+        """Give a prefix exactly these limits, unless it has a quota of another origin. Without limits it has none."""
+        removed = [key for key in KEYS if key not in limits]
+        await quotas.alter_prefix_quota(
+            self._caller, prefix, limits, removed, validate_only=validate_only, mirror_origin=origin
+        )
 
     # ---- records
 

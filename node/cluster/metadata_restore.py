@@ -11,7 +11,7 @@ from google.protobuf.message import DecodeError
 
 from penstock.internal.v1 import controller_pb2
 from penstock.internal.v1 import metadata_pb2 as metadata
-from penstock.node.cluster.access_changes import note_quotas
+from penstock.node.cluster.access_changes import note_prefix_quota, note_quotas
 from penstock.node.cluster.controller.shell import MAX_PRODUCER_IDS
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -121,9 +121,12 @@ class MetadataRestorer:
             "alter_users": lambda: controller_pb2.AlterAccessRequest(users=command.alter_users),
             "alter_acls": lambda: controller_pb2.AlterAccessRequest(acls=command.alter_acls),
             "alter_quotas": lambda: controller_pb2.AlterAccessRequest(quotas=command.alter_quotas),
+            "alter_prefix_quota": lambda: controller_pb2.AlterAccessRequest(prefix_quota=command.alter_prefix_quota),
         }
         kind = command.WhichOneof("kind") or ""
         note_quotas(command.alter_quotas, self._view.image)
+        if kind == "alter_prefix_quota":
+            note_prefix_quota(command.alter_prefix_quota, self._view.image)
         if kind in for_access:
             return await self._controller.alter_access(for_access[kind](), timeout_s)
         for_schemas = {

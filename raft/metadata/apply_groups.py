@@ -95,9 +95,9 @@ def _alter(draft: MetadataImageBuilder, change: pb.GroupChange, index: int) -> N
         return
     if change.group_id in draft.queues:
         raise CommandRefused(pb.REFUSAL_NAME_TAKEN, name_of_queue(change.group_id))
-    if existing is None:
-        if problem := cluster_problem(draft):
-            raise CommandRefused(pb.REFUSAL_LIMIT, problem)
+    if existing is None and (problem := cluster_problem(draft)):
+        raise CommandRefused(pb.REFUSAL_LIMIT, problem)
+    if existing is None and not change.is_exempt_from_quota:
         check_growth(draft, QuotaKey.GROUPS, change.group_id)
     before = existing or ConsumerGroupMetadata(change.group_id, group_epoch=0)
     after = _changed(before, change, index)

@@ -28,7 +28,7 @@ def alter_queue(draft: MetadataImageBuilder, command: pb.AlterQueue, index: int)
         raise CommandRefused(pb.REFUSAL_INVALID, f"whether queue {name!r} is ordered cannot be changed")
     if existing is None or settings.dead_letter_topic != existing.settings.dead_letter_topic:
         _check_dead_letter_topic(draft, settings.dead_letter_topic)
-    if problem := queue_growth_problem(draft, name, settings.max_open):
+    if not command.is_exempt_from_quota and (problem := queue_growth_problem(draft, name, settings.max_open)):
         raise CommandRefused(pb.REFUSAL_LIMIT, problem)
     queue_id = index if existing is None else existing.queue_id
     draft.queues = {**draft.queues, name: QueueInfo(name, queue_id, index, settings)}

@@ -73,7 +73,7 @@ def register_schema(draft: MetadataImageBuilder, command: pb.RegisterSchema, ind
     _check_limits(registry, subject, schema)
     if command.copied:
         subject = replace(subject, copied=subject.copied | {version})
-    elif not command.replaced:
+    elif not (command.replaced or command.is_exempt_from_quota):
         check_growth(draft, QuotaKey.SCHEMA_VERSIONS, subject.name)
     draft.schemas = _with_version(registry, subject, schema, version, index)
     return pb.MetadataResult(schema_id=schema_id, schema_version=version)

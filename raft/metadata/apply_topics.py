@@ -176,7 +176,7 @@ def add_partitions(draft: MetadataImageBuilder, command: pb.AddPartitions, index
         topic.config.min_insync_replicas, replication_factor(topic.partitions)
     ):
         raise stale(f"topic {topic.name!r} has more replicas and a higher min_insync_replicas by now")
-    if not topic.is_exempt_from_quota:
+    if topic.config.restoring or not topic.is_exempt_from_quota:  # a restore adds no partitions
         check_growth(draft, QuotaKey.PARTITIONS, topic.name, len(added))
     draft.put_topic(replace(topic, partitions=topic.partitions + added))
     return pb.MetadataResult(topic_id=topic.topic_id)

@@ -13,6 +13,8 @@ class PrefixQuotaInfo(NamedTuple):
     """Never empty."""
     noted: Mapping[str, int]
     """The usage that the controller has noted last, for those keys of `limits` that nodes measure."""
+    mirror_origin: str = ""
+    """What a mirror has copied it from. Empty if it was set or changed in this cluster: then no mirror changes it."""
 
 
 PrefixQuotaTable: TypeAlias = Mapping[str, PrefixQuotaInfo]
@@ -21,7 +23,7 @@ PrefixQuotaTable: TypeAlias = Mapping[str, PrefixQuotaInfo]
 
 def prefix_quotas_of(records: Iterable[pb.PrefixQuotaRecord]) -> PrefixQuotaTable:
     """Read the stored form."""
-    return {record.prefix: PrefixQuotaInfo(dict(record.limits), dict(record.noted)) for record in records}
+    return {one.prefix: PrefixQuotaInfo(dict(one.limits), dict(one.noted), one.mirror_origin) for one in records}
 
 
 def prefix_quota_records(table: PrefixQuotaTable) -> list[pb.PrefixQuotaRecord]:

@@ -13,9 +13,10 @@ from typing import Any, NamedTuple, TypeVar
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.compression import compress
+from penstock.protocol.prefix_quotas import overlapping_prefix
 from penstock.raft.metadata.access import UserInfo, acl_record
 from penstock.raft.metadata.apply_cluster import MAX_BLOCK
-from penstock.raft.metadata.command import SUPPORTED_LEVEL, encode
+from penstock.raft.metadata.command import PREFIX_QUOTA_LEVEL, SUPPORTED_LEVEL, all_support, encode
 from penstock.raft.metadata.history import clusters_of, with_origins
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.quotas import entity_of, entity_record, order_of
@@ -50,6 +51,9 @@ def commands_of(image: MetadataImage) -> Iterator[pb.MetadataCommand]:
         values = [pb.QuotaValueRecord(key=key, value=value) for key, value in sorted(image.quotas[entity].items())]
         change = pb.QuotaChange(entity=entity_record(entity), put=values)
         yield pb.MetadataCommand(alter_quotas=pb.AlterQuotas(changes=[change]))
+    for prefix in sorted(image.prefix_quotas):
+        quota = pb.AlterPrefixQuota(prefix=prefix, put=image.prefix_quotas[prefix].limits)
+        yield pb.MetadataCommand(alter_quotas=pb.AlterQuotas(prefix_quota=quota))
     for acls in _portions(map(acl_record, sorted(image.access.acls)), ACLS_IN_COMMAND):
         yield pb.MetadataCommand(alter_acls=pb.AlterAcls(add=acls))
     for _, user in sorted(image.access.users.items()):
@@ -219,6 +223,8 @@ def _fit_users(command: pb.MetadataCommand, body: pb.AlterUsers, image: Metadata
 
 def _fit_quotas(command: pb.MetadataCommand, body: pb.AlterQuotas, image: MetadataImage) -> FilteredRestoreCommand:
     del command
+    if body.HasField("prefix_quota"):
+        return _fit_prefix_quota(body.prefix_quota, image)
     new, conflicts = [], []
     for change in body.changes:
         entity = entity_of(change.entity)
@@ -229,6 +235,25 @@ def _fit_quotas(command: pb.MetadataCommand, body: pb.AlterQuotas, image: Metada
             conflicts.append("limits of " + " ".join(name or "(default)" for name in entity if name is not None))
     return FilteredRestoreCommand(
         pb.MetadataCommand(alter_quotas=pb.AlterQuotas(changes=new)) if new else None, tuple(conflicts)
+    )
+
+
+def supports_prefix_quotas(image: MetadataImage) -> bool:
+    """Return whether the cluster has the feature level for quotas of prefixes, or can be raised to it."""
+    return all_support(image, PREFIX_QUOTA_LEVEL)
+
+
+def _fit_prefix_quota(quota: pb.AlterPrefixQuota, image: MetadataImage) -> FilteredRestoreCommand:
+    prefix = quota.prefix
+    if (existing := image.prefix_quotas.get(prefix)) is not None:
+        is_same = existing.limits == dict(quota.put)
+        return FilteredRestoreCommand(None, () if is_same else (f"quota of prefix {prefix!r}",))
+    if other := overlapping_prefix(prefix, image.prefix_quotas):
+        return FilteredRestoreCommand(None, (f"quota of prefix {other!r}, which keeps out the overlapping {prefix!r}",))
+    if not supports_prefix_quotas(image):
+        return FilteredRestoreCommand(None, (f"an older node, which keeps out the quota of prefix {prefix!r}",))
+    return FilteredRestoreCommand(
+        pb.MetadataCommand(alter_prefix_quota=pb.AlterPrefixQuota(prefix=prefix, put=quota.put))
     )
 
 
@@ -256,6 +281,7 @@ def _fit_schema(command: pb.MetadataCommand, body: pb.RegisterSchema, image: Met
     current.CopyFrom(body)
     current.subject_epoch = subject.subject_epoch if subject is not None else 0
     current.config_epoch = registry.config_epoch
+    current.is_exempt_from_quota = bool(image.prefix_quotas)
     return FilteredRestoreCommand(pb.MetadataCommand(register_schema=current))
 
 

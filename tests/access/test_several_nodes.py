@@ -23,6 +23,10 @@ from penstock.protocol.reasons import Outcome, Reason
 from penstock.v1 import access_service_pb2 as access
 from penstock.v1 import cluster_service_pb2 as nodes
 from penstock.v1 import topic_service_pb2 as topics
+from penstock.v1.queue_service_pb2 import AlterQueueRequest, CreateQueueRequest
+from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
+from penstock.v1.quota_service_pb2 import AlterPrefixQuotaRequest
+from penstock.v1.quota_service_pb2_grpc import QuotaServiceStub
 from tests.access import grpc_requests
 from tests.access.callers import Caller
 from tests.access.grpc_call import GrpcCall
@@ -211,6 +215,29 @@ def test_an_owner_may_give_its_topic_a_mark_that_concerns_nobody_else(team: Call
     name = f"shop.{uuid.uuid4().hex}"
     team.persistently(team.topics.CreateTopic, topics.CreateTopicRequest(name=name, config=mark))
     team.persistently(team.topics.DeleteTopic, topics.DeleteTopicRequest(name=name))
+
+
+def test_an_owner_cannot_pass_its_quota_as_a_restore_or_a_mirror(root: Caller, team: Caller) -> None:
+    name = f"shop.{uuid.uuid4().hex}"
+    quotas, queues = QuotaServiceStub(root.channel), QueueServiceStub(root.channel)
+    create, limit = partial(topics.CreateTopicRequest, name=name), partial(AlterPrefixQuotaRequest, prefix=name)
+    root.allow("User:shop", access.OPERATION_ALL, access.RESOURCE_TYPE_GROUP, name)
+    root.persistently(quotas.AlterPrefixQuota, limit(put={"partitions": 1}))
+    team.persistently(team.topics.CreateTopic, create())
+    for call, request in (
+        (team.topics.CreateTopic, create(name=f"{name}.a", config={"restoring": "backup"})),
+        (team.topics.CreateTopic, create(name=f"{name}.a", config={"mirror": setting("a")})),
+        (team.topics.AlterTopic, topics.AlterTopicRequest(name=name, config={"restoring": "backup"})),
+        (team.topics.AddPartitions, topics.AddPartitionsRequest(name=name, partitions=2, expected_mirror="a")),
+        (queues.CreateQueue, CreateQueueRequest(queue=name, is_copy=True)),
+        (queues.AlterQueue, AlterQueueRequest(queue=name, is_copy=True)),
+        (quotas.AlterPrefixQuota, limit(put={"partitions": 2}, mirror_origin="a")),
+    ):
+        assert team.refusal(call, request) is Reason.ACCESS_DENIED
+    root.persistently(root.topics.CreateTopic, create(name=f"{name}.a", config={"restoring": "backup"}))
+    for created in (name, f"{name}.a"):
+        root.persistently(root.topics.DeleteTopic, topics.DeleteTopicRequest(name=created))
+    root.persistently(quotas.AlterPrefixQuota, limit(removed=["partitions"]))
 
 
 def test_an_owner_cannot_stop_the_pruning_of_all_tiers(root: Caller, team: Caller) -> None:

@@ -6,9 +6,9 @@ partition's segments in tiered storage, which an index object lists.
 
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
-from typing import Literal, TypeVar
+from typing import Any, Literal, TypeVar
 
-from penstock.client.admin import Admin
+from penstock.client.admin import Admin, queues, quotas
 from penstock.client.backup.calls.leaders import BackupLeaders
 from penstock.client.backup.errors import BackupError
 from penstock.client.backup.plans.backup_plan import ResumePosition
@@ -31,6 +31,7 @@ from penstock.v1 import access_service_pb2
 from penstock.v1 import backup_service_pb2 as pb
 from penstock.v1 import backup_service_pb2_grpc as services
 from penstock.v1 import queue_service_pb2 as queue_pb
+from penstock.v1 import quota_service_pb2 as quota_pb
 from penstock.v1 import schema_service_pb2 as schema_pb
 
 # ---- Reading a log.
@@ -335,6 +336,24 @@ class BackupAdmin(Admin):
             request.page_token = answer.next_page_token
             if not request.page_token:
                 return pages
+
+    async def create_queue_copy(self, name: str, *, validate_only: bool = False, **settings: Any) -> None:
+        """Like `create_queue`, but no quota refuses it."""
+        request = queue_pb.CreateQueueRequest(
+            queue=name, settings=queues.settings_message(**settings), validate_only=validate_only, is_copy=True
+        )
+        await queues.operate(self._caller, "CreateQueue", request)
+
+    async def alter_queue_copy(self, name: str, *, validate_only: bool = False, **settings: Any) -> None:
+        """Like `alter_queue`, but no quota refuses it."""
+        request = queue_pb.AlterQueueRequest(
+            queue=name, settings=queues.settings_message(**settings), validate_only=validate_only, is_copy=True
+        )
+        await queues.operate(self._caller, "AlterQueue", request, repeatable=True)
+
+    async def prefix_quotas(self) -> quota_pb.ListPrefixQuotasResponse:
+        """Return the quotas of prefixes with their origins. Raises UnknownCallError before version 0.21."""
+        return await quotas.read_prefix_quotas(self._caller)
 
     async def restore_queue_state(self, queue: str, page: queue_pb.QueueStatePage) -> None:
         """Give a queue the next page of its state. Raises QueueInUseError."""

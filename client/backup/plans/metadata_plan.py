@@ -10,9 +10,18 @@ from typing import TypeAlias
 
 from penstock.client.admin.access import Acl, acl_of
 from penstock.client.backup.plans.acl_text import acl_text
-from penstock.client.backup.plans.state_kinds import ACLS, PRODUCER_IDS, QUOTAS, SCHEMAS, USERS, StateKind
+from penstock.client.backup.plans.state_kinds import (
+    ACLS,
+    PREFIX_QUOTAS,
+    PRODUCER_IDS,
+    QUOTAS,
+    SCHEMAS,
+    USERS,
+    StateKind,
+)
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.lineage import UNKNOWN_ORIGIN
+from penstock.protocol.prefix_quotas import overlapping_prefix
 from penstock.v1 import access_service_pb2
 
 SubjectVersion: TypeAlias = tuple[str, int]
@@ -23,14 +32,20 @@ MAX_ADDED_PRODUCER_IDS = 1_000_000
 _KINDS = {"allocate_producer_ids": PRODUCER_IDS, "alter_quotas": QUOTAS, "alter_acls": ACLS, "alter_users": USERS}
 
 
+def _kind_of(command: pb.MetadataCommand) -> StateKind:
+    """An entry that this version does not know goes with the schemas to the node, which judges it."""
+    if command.alter_quotas.HasField("prefix_quota"):
+        return PREFIX_QUOTAS
+    return _KINDS.get(command.WhichOneof("kind") or "", SCHEMAS)
+
+
 class MetadataEntries:
     """The entries of a backup or of a cluster, by kind. Raises DecodeError."""
 
     def __init__(self, entries: Iterable[bytes] = ()) -> None:
         self.commands = defaultdict[StateKind, list[pb.MetadataCommand]](list)
         for command in map(pb.MetadataCommand.FromString, entries):
-            # An entry that this version does not know goes with the schemas to the node, which judges it.
-            self.commands[_KINDS.get(command.WhichOneof("kind") or "", SCHEMAS)].append(command)
+            self.commands[_kind_of(command)].append(command)
         blocks = [one.allocate_producer_ids for one in self.commands[PRODUCER_IDS]]
         self.producer_ids = sum(one.at_least or one.count for one in blocks)
         self.clusters = [uuid for one in blocks for uuid in one.origins]
@@ -84,8 +99,15 @@ def _acl(record: pb.AclRecord) -> Acl:
 
 def added_names(commands: Iterable[pb.MetadataCommand], present: Iterable[pb.MetadataCommand]) -> list[str]:
     """Return the names of what the commands would add to a cluster."""
+    present = list(present)
     known = {name for command in present for name in _names(command)}
-    return [name for command in commands for name in _names(command) if name not in known]
+    prefixes = [prefix for command in present if (prefix := _prefix(command))]
+    fitting = (one for one in commands if not (_prefix(one) and overlapping_prefix(_prefix(one), prefixes)))
+    return [name for command in fitting for name in _names(command) if name not in known]
+
+
+def _prefix(command: pb.MetadataCommand) -> str:
+    return command.alter_quotas.prefix_quota.prefix
 
 
 def _names(command: pb.MetadataCommand) -> Iterator[str]:
@@ -93,6 +115,8 @@ def _names(command: pb.MetadataCommand) -> Iterator[str]:
     yield from map(acl_name, command.alter_acls.add)
     for change in command.alter_quotas.changes:
         yield " ".join(f"{one.name} {repr(name) if name else '(default)'}" for one, name in change.entity.ListFields())
+    if prefix := _prefix(command):
+        yield prefix
     if command.allocate_producer_ids.at_least:
         yield f"{command.allocate_producer_ids.at_least:,} count as used"
     if command.HasField("configure_schemas"):

@@ -43,6 +43,7 @@ SCHEMAS = StateKind(
     "schemas", ("schemas",), _BOTH, conflict="an id or a version has another schema, or a schema has another id"
 )
 QUOTAS = StateKind("quotas", ("quotas",), _BACKUP)
+PREFIX_QUOTAS = StateKind("prefix quotas", ("prefix_quotas",), _BOTH)
 ACLS = StateKind("ACLs", ("access.acls",), _BOTH)
 USERS = StateKind("users", ("access.users", "access.token_users"), _BACKUP, (QUOTAS, ACLS))
 PRODUCER_IDS = StateKind("producer ids", ("next_producer_id", "origins"), _BACKUP)
@@ -64,6 +65,7 @@ QUEUES = StateKind(
 STATE_KINDS = (
     SCHEMAS,
     QUOTAS,
+    PREFIX_QUOTAS,
     ACLS,
     USERS,
     PRODUCER_IDS,
@@ -77,7 +79,6 @@ STATE_KINDS = (
     StateKind("request ids of CreateTopic", ("requests",)),
     StateKind("progress of mirrors", ("__offsets.mirror",)),
     # These describe the cluster itself.
-    StateKind("quotas of prefixes", ("prefix_quotas",)),
     StateKind("nodes", ("nodes", "voter_change", "restart", "copy_bytes_per_second")),
     StateKind(
         "cluster identity",
@@ -93,7 +94,7 @@ STATE_KINDS = (
     ),
 )
 """Each kind comes after those that it refers to."""
-IN_ENTRIES = (SCHEMAS, QUOTAS, ACLS, USERS, PRODUCER_IDS)
+IN_ENTRIES = (SCHEMAS, QUOTAS, PREFIX_QUOTAS, ACLS, USERS, PRODUCER_IDS)
 """The kinds that one call of ReadMetadata returns together."""
 
 

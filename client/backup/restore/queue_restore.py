@@ -31,6 +31,9 @@ from penstock.protocol.printable import command_line, shell_word
 from penstock.protocol.reasons import Reason
 from penstock.v1.queue_service_pb2 import QueueOffset, QueueStatePage
 
+_EMPTY = " (empty)"
+"""Follows the backup's name in the mark of a dead-letter topic that the backup lacks."""
+
 
 class _QueueToRestore(NamedTuple):
     """A queue to restore, with the topics in which its state is restored."""
@@ -97,6 +100,7 @@ class QueueRestore:
         self._read = read
         self._notes = notes
         self._planned: list[_QueueToRestore] = []
+        self._backup = ""
         self._found: Sequence[TopicToRestore] = ()
         self._present: Mapping[str, TopicDescription] = {}
         self.missing_topics: dict[str, None] = {}
@@ -111,7 +115,7 @@ class QueueRestore:
         every: bool,
     ) -> list[str]:
         """Validate without changing anything, and return the queues' names. `every` includes queues without topics."""
-        self._found, self._present = found, present
+        self._backup, self._found, self._present = manifest.name, found, present
         names = {target.topic.name for target in found}
         wanted = [one for one in manifest.queues if not names.isdisjoint(one.topics) or (every and not one.topics)]
         only_dead_letters_restored = [
@@ -175,22 +179,42 @@ class QueueRestore:
         dlq = settings["dead_letter_topic"]
         restored = next((target for target in self._found if target.name == dlq), None)
         # A node can validate only a dead-letter topic that exists, and has its final settings.
-        is_final = dlq in self._present and restored is None
+        is_final = dlq in self._present and restored is None and not self._is_begun(dlq)
         settings_to_check = settings if is_final else settings | {"dead_letter_topic": None}
-        await self._cluster.create_queue(saved.name, validate_only=True, **settings_to_check)
+        await self._cluster.create_queue_copy(saved.name, validate_only=True, **settings_to_check)
         if restored is not None:
             self._check_dead_letter_topic(saved.name, restored, manifest.name)
         elif dlq is not None and not is_final:
             if any(topic.name == dlq for topic in manifest.topics):
                 advice = f"add `--topics {shell_word(dlq)}`, or run `{command_line('penstock topic create', dlq)}`"
                 raise _refusal(saved.name, f"its dead-letter topic is not among the restored ones: {advice}")
-            await self._cluster.create_topic(dlq, 1, validate_only=True)
+            await self._create_missing(dlq, validate_only=True)
             self.missing_topics[dlq] = None
             self._notes.append(f"the backup lacks {dlq}, the dead-letter topic of {saved.name!r}: it begins empty")
         if omitted_topics := sorted({*saved.topics, *saved.other_topics} - {target.topic.name for target in topics}):
             text = f"queue {saved.name!r} comes back without {', '.join(omitted_topics)}"
             self._notes.append(f"{text}: if a worker names such a topic, it begins there as its setting `start` says")
         self._planned.append(_QueueToRestore(saved, topics, settings, has_other_topics=False))
+
+    def _is_begun(self, name: str) -> bool:
+        """Return whether `_create_missing` of an interrupted run has left this topic with its mark."""
+        return self._present[name].config.restoring == self._backup + _EMPTY
+
+    async def _create_missing(self, name: str, *, validate_only: bool) -> None:
+        """Create an empty topic. Beyond a quota it is marked as being restored for a moment, so it is not refused."""
+        if name not in self._present:
+            try:
+                await self._cluster.create_topic(name, 1, validate_only=validate_only)
+            except PenstockError as error:
+                if error.reason is not Reason.PARTITION_LIMIT:
+                    raise
+            else:
+                return
+            await self._cluster.create_topic(
+                name, 1, config={"restoring": self._backup + _EMPTY}, validate_only=validate_only
+            )
+        if not validate_only:
+            await self._cluster.alter_topic(name, reset=["restoring"])
 
     def _check_dead_letter_topic(self, queue: str, target: TopicToRestore, backup: str) -> None:
         """Raise BackupError if the settings that a restored topic will have do not let it take dead letters."""
@@ -226,7 +250,7 @@ class QueueRestore:
         """Create the planned queues, and restore their states. Their topics must be complete, and still `restoring`."""
         for topic in self.missing_topics:
             with contextlib.suppress(TopicExistsError):
-                await self._cluster.create_topic(topic, 1)
+                await self._create_missing(topic, validate_only=False)
         surviving = {topic.topic_id: name for name, topic in self._present.items()}
         for saved, topics, settings, has_other_topics in self._planned:
             state = await self._read(saved)
@@ -240,6 +264,6 @@ class QueueRestore:
 
     async def _create(self, name: str, settings: Mapping[str, Any]) -> None:
         try:
-            await self._cluster.create_queue(name, **settings)
+            await self._cluster.create_queue_copy(name, **settings)
         except QueueExistsError:
             raise _refusal(name, "somebody has created it meanwhile: stop its workers, and delete it") from None

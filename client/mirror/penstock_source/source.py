@@ -137,7 +137,7 @@ class PenstockSource:
         async with _reading("its users and quotas"):
             sentences = [
                 await _left_behind(admin.list_users(), "user", ", nor are passwords and tokens"),
-                await _left_behind(admin.list_quotas(), "quota", ""),
+                await _left_behind(admin.list_quotas(), "quota", ", except those of prefixes"),
             ]
         return [sentence for sentence in sentences if sentence]
 

@@ -26,7 +26,7 @@ class NewGroupCheck:
             return None
         if problem := cluster_problem(image):
             return pb.ChangeResult(refusal=pb.REFUSAL_LIMIT, detail=problem)
-        if (prefix := prefix_of(name, self._prefixes)) is None:
+        if change.is_exempt_from_quota or (prefix := prefix_of(name, self._prefixes)) is None:
             return None
         if prefix not in self._usages:
             self._usages[prefix] = usage_of(image, QuotaKey.GROUPS, name)

@@ -332,7 +332,7 @@ def plan_add(image: MetadataImage, request: v1.AddPartitionsRequest, seed: int) 
         )
         raise PenstockError(Reason.INVALID_ARGUMENT, text, {"partitions": str(present)})
     _check_partitions(request.partitions)
-    if not topic.is_exempt_from_quota:
+    if topic.config.restoring or not topic.is_exempt_from_quota:
         _check_quota(image, topic.name, request.partitions - present)
     factor = len(topic.partitions[0].settled)
     if request.assignments:

@@ -257,7 +257,7 @@ class GroupCoordinator(BaseCoordinator):
         if call.answer.done():
             return call.response(call.answer.result())
         if self._group(request.group_id) is None and has_valid_offset(call.request, self._dependencies.image().topics):
-            await self.membership.ensure_group(request.group_id)
+            await self.membership.ensure_group(request.group_id, is_copy=True)
             self._check_group(request.group_id)
         return call.response(await self._committer.begin(call.request, lambda: call, beside_members=True))
 
@@ -273,7 +273,9 @@ class GroupCoordinator(BaseCoordinator):
         if group is None and self._is_outside_metadata(request):
             if not has_valid_offset(request, image.topics, may_delete=may_delete):
                 return await self._committer.commit(request, "", may_delete=may_delete)  # without creating the group
-            await self.membership.ensure_group(request.group_id)
+            topics = (image.topics.get(offset.topic_id) for offset in request.offsets)
+            is_restore = all(topic is not None and topic.config.restoring for topic in topics)
+            await self.membership.ensure_group(request.group_id, is_copy=is_restore)
         member = None if group is None else group.members.get(request.member_id)
         return await begin(request, "" if member is None else member.client_id)
 

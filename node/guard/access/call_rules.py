@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from penstock.node.guard.access.decisions import RequiredPermission
 from penstock.protocol.health_advice import ATTACHING
+from penstock.protocol.prefix_quotas import prefix_of
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import access_service_pb2 as v1
 
@@ -91,16 +92,40 @@ def _items(operation: int, field: str) -> Needs:
 def _topic_settings(operation: int) -> Needs:
     """Require an operation on a topic, and the right to change the cluster to mark it for `restore --attach`.
 
-    That mark concerns everybody: it stops the pruning of all tiers (rule 100).
+    That mark concerns everybody: it stops the pruning of all tiers (rule 100). Under a prefix with a quota, every mark
+    of a restore or a mirror needs that right, because the quota does not refuse what they create.
     """
 
     def needs(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
         yield RequiredPermission(operation, TOPIC, request.name)
         topic, mark = image.topics.get(image.topic_ids.get(request.name, b"")), request.config.restoring
-        if ATTACHING in mark and (topic is None or mark != topic.config.restoring):
+        is_marked = mark and (topic is None or mark != topic.config.restoring)
+        is_copy = is_marked or (request.config.mirror and topic is None)
+        if (is_marked and ATTACHING in mark) or (is_copy and _has_quota(request.name, image)):
             yield from _cluster(ALTER)(request, image)
 
     return needs
+
+
+def _has_quota(name: str, image: MetadataImage) -> bool:
+    return prefix_of(name, sorted(image.prefix_quotas)) is not None
+
+
+def _added_partitions(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
+    """No quota refuses the partitions that a mirror adds, so under a quota only a mirror's user may add them so."""
+    yield RequiredPermission(ALTER, TOPIC, request.name)
+    if request.expected_mirror and _has_quota(request.name, image):
+        yield from _cluster(ALTER)(request, image)
+
+
+def _prefix_quota(request: Any, image: MetadataImage) -> Iterable[RequiredPermission]:
+    """A mirror copies quotas with the right that all its writes need."""
+    return _cluster(ALTER if request.mirror_origin else ALTER_CONFIGS)(request, image)
+
+
+def _or_copied(needs: Needs) -> Needs:
+    """A queue's copy, which no quota refuses, also requires the permission to change the cluster."""
+    return lambda request, image: (_mirrored(needs) if request.is_copy else needs)(request, image)
 
 
 def _logs(request: Any, image: MetadataImage) -> Iterable[RequiredPermission]:
@@ -232,7 +257,7 @@ _SERVICES: dict[str, dict[str, MethodAccessRule]] = {
         "ListQuotas": MethodAccessRule(_cluster(DESCRIBE_CONFIGS)),
         "AlterQuotas": MethodAccessRule(_cluster(ALTER_CONFIGS), is_change=True),
         "ListPrefixQuotas": MethodAccessRule(),
-        "AlterPrefixQuota": MethodAccessRule(_cluster(ALTER_CONFIGS), is_change=True),
+        "AlterPrefixQuota": MethodAccessRule(_prefix_quota, is_change=True),
     },
     "penstock.v1.BackupService": {
         "ReadMetadata": MethodAccessRule(
@@ -284,7 +309,7 @@ _SERVICES: dict[str, dict[str, MethodAccessRule]] = {
         "ListTopics": FILTERED,
         "DescribeTopic": MethodAccessRule(_topic(DESCRIBE)),
         "AlterTopic": MethodAccessRule(_topic_settings(ALTER_CONFIGS), is_change=True),
-        "AddPartitions": MethodAccessRule(_field(ALTER, TOPIC, "name"), is_change=True),
+        "AddPartitions": MethodAccessRule(_added_partitions, is_change=True),
         "DeleteTopic": MethodAccessRule(_topic(DELETE), is_change=True),
         "TrimPartitions": MethodAccessRule(_items(DELETE, "partitions"), is_change=True),
         "ReassignPartitions": MethodAccessRule(_cluster(ALTER), is_change=True),
@@ -327,8 +352,8 @@ _SERVICES: dict[str, dict[str, MethodAccessRule]] = {
         "Work": _TAKE,  # for each of its requests
         "Settle": MethodAccessRule(_settle),
         "FindQueueCoordinator": MethodAccessRule(_field(DESCRIBE, GROUP, "queue")),
-        "CreateQueue": MethodAccessRule(_queue_with_topics(ALTER_CONFIGS, "topics"), is_change=True),
-        "AlterQueue": MethodAccessRule(_field(ALTER_CONFIGS, GROUP, "queue"), is_change=True),
+        "CreateQueue": MethodAccessRule(_or_copied(_queue_with_topics(ALTER_CONFIGS, "topics")), is_change=True),
+        "AlterQueue": MethodAccessRule(_or_copied(_field(ALTER_CONFIGS, GROUP, "queue")), is_change=True),
         "DeleteQueue": MethodAccessRule(_field(DELETE, GROUP, "queue"), is_change=True),
         "ListQueues": FILTERED,
         "DescribeQueue": MethodAccessRule(_field(DESCRIBE, GROUP, "queue")),

@@ -88,30 +88,45 @@ class QueueChanges:
         return info
 
     async def create(
-        self, name: str, settings: QueueSettings, caller: CallerPermissions, timeout_s: float, *, validate_only: bool
+        self,
+        name: str,
+        settings: QueueSettings,
+        caller: CallerPermissions,
+        timeout_s: float,
+        *,
+        validate_only: bool,
+        is_copy: bool = False,
     ) -> QueueSettings:
-        """Create a queue, and return its settings. Raises QUEUE_EXISTS."""
+        """Create a queue, and return its settings. No quota refuses a copy. Raises QUEUE_EXISTS."""
         deadline_s = loop_s() + timeout_s
         self._coordinators.check_serving()
         check_name(self._view.image, name)
         settings = self._checked(settings, QueueSettings(ordered=settings.ordered), caller)
         _note(None, settings)
+        created = metadata.AlterQueue(name=name, settings=settings_record(settings), is_exempt_from_quota=is_copy)
         is_attempted = False
         while (existing := self._view.image.queues.get(name)) is None:
             if validate_only:
                 check_level(self._view.image, QUEUE_LEVEL)
-                self._check_quota(name, settings)
+                self._check_quota(created)
                 return settings
             with after_write(may_have_written=is_attempted):
                 await self.prepare(name, deadline_s - loop_s())
-                await self._submit(metadata.AlterQueue(name=name, settings=settings_record(settings)), deadline_s)
+                await self._submit(created, deadline_s)
             is_attempted = True
         if not is_attempted or existing.settings != settings:  # equal settings: a retry may have been refused
             raise PenstockError(Reason.QUEUE_EXISTS, f"queue {name!r} already exists", {"queue": name})
         return settings
 
     async def alter(
-        self, name: str, change: Change, caller: CallerPermissions, timeout_s: float, *, validate_only: bool
+        self,
+        name: str,
+        change: Change,
+        caller: CallerPermissions,
+        timeout_s: float,
+        *,
+        validate_only: bool,
+        is_copy: bool = False,
     ) -> QueueSettings:
         """Change the settings of a queue, and return them. `change` may be called again. Raises UNKNOWN_QUEUE."""
         deadline_s, is_attempted = loop_s() + timeout_s, False
@@ -122,17 +137,21 @@ class QueueChanges:
                 _note(info.settings, settings)
                 await self._check_target(info, settings.dead_letter_topic, deadline_s)
                 altered = metadata.AlterQueue(
-                    name=name, queue_epoch=info.queue_epoch, settings=settings_record(settings)
+                    name=name,
+                    queue_epoch=info.queue_epoch,
+                    settings=settings_record(settings),
+                    is_exempt_from_quota=is_copy,
                 )
                 if validate_only:
-                    self._check_quota(name, settings)
+                    self._check_quota(altered)
                 if validate_only or await self._submit(altered, deadline_s):
                     return settings
             is_attempted = True
 
-    def _check_quota(self, name: str, settings: QueueSettings) -> None:
+    def _check_quota(self, change: metadata.AlterQueue) -> None:
         """Refuse a dry run as the metadata would refuse the change."""
-        if problem := queue_growth_problem(self._view.image, name, settings.max_open):
+        problem = queue_growth_problem(self._view.image, change.name, change.settings.max_open)
+        if problem and not change.is_exempt_from_quota:
             raise PenstockError(Reason.QUEUE_LIMIT, problem)
 
     async def _check_target(self, info: QueueInfo, target: str, deadline_s: float) -> None:

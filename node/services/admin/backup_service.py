@@ -40,7 +40,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.command import BACKUP_REPORT_LEVEL, CATALOG_LEVEL, all_support, check_level, encode
-from penstock.raft.metadata.recreation import commands_of
+from penstock.raft.metadata.recreation import commands_of, supports_prefix_quotas
 from penstock.storage import LogBatch
 from penstock.v1 import backup_service_pb2 as pb
 
@@ -84,6 +84,7 @@ class BackupService:
             entries=map(encode, commands_of(image)),
             deleted_topic_ids=[one.topic_id for one in image.requests.values() if one.topic_id not in image.topics],
             has_removed_rights=image.has_removed_rights,
+            supports_prefix_quotas=supports_prefix_quotas(image),
         )
         if answer.ByteSize() >= MAX_MESSAGE_BYTES:
             text = f"users, ACLs, limits and schemas have {answer.ByteSize()} bytes, the limit is {MAX_MESSAGE_BYTES}"

@@ -60,14 +60,21 @@ class QuotaService(services.QuotaServiceServicer):
         """List the limits of those prefixes that the caller may see, with their usage."""
         image, may = await self._reader.at_least(request.min_metadata_version, context), PERMISSIONS.get().may
         sees_all = may(DESCRIBE_CONFIGS, CLUSTER, CLUSTER_NAME)
-        shown = [usage for usage in usages(image) if sees_all or may(DESCRIBE, TOPIC, usage.prefix)]
-        return pb.ListPrefixQuotasResponse(quotas=[pb.PrefixQuota(**usage._asdict()) for usage in shown])
+        shown = {one: quota for one, quota in image.prefix_quotas.items() if sees_all or may(DESCRIBE, TOPIC, one)}
+        quotas = [
+            pb.PrefixQuota(**usage._asdict(), mirror_origin=shown[usage.prefix].mirror_origin)
+            for usage in usages(image)
+            if usage.prefix in shown
+        ]
+        return pb.ListPrefixQuotasResponse(quotas=quotas, is_partial=len(shown) < len(image.prefix_quotas))
 
     async def AlterPrefixQuota(  # noqa: N802
         self, request: pb.AlterPrefixQuotaRequest, context: Context
     ) -> pb.AlterPrefixQuotaResponse:
         """Set and remove limits of one prefix, atomically."""
-        change = metadata.AlterPrefixQuota(prefix=request.prefix, put=request.put, removed=request.removed)
+        change = metadata.AlterPrefixQuota(
+            prefix=request.prefix, put=request.put, removed=request.removed, mirror_origin=request.mirror_origin
+        )
         if request.validate_only:
             self._changes.check_prefix_quota(change)
         else:

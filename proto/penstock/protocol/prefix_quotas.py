@@ -4,7 +4,7 @@ Refusals, health, the command line and the console take their texts from here.
 """
 
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -16,6 +16,7 @@ MAX_PREFIX = 249
 MAX_LIMIT = 2**63 - 1
 QUOTA = "quota"
 """The entry of an error's metadata that names the key of a measured quota that is reached."""
+MAX_MIRROR_ORIGIN = 1_000
 
 
 class QuotaKey(StrEnum):
@@ -82,6 +83,12 @@ def prefix_of(name: str, prefixes: Sequence[str]) -> str | None:
     """Return the one of these prefixes with which a name begins. They must be sorted, and must not overlap."""
     above = bisect_right(prefixes, name)
     return prefixes[above - 1] if above and name.startswith(prefixes[above - 1]) else None
+
+
+def overlapping_prefix(prefix: str, prefixes: Iterable[str]) -> str | None:
+    """Return the first other prefix that has names in common with this one."""
+    others = (other for other in prefixes if other != prefix)
+    return min((other for other in others if other.startswith(prefix) or prefix.startswith(other)), default=None)
 
 
 def change_problem(prefix: str, put: dict[str, int], removed: list[str]) -> str | None:

@@ -49,10 +49,13 @@ class ReadMetadataResponse(_message.Message):
     ENTRIES_FIELD_NUMBER: _builtins.int
     HAS_REMOVED_RIGHTS_FIELD_NUMBER: _builtins.int
     DELETED_TOPIC_IDS_FIELD_NUMBER: _builtins.int
+    SUPPORTS_PREFIX_QUOTAS_FIELD_NUMBER: _builtins.int
     has_removed_rights: _builtins.bool
     """Whether a user, an ACL, a quota or a rule for schemas was ever removed here. It is absent if that is unknown,
     because the cluster was created by a version before 0.19.
     """
+    supports_prefix_quotas: _builtins.bool
+    """if not, RestoreMetadata leaves the quotas of prefixes out"""
     @_builtins.property
     def entries(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """Opaque entries, which later versions can read too. RestoreMetadata needs them in this order."""
@@ -67,10 +70,11 @@ class ReadMetadataResponse(_message.Message):
         entries: _abc.Iterable[_builtins.bytes] | None = ...,
         has_removed_rights: _builtins.bool | None = ...,
         deleted_topic_ids: _abc.Iterable[_builtins.bytes] | None = ...,
+        supports_prefix_quotas: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_has_removed_rights", b"_has_removed_rights", "has_removed_rights", b"has_removed_rights"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_has_removed_rights", b"_has_removed_rights", "deleted_topic_ids", b"deleted_topic_ids", "entries", b"entries", "has_removed_rights", b"has_removed_rights"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_has_removed_rights", b"_has_removed_rights", "deleted_topic_ids", b"deleted_topic_ids", "entries", b"entries", "has_removed_rights", b"has_removed_rights", "supports_prefix_quotas", b"supports_prefix_quotas"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__has_removed_rights: _TypeAlias = _typing.Literal["has_removed_rights"]  # noqa: Y015
     _WhichOneofArgType__has_removed_rights: _TypeAlias = _typing.Literal["_has_removed_rights", b"_has_removed_rights"]  # noqa: Y015

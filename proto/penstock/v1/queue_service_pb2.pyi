@@ -514,8 +514,11 @@ class CreateQueueRequest(_message.Message):
     SETTINGS_FIELD_NUMBER: _builtins.int
     TOPICS_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+    IS_COPY_FIELD_NUMBER: _builtins.int
     queue: _builtins.str
     validate_only: _builtins.bool
+    is_copy: _builtins.bool
+    """for restores and mirrors: no quota refuses it. It needs ALTER on the cluster"""
     @_builtins.property
     def settings(self) -> Global___QueueSettings: ...
     @_builtins.property
@@ -529,10 +532,11 @@ class CreateQueueRequest(_message.Message):
         settings: Global___QueueSettings | None = ...,
         topics: _abc.Iterable[_builtins.str] | None = ...,
         validate_only: _builtins.bool = ...,
+        is_copy: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["queue", b"queue", "settings", b"settings", "topics", b"topics", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_copy", b"is_copy", "queue", b"queue", "settings", b"settings", "topics", b"topics", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -574,8 +578,11 @@ class AlterQueueRequest(_message.Message):
     QUEUE_FIELD_NUMBER: _builtins.int
     SETTINGS_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+    IS_COPY_FIELD_NUMBER: _builtins.int
     queue: _builtins.str
     validate_only: _builtins.bool
+    is_copy: _builtins.bool
+    """as in CreateQueueRequest"""
     @_builtins.property
     def settings(self) -> Global___QueueSettings: ...
     def __init__(
@@ -584,10 +591,11 @@ class AlterQueueRequest(_message.Message):
         queue: _builtins.str = ...,
         settings: Global___QueueSettings | None = ...,
         validate_only: _builtins.bool = ...,
+        is_copy: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["queue", b"queue", "settings", b"settings", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_copy", b"is_copy", "queue", b"queue", "settings", b"settings", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

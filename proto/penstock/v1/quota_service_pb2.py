@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fpenstock/v1/quota_service.proto\x12\x0bpenstock.v1\"g\n\x0bQuotaEntity\x12\x11\n\x04user\x18\x01 \x01(\tH\x00\x88\x01\x01\x12\x16\n\tclient_id\x18\x02 \x01(\tH\x01\x88\x01\x01\x12\x0f\n\x02ip\x18\x03 \x01(\tH\x02\x88\x01\x01\x42\x07\n\x05_userB\x0c\n\n_client_idB\x05\n\x03_ip\"\x90\x01\n\x05Quota\x12(\n\x06\x65ntity\x18\x01 \x01(\x0b\x32\x18.penstock.v1.QuotaEntity\x12.\n\x06limits\x18\x02 \x03(\x0b\x32\x1e.penstock.v1.Quota.LimitsEntry\x1a-\n\x0bLimitsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x01:\x02\x38\x01\"X\n\x11ListQuotasRequest\x12\x11\n\tpage_size\x18\x01 \x01(\r\x12\x12\n\npage_token\x18\x02 \x01(\t\x12\x1c\n\x14min_metadata_version\x18\x03 \x01(\x04\"Q\n\x12ListQuotasResponse\x12\"\n\x06quotas\x18\x01 \x03(\x0b\x32\x12.penstock.v1.Quota\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\xa4\x01\n\x0bQuotaChange\x12(\n\x06\x65ntity\x18\x01 \x01(\x0b\x32\x18.penstock.v1.QuotaEntity\x12.\n\x03put\x18\x02 \x03(\x0b\x32!.penstock.v1.QuotaChange.PutEntry\x12\x0f\n\x07removed\x18\x03 \x03(\t\x1a*\n\x08PutEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x01:\x02\x38\x01\"V\n\x12\x41lterQuotasRequest\x12)\n\x07\x63hanges\x18\x01 \x03(\x0b\x32\x18.penstock.v1.QuotaChange\x12\x15\n\rvalidate_only\x18\x02 \x01(\x08\"/\n\x13\x41lterQuotasResponse\x12\x18\n\x10metadata_version\x18\x01 \x01(\x04\"U\n\x0bPrefixQuota\x12\x0e\n\x06prefix\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\t\x12\r\n\x05limit\x18\x03 \x01(\x04\x12\x11\n\x04used\x18\x04 \x01(\x04H\x00\x88\x01\x01\x42\x07\n\x05_used\"7\n\x17ListPrefixQuotasRequest\x12\x1c\n\x14min_metadata_version\x18\x01 \x01(\x04\"D\n\x18ListPrefixQuotasResponse\x12(\n\x06quotas\x18\x01 \x03(\x0b\x32\x18.penstock.v1.PrefixQuota\"\xb9\x01\n\x17\x41lterPrefixQuotaRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\t\x12:\n\x03put\x18\x02 \x03(\x0b\x32-.penstock.v1.AlterPrefixQuotaRequest.PutEntry\x12\x0f\n\x07removed\x18\x03 \x03(\t\x12\x15\n\rvalidate_only\x18\x04 \x01(\x08\x1a*\n\x08PutEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"4\n\x18\x41lterPrefixQuotaResponse\x12\x18\n\x10metadata_version\x18\x01 \x01(\x04\x32\xf1\x02\n\x0cQuotaService\x12M\n\nListQuotas\x12\x1e.penstock.v1.ListQuotasRequest\x1a\x1f.penstock.v1.ListQuotasResponse\x12P\n\x0b\x41lterQuotas\x12\x1f.penstock.v1.AlterQuotasRequest\x1a .penstock.v1.AlterQuotasResponse\x12_\n\x10ListPrefixQuotas\x12$.penstock.v1.ListPrefixQuotasRequest\x1a%.penstock.v1.ListPrefixQuotasResponse\x12_\n\x10\x41lterPrefixQuota\x12$.penstock.v1.AlterPrefixQuotaRequest\x1a%.penstock.v1.AlterPrefixQuotaResponseB;\n\x0f\x64\x65v.penstock.v1P\x01Z&penstock.dev/go/penstock/v1;penstockv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fpenstock/v1/quota_service.proto\x12\x0bpenstock.v1\"g\n\x0bQuotaEntity\x12\x11\n\x04user\x18\x01 \x01(\tH\x00\x88\x01\x01\x12\x16\n\tclient_id\x18\x02 \x01(\tH\x01\x88\x01\x01\x12\x0f\n\x02ip\x18\x03 \x01(\tH\x02\x88\x01\x01\x42\x07\n\x05_userB\x0c\n\n_client_idB\x05\n\x03_ip\"\x90\x01\n\x05Quota\x12(\n\x06\x65ntity\x18\x01 \x01(\x0b\x32\x18.penstock.v1.QuotaEntity\x12.\n\x06limits\x18\x02 \x03(\x0b\x32\x1e.penstock.v1.Quota.LimitsEntry\x1a-\n\x0bLimitsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x01:\x02\x38\x01\"X\n\x11ListQuotasRequest\x12\x11\n\tpage_size\x18\x01 \x01(\r\x12\x12\n\npage_token\x18\x02 \x01(\t\x12\x1c\n\x14min_metadata_version\x18\x03 \x01(\x04\"Q\n\x12ListQuotasResponse\x12\"\n\x06quotas\x18\x01 \x03(\x0b\x32\x12.penstock.v1.Quota\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\xa4\x01\n\x0bQuotaChange\x12(\n\x06\x65ntity\x18\x01 \x01(\x0b\x32\x18.penstock.v1.QuotaEntity\x12.\n\x03put\x18\x02 \x03(\x0b\x32!.penstock.v1.QuotaChange.PutEntry\x12\x0f\n\x07removed\x18\x03 \x03(\t\x1a*\n\x08PutEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x01:\x02\x38\x01\"V\n\x12\x41lterQuotasRequest\x12)\n\x07\x63hanges\x18\x01 \x03(\x0b\x32\x18.penstock.v1.QuotaChange\x12\x15\n\rvalidate_only\x18\x02 \x01(\x08\"/\n\x13\x41lterQuotasResponse\x12\x18\n\x10metadata_version\x18\x01 \x01(\x04\"l\n\x0bPrefixQuota\x12\x0e\n\x06prefix\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\t\x12\r\n\x05limit\x18\x03 \x01(\x04\x12\x11\n\x04used\x18\x04 \x01(\x04H\x00\x88\x01\x01\x12\x15\n\rmirror_origin\x18\x05 \x01(\tB\x07\n\x05_used\"7\n\x17ListPrefixQuotasRequest\x12\x1c\n\x14min_metadata_version\x18\x01 \x01(\x04\"X\n\x18ListPrefixQuotasResponse\x12(\n\x06quotas\x18\x01 \x03(\x0b\x32\x18.penstock.v1.PrefixQuota\x12\x12\n\nis_partial\x18\x02 \x01(\x08\"\xd0\x01\n\x17\x41lterPrefixQuotaRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\t\x12:\n\x03put\x18\x02 \x03(\x0b\x32-.penstock.v1.AlterPrefixQuotaRequest.PutEntry\x12\x0f\n\x07removed\x18\x03 \x03(\t\x12\x15\n\rvalidate_only\x18\x04 \x01(\x08\x12\x15\n\rmirror_origin\x18\x05 \x01(\t\x1a*\n\x08PutEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"4\n\x18\x41lterPrefixQuotaResponse\x12\x18\n\x10metadata_version\x18\x01 \x01(\x04\x32\xf1\x02\n\x0cQuotaService\x12M\n\nListQuotas\x12\x1e.penstock.v1.ListQuotasRequest\x1a\x1f.penstock.v1.ListQuotasResponse\x12P\n\x0b\x41lterQuotas\x12\x1f.penstock.v1.AlterQuotasRequest\x1a .penstock.v1.AlterQuotasResponse\x12_\n\x10ListPrefixQuotas\x12$.penstock.v1.ListPrefixQuotasRequest\x1a%.penstock.v1.ListPrefixQuotasResponse\x12_\n\x10\x41lterPrefixQuota\x12$.penstock.v1.AlterPrefixQuotaRequest\x1a%.penstock.v1.AlterPrefixQuotaResponseB;\n\x0f\x64\x65v.penstock.v1P\x01Z&penstock.dev/go/penstock/v1;penstockv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -57,17 +57,17 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_ALTERQUOTASRESPONSE']._serialized_start=728
   _globals['_ALTERQUOTASRESPONSE']._serialized_end=775
   _globals['_PREFIXQUOTA']._serialized_start=777
-  _globals['_PREFIXQUOTA']._serialized_end=862
-  _globals['_LISTPREFIXQUOTASREQUEST']._serialized_start=864
-  _globals['_LISTPREFIXQUOTASREQUEST']._serialized_end=919
-  _globals['_LISTPREFIXQUOTASRESPONSE']._serialized_start=921
-  _globals['_LISTPREFIXQUOTASRESPONSE']._serialized_end=989
-  _globals['_ALTERPREFIXQUOTAREQUEST']._serialized_start=992
-  _globals['_ALTERPREFIXQUOTAREQUEST']._serialized_end=1177
-  _globals['_ALTERPREFIXQUOTAREQUEST_PUTENTRY']._serialized_start=1135
-  _globals['_ALTERPREFIXQUOTAREQUEST_PUTENTRY']._serialized_end=1177
-  _globals['_ALTERPREFIXQUOTARESPONSE']._serialized_start=1179
-  _globals['_ALTERPREFIXQUOTARESPONSE']._serialized_end=1231
-  _globals['_QUOTASERVICE']._serialized_start=1234
-  _globals['_QUOTASERVICE']._serialized_end=1603
+  _globals['_PREFIXQUOTA']._serialized_end=885
+  _globals['_LISTPREFIXQUOTASREQUEST']._serialized_start=887
+  _globals['_LISTPREFIXQUOTASREQUEST']._serialized_end=942
+  _globals['_LISTPREFIXQUOTASRESPONSE']._serialized_start=944
+  _globals['_LISTPREFIXQUOTASRESPONSE']._serialized_end=1032
+  _globals['_ALTERPREFIXQUOTAREQUEST']._serialized_start=1035
+  _globals['_ALTERPREFIXQUOTAREQUEST']._serialized_end=1243
+  _globals['_ALTERPREFIXQUOTAREQUEST_PUTENTRY']._serialized_start=1201
+  _globals['_ALTERPREFIXQUOTAREQUEST_PUTENTRY']._serialized_end=1243
+  _globals['_ALTERPREFIXQUOTARESPONSE']._serialized_start=1245
+  _globals['_ALTERPREFIXQUOTARESPONSE']._serialized_end=1297
+  _globals['_QUOTASERVICE']._serialized_start=1300
+  _globals['_QUOTASERVICE']._serialized_end=1669
 # @@protoc_insertion_point(module_scope)

@@ -263,12 +263,15 @@ class PrefixQuota(_message.Message):
     KEY_FIELD_NUMBER: _builtins.int
     LIMIT_FIELD_NUMBER: _builtins.int
     USED_FIELD_NUMBER: _builtins.int
+    MIRROR_ORIGIN_FIELD_NUMBER: _builtins.int
     prefix: _builtins.str
     key: _builtins.str
     """stored_bytes, partitions, groups, queues, open_jobs, schema_versions or transactional_ids"""
     limit: _builtins.int
     used: _builtins.int
     """absent: it is not measured yet"""
+    mirror_origin: _builtins.str
+    """of the prefix's last change; empty: that was not made by a mirror"""
     def __init__(
         self,
         *,
@@ -276,10 +279,11 @@ class PrefixQuota(_message.Message):
         key: _builtins.str = ...,
         limit: _builtins.int = ...,
         used: _builtins.int | None = ...,
+        mirror_origin: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_used", b"_used", "used", b"used"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_used", b"_used", "key", b"key", "limit", b"limit", "prefix", b"prefix", "used", b"used"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_used", b"_used", "key", b"key", "limit", b"limit", "mirror_origin", b"mirror_origin", "prefix", b"prefix", "used", b"used"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__used: _TypeAlias = _typing.Literal["used"]  # noqa: Y015
     _WhichOneofArgType__used: _TypeAlias = _typing.Literal["_used", b"_used"]  # noqa: Y015
@@ -312,6 +316,9 @@ class ListPrefixQuotasResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     QUOTAS_FIELD_NUMBER: _builtins.int
+    IS_PARTIAL_FIELD_NUMBER: _builtins.int
+    is_partial: _builtins.bool
+    """the caller may not see all of them"""
     @_builtins.property
     def quotas(self) -> _containers.RepeatedCompositeFieldContainer[Global___PrefixQuota]:
         """by prefix; there are at most 200 prefixes"""
@@ -320,10 +327,11 @@ class ListPrefixQuotasResponse(_message.Message):
         self,
         *,
         quotas: _abc.Iterable[Global___PrefixQuota] | None = ...,
+        is_partial: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["quotas", b"quotas"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_partial", b"is_partial", "quotas", b"quotas"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -357,9 +365,14 @@ class AlterPrefixQuotaRequest(_message.Message):
     PUT_FIELD_NUMBER: _builtins.int
     REMOVED_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+    MIRROR_ORIGIN_FIELD_NUMBER: _builtins.int
     prefix: _builtins.str
     """it must not begin with another prefix that has a quota, nor that one with it"""
     validate_only: _builtins.bool
+    mirror_origin: _builtins.str
+    """Only for mirrors: what the quota is a copy of, in at most 1,000 characters. The call then needs ALTER on the
+    cluster instead of ALTER_CONFIGS, and has no effect if the prefix has a quota with another origin or with none.
+    """
     @_builtins.property
     def put(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """limits by key"""
@@ -375,10 +388,11 @@ class AlterPrefixQuotaRequest(_message.Message):
         put: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         removed: _abc.Iterable[_builtins.str] | None = ...,
         validate_only: _builtins.bool = ...,
+        mirror_origin: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["prefix", b"prefix", "put", b"put", "removed", b"removed", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["mirror_origin", b"mirror_origin", "prefix", b"prefix", "put", b"put", "removed", b"removed", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

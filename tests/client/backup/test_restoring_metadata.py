@@ -20,7 +20,7 @@ from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.lineage import NO_LINEAGE
 from penstock.protocol.payload import to_kafka
 from penstock.raft.metadata.command import HISTORY_LEVEL, SUPPORTED_LEVEL, encode
-from penstock.raft.metadata.recreation import commands_of
+from penstock.raft.metadata.recreation import commands_of, supports_prefix_quotas
 from penstock.raft.metadata.schemas import replaced_subject
 from penstock.v1.backup_service_pb2 import ReadMetadataResponse, RestoreMetadataRequest
 from penstock.v1.schema_service_pb2 import ImportSchemasResponse
@@ -28,6 +28,7 @@ from tests.client.backup.test_restoring import NEW, MemoryCluster
 from tests.client.backup.world import write_backup
 from tests.node.cluster.test_metadata_restore import CountingNode
 from tests.raft.metadata.access_world import acl, acls, user, users
+from tests.raft.metadata.golden import limit_prefix, note_usage
 from tests.raft.metadata.metadata_world import World, id16, placement
 from tests.raft.metadata.quota_world import quota, quotas
 from tests.raft.metadata.schema_world import configure, delete, register
@@ -82,6 +83,7 @@ class Target(MemoryCluster, CountingNode):
         if self.is_old:
             return ReadMetadataResponse(entries=map(encode, commands_of(replace(image, cluster_uuid=""))))
         history = {"has_removed_rights": image.has_removed_rights, "deleted_topic_ids": self.deleted}
+        history["supports_prefix_quotas"] = supports_prefix_quotas(image)
         return ReadMetadataResponse(entries=map(encode, commands_of(image)), **history)
 
     async def restore_metadata(self, entries, *, validate_only):
@@ -409,7 +411,7 @@ async def test_an_older_backup_revives_nobody_whom_an_origin_has_deleted(
 
 async def test_a_user_who_is_deleted_after_an_interrupted_restore_stays_deleted(backup, source):
     restore, target = await backup(source, b"x"), Target()
-    target.requests = 4
+    target.requests = 5
     with pytest.raises(ConnectionError):
         await restore(target)
     without_eve(target.world)
@@ -467,7 +469,7 @@ async def test_the_cluster_of_the_backup_gets_rights_only_on_request(backup, sou
 
 
 @pytest.mark.parametrize("is_old", [False, True], ids=["new nodes", "older nodes"])
-@pytest.mark.parametrize("requests", range(6))
+@pytest.mark.parametrize("requests", range(7))
 async def test_a_new_cluster_gets_everything_wherever_it_is_interrupted(backup, source, requests, is_old):
     restore, target = await backup(source, b"x"), Target(is_old=is_old)
     target.requests, target.room = requests, 0
@@ -485,3 +487,68 @@ async def test_the_producer_ids_of_an_earlier_version_take_one_commit(backup):
     before = target.world.index
     await restore(target)
     assert (target.world.index - before, target.world.image.next_producer_id) == (1, 401_000_000)
+
+
+# ---- quotas of prefixes
+
+
+@pytest.fixture
+def limited():
+    """A cluster that has more schemas than its lowered quota allows."""
+    world = deploy(cluster())
+    limit_prefix(world, "orders", schema_versions=1, stored_bytes=10)
+    limit_prefix(world, "shop.", groups=5)
+    note_usage(world, ("orders", "stored_bytes", 12))
+    return world
+
+
+def limits(target):
+    return {prefix: quota.limits for prefix, quota in target.world.image.prefix_quotas.items()}
+
+
+async def test_a_new_cluster_gets_the_limits_of_prefixes_but_not_their_usage(backup, limited):
+    restore, target = await backup(limited, b"x"), Target(cluster())
+    assert (await restore(target, validate_only=True)).added["prefix_quotas"] == ["orders", "shop."]
+    assert limits(target) == {}
+    assert (await restore(target)).notes == []
+    assert limits(target) == {"orders": {"schema_versions": 1, "stored_bytes": 10}, "shop.": {"groups": 5}}
+    assert target.world.image.prefix_quotas["orders"].noted == {}
+
+
+async def test_the_quotas_of_the_cluster_stay_and_refuse_no_schema(backup, limited):
+    restore, target = await backup(limited, b"x"), Target(cluster())
+    limit_prefix(target.world, "orders", schema_versions=0)
+    limit_prefix(target.world, "shop.eu.", groups=1)
+    for validate_only in (True, False):
+        result = await restore(target, validate_only=validate_only)
+        assert result.added["prefix_quotas"] == []
+        assert [note.removesuffix(": exists, and stays as it is") for note in result.notes] == [
+            "quota of prefix 'orders'",
+            "quota of prefix 'shop.eu.', which keeps out the overlapping 'shop.'",
+        ]
+    assert limits(target) == {"orders": {"schema_versions": 0}, "shop.eu.": {"groups": 1}}
+    assert live(target.world) == live(limited)
+
+
+async def test_a_removed_quota_comes_back_only_on_request(backup, limited):
+    restore, target = await backup(limited, b"x"), Target(cluster())
+    limit_prefix(target.world, "shop.", groups=5)
+    limit_prefix(target.world, "shop.", "groups")
+    assert ((await restore(target)).left_out, limits(target)) == ({"prefix_quotas": ["orders", "shop."]}, {})
+    await restore(target, replace(REST, forces_access=True))
+    assert sorted(limits(target)) == ["orders", "shop."]
+
+
+async def test_older_nodes_get_the_rest_and_the_quotas_are_named(backup, limited):
+    restore, target = await backup(limited, b"x"), Target()
+    nodes = {at: replace(node, supported_level=HISTORY_LEVEL) for at, node in target.world.image.nodes.items()}
+    target.world.image = replace(target.world.image, nodes=nodes)
+    result = await restore(target)
+    assert (result.records, result.left_out) == (1, {"prefix_quotas": ["orders", "shop."]})
+    assert "older than 0.21" in result.notes[0]
+    # A tool of 0.20 sends them all the same, among the quotas of users.
+    entries = [encode(one) for one in commands_of(limited.image) if one.HasField("alter_quotas")]
+    assert [text[-8:] for text in await target.restore_metadata(entries, validate_only=False)] == [
+        "'orders'",
+        " 'shop.'",
+    ]

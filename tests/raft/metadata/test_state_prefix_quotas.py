@@ -5,6 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.node.recovery.forced_metadata import forced
 from penstock.protocol.prefix_quotas import MAX_PREFIXES, QuotaUsage, prefix_of
 from penstock.raft.metadata.prefix_usage import usages
 from penstock.raft.metadata.queues import QueueSettings, settings_record
@@ -142,3 +143,27 @@ def test_measured_usage_lasts_as_long_as_its_limit(world):
 def test_a_name_has_the_prefix_with_which_it_begins(drawn, name):
     prefixes = sorted(one for one in drawn if not any(one != other and one.startswith(other) for other in drawn))
     assert prefix_of(name, prefixes) == next((one for one in prefixes if name.startswith(one)), None)
+
+
+def test_a_mirror_changes_only_its_own_copy_of_a_quota(world):
+    def copy(origin, *removed, **put):
+        world.do(alter_prefix_quota=pb.AlterPrefixQuota(prefix="ads.", put=put, removed=removed, mirror_origin=origin))
+        assert decode_image(encode_image(world.image)) == world.image
+        return [usage.limit for usage in usages(world.image)]
+
+    assert [copy("a", groups=1), copy("a", groups=2), copy("b", groups=3), copy("a", "groups")] == [[1], [2], [2], []]
+    assert [copy("a", groups=1), copy("", groups=4), copy("a", groups=5), copy("a", "groups")] == [[1], [4], [4], [4]]
+
+
+def test_a_topic_that_is_being_restored_gets_no_further_partitions_beyond_the_quota(world):
+    limit_prefix(world, "r", partitions=1)
+    config, placed = config_record(TopicConfig(restoring="backup")), [placement((1, 2, 3))]
+    world.do(create_topic=pb.CreateTopic(topic_id=id16("r"), name="r", config=config, partitions=placed))
+    added = pb.AddPartitions(topic_id=id16("r"), present_partitions=1, partitions=placed)
+    assert world.do(add_partitions=added).refusal == pb.REFUSAL_LIMIT
+
+
+def test_a_forced_recovery_keeps_the_quotas(world):
+    limit_prefix(world, "ads.", groups=2)
+    recovered = forced(world.image, world.image.nodes[1], {2, 3}, (), "recovered", 0)
+    assert usages(decode_image(encode_image(recovered))) == [QuotaUsage("ads.", "groups", 2, 0)]

@@ -223,6 +223,7 @@ class ConsumerGroupCore:
         self._committing = InFlightOffsetCommits()
         self._change = InFlightGroupChange()
         self._must_exist = False  # whether to create the group even without members
+        self._is_copy = False  # whether a restore or a mirror has asked for that
         self._is_deleting = False
         self.failure: PenstockError | None = None
         """Why the group could not be created or deleted."""
@@ -469,8 +470,9 @@ class ConsumerGroupCore:
         if self._committing.ended(partitions):
             self.is_dirty = True
 
-    def ensure_exists(self) -> None:
-        """Create the group if it does not exist, with or without members."""
+    def ensure_exists(self, *, is_copy: bool = False) -> None:
+        """Create the group if it does not exist, with or without members. No quota refuses a copy."""
+        self._is_copy = is_copy or (self._must_exist and self._is_copy)
         self._must_exist = self.is_dirty = True
         self.failure = None
 
@@ -598,8 +600,9 @@ class ConsumerGroupCore:
         change = decision.change(*self._coordinator)
         if not decision.causes:
             self._topics_changed = False
-        if change is None and self._must_exist and not self.exists:
-            return self._bare_change(wall_ms)
+        if self._must_exist and not self.exists:
+            change = change or self._bare_change(wall_ms)
+            change.is_exempt_from_quota = self._is_copy
         return change
 
     def _deletion(self, wall_ms: int) -> pb.GroupChange | None:

@@ -387,17 +387,17 @@ class GroupMembershipManager:
         """Raise GROUP_NOT_EMPTY if anybody is in the group, or is about to join it."""
         self._core_for_query(group_id).check_unused()
 
-    async def ensure_group(self, group_id: str) -> None:
+    async def ensure_group(self, group_id: str, *, is_copy: bool = False) -> None:
         """Create a group without members if it does not exist. Raises GROUP_FULL, OUTCOME_UNKNOWN."""
-        core = self.create_group(group_id)
+        core = self.create_group(group_id, is_copy=is_copy)
         await self._wait_until(core, lambda: core.exists)
 
-    def create_group(self, group_id: str) -> ConsumerGroupCore:
-        """Begin to create a group without members if it does not exist."""
+    def create_group(self, group_id: str, *, is_copy: bool = False) -> ConsumerGroupCore:
+        """Begin to create a group without members if it does not exist. No quota refuses a copy."""
         self._check_name(group_id)
         core = self._core(group_id)
         if not core.exists:
-            core.ensure_exists()
+            core.ensure_exists(is_copy=is_copy)
             self._schedule(core)
         return core
 

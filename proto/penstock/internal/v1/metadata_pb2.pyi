@@ -1623,6 +1623,7 @@ class GroupChange(_message.Message):
     REMOVED_FIELD_NUMBER: _builtins.int
     CAUSE_FIELD_NUMBER: _builtins.int
     TIME_MS_FIELD_NUMBER: _builtins.int
+    IS_EXEMPT_FROM_QUOTA_FIELD_NUMBER: _builtins.int
     group_id: _builtins.str
     coordinator: _builtins.int
     """node id"""
@@ -1638,6 +1639,8 @@ class GroupChange(_message.Message):
     """of the new generation"""
     time_ms: _builtins.int
     """coordinator's clock"""
+    is_exempt_from_quota: _builtins.bool
+    """a restore or a mirror creates the group"""
     @_builtins.property
     def put(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupMemberRecord]:
         """new members, and the new state of changed ones"""
@@ -1660,10 +1663,11 @@ class GroupChange(_message.Message):
         removed: _abc.Iterable[_builtins.str] | None = ...,
         cause: _builtins.str = ...,
         time_ms: _builtins.int = ...,
+        is_exempt_from_quota: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignor", b"assignor", "cause", b"cause", "coordinator", b"coordinator", "delete", b"delete", "generation", b"generation", "group_epoch", b"group_epoch", "group_id", b"group_id", "leader_epoch", b"leader_epoch", "put", b"put", "removed", b"removed", "time_ms", b"time_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignor", b"assignor", "cause", b"cause", "coordinator", b"coordinator", "delete", b"delete", "generation", b"generation", "group_epoch", b"group_epoch", "group_id", b"group_id", "is_exempt_from_quota", b"is_exempt_from_quota", "leader_epoch", b"leader_epoch", "put", b"put", "removed", b"removed", "time_ms", b"time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1827,6 +1831,7 @@ class RegisterSchema(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     COPIED_FIELD_NUMBER: _builtins.int
     REPLACED_FIELD_NUMBER: _builtins.int
+    IS_EXEMPT_FROM_QUOTA_FIELD_NUMBER: _builtins.int
     subject: _builtins.str
     subject_epoch: _builtins.int
     """of the subject with which it was found compatible; 0: there was none"""
@@ -1840,6 +1845,8 @@ class RegisterSchema(_message.Message):
     """Feature level 14.
     by a mirror
     """
+    is_exempt_from_quota: _builtins.bool
+    """by a restore"""
     @_builtins.property
     def schema(self) -> Global___StoredSchema:
         """without its id"""
@@ -1859,10 +1866,11 @@ class RegisterSchema(_message.Message):
         version: _builtins.int = ...,
         copied: _builtins.bool = ...,
         replaced: _abc.Iterable[_builtins.int] | None = ...,
+        is_exempt_from_quota: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["schema", b"schema"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_epoch", b"config_epoch", "copied", b"copied", "replaced", b"replaced", "schema", b"schema", "schema_id", b"schema_id", "subject", b"subject", "subject_epoch", b"subject_epoch", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_epoch", b"config_epoch", "copied", b"copied", "is_exempt_from_quota", b"is_exempt_from_quota", "replaced", b"replaced", "schema", b"schema", "schema_id", b"schema_id", "subject", b"subject", "subject_epoch", b"subject_epoch", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2479,16 +2487,24 @@ class AlterQuotas(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     CHANGES_FIELD_NUMBER: _builtins.int
+    PREFIX_QUOTA_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___QuotaChange]: ...
+    @_builtins.property
+    def prefix_quota(self) -> Global___AlterPrefixQuota:
+        """Only in the entries of backups, which have no `changes` then, and never in the journal. Tools of version 0.20 pass
+        it on by their rules for quotas, and nodes of that version skip it. They would refuse another kind of command.
+        """
+
     def __init__(
         self,
         *,
         changes: _abc.Iterable[Global___QuotaChange] | None = ...,
+        prefix_quota: Global___AlterPrefixQuota | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["prefix_quota", b"prefix_quota"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "prefix_quota", b"prefix_quota"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2553,7 +2569,10 @@ class AlterPrefixQuota(_message.Message):
     PREFIX_FIELD_NUMBER: _builtins.int
     PUT_FIELD_NUMBER: _builtins.int
     REMOVED_FIELD_NUMBER: _builtins.int
+    MIRROR_ORIGIN_FIELD_NUMBER: _builtins.int
     prefix: _builtins.str
+    mirror_origin: _builtins.str
+    """see penstock.v1.AlterPrefixQuotaRequest"""
     @_builtins.property
     def put(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """by key, such as stored_bytes"""
@@ -2568,10 +2587,11 @@ class AlterPrefixQuota(_message.Message):
         prefix: _builtins.str = ...,
         put: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         removed: _abc.Iterable[_builtins.str] | None = ...,
+        mirror_origin: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["prefix", b"prefix", "put", b"put", "removed", b"removed"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["mirror_origin", b"mirror_origin", "prefix", b"prefix", "put", b"put", "removed", b"removed"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2672,7 +2692,9 @@ class PrefixQuotaRecord(_message.Message):
     PREFIX_FIELD_NUMBER: _builtins.int
     LIMITS_FIELD_NUMBER: _builtins.int
     NOTED_FIELD_NUMBER: _builtins.int
+    MIRROR_ORIGIN_FIELD_NUMBER: _builtins.int
     prefix: _builtins.str
+    mirror_origin: _builtins.str
     @_builtins.property
     def limits(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]: ...
     @_builtins.property
@@ -2685,10 +2707,11 @@ class PrefixQuotaRecord(_message.Message):
         prefix: _builtins.str = ...,
         limits: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         noted: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        mirror_origin: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits", "noted", b"noted", "prefix", b"prefix"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits", "mirror_origin", b"mirror_origin", "noted", b"noted", "prefix", b"prefix"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2815,10 +2838,13 @@ class AlterQueue(_message.Message):
     QUEUE_EPOCH_FIELD_NUMBER: _builtins.int
     DELETE_FIELD_NUMBER: _builtins.int
     SETTINGS_FIELD_NUMBER: _builtins.int
+    IS_EXEMPT_FROM_QUOTA_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     queue_epoch: _builtins.int
     """0: there was none"""
     delete: _builtins.bool
+    is_exempt_from_quota: _builtins.bool
+    """by a restore or a mirror"""
     @_builtins.property
     def settings(self) -> Global___StoredQueueSettings:
         """all settings, not only the changed ones"""
@@ -2830,10 +2856,11 @@ class AlterQueue(_message.Message):
         queue_epoch: _builtins.int = ...,
         delete: _builtins.bool = ...,
         settings: Global___StoredQueueSettings | None = ...,
+        is_exempt_from_quota: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["delete", b"delete", "name", b"name", "queue_epoch", b"queue_epoch", "settings", b"settings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delete", b"delete", "is_exempt_from_quota", b"is_exempt_from_quota", "name", b"name", "queue_epoch", b"queue_epoch", "settings", b"settings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
