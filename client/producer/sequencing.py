@@ -124,6 +124,8 @@ class InFlightBatchWindow(Generic[B, A]):
         """An attempt has failed, so nothing is sent until all other attempts have ended."""
         self._gap = False
         """A batch was given up, which has left a gap in the sequence numbers."""
+        self._refusal: PenstockError | None = None
+        """The leader's last retriable refusal since it has appended a batch. The batches behind wait because of it."""
 
     @property
     def needs_producer(self) -> bool:
@@ -195,6 +197,7 @@ class InFlightBatchWindow(Generic[B, A]):
         if flight is None:
             return []
         self._backoff.reset()
+        self._refusal = None
         self.flights.remove(flight)
         return [BatchSendResult(flight.batch, answer, None), *self._mend()]
 
@@ -211,6 +214,7 @@ class InFlightBatchWindow(Generic[B, A]):
         if is_unknown(error):
             return [*self._unanswered(flight, error, now_ms), *self._mend()]
         if is_retriable(error):
+            self._refusal = error
             self._pause(now_ms)
             return self._mend()
         return [self._given_up(flight, error), *self._mend()]
@@ -240,7 +244,7 @@ class InFlightBatchWindow(Generic[B, A]):
 
     def expire(self, now_ms: float, trouble: PenstockError | None = None) -> list[BatchSendResult[B, A]]:
         """Give up the batches whose deadline is over. Return the results. `trouble` says why nothing can be sent."""
-        settled = []
+        settled, trouble = [], trouble or self._refusal
         for flight in [flight for flight in self.flights if flight.batch.deadline_ms <= now_ms]:
             settled.append(
                 self._given_up(

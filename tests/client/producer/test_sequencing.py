@@ -451,3 +451,13 @@ def test_a_partition_that_still_ends_the_former_transaction_is_asked_again() -> 
     for attempt in range(1, 6):
         assert made.failed(attempt, make_error(Reason.TRANSACTION_ENDING, ""), 0) == []
     assert send_all(made, 10, 50) == first
+
+
+def test_a_batch_that_waited_behind_a_refused_one_is_told_the_refusal() -> None:
+    closed = deque([Batch(0, 1, DELIVERY_TIMEOUT_MS), Batch(1, 1, DELIVERY_TIMEOUT_MS)])
+    window = InFlightBatchWindow(closed, Backoff(Random(0)), idempotent=False, max_in_flight=1)
+    window.sent(window.next_to_send(0), 1)
+    assert window.failed(1, make_error(Reason.STORE_FULL, "the quota is reached", {"quota": "stored_bytes"}), 0) == []
+    errors = [result.error for result in window.expire(DELIVERY_TIMEOUT_MS)]
+    assert [(error.reason, error.metadata) for error in errors] == [(Reason.STORE_FULL, {"quota": "stored_bytes"})] * 2
+    assert all("the quota is reached" in error.message for error in errors)
