@@ -163,10 +163,14 @@ class Broker:
         partitions = add(PartitionSubsystem(node, storage, cluster, membership, calls.registrar))
         records = add(RecordSubsystem(node, cluster, membership, access, partitions, calls.owners))
         groups = add(ConsumerGroupSubsystem(node, cluster, membership, partitions, records))
-        transactions = add(TransactionSubsystem(node, cluster, records, groups, calls))
+        prefix_quotas = add(
+            PrefixQuotaSubsystem(node, storage, cluster, membership, partitions, lambda: transactions.coordinators)
+        )
+        transactions: TransactionSubsystem = add(
+            TransactionSubsystem(node, cluster, records, groups, calls, prefix_quotas.ids)
+        )
         queues = add(QueueSubsystem(node, cluster, membership, access, records, groups.leaders))
         finished = add(FinishedRecordSubsystem(node, cluster, records, queues))
-        prefix_quotas = add(PrefixQuotaSubsystem(node, storage, cluster, membership, partitions))
         health = HealthSubsystem(
             node,
             tuple(made),

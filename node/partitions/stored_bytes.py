@@ -1,8 +1,8 @@
 """A node's part in the quota `stored_bytes` (ADR 109): what it counts, and which appends it refuses. No IO.
 
 Each replica of a partition counts once. The copies that a move adds do not count until it is complete, and logs that
-have moved away do not count, because a team cannot help either. A replica whose node is down counts with the size of
-the first live one, which it will have again when it returns.
+have moved away do not count, because a team cannot help either. A replica that is not in sync, as on a node that is
+down or has a new disk, counts with the size of the first one that is: it will have that size when it has caught up.
 """
 
 from collections import Counter
@@ -70,9 +70,11 @@ class StoredBytesMeter:
         return _CountedTopic(topic, prefix, logs)
 
     def _copies(self, info: PartitionInfo) -> int:
-        live, original = self._basis[1], info.original
-        is_first = next((node_id for node_id in info.replicas if node_id in live), None) == self._node_id
-        return (self._node_id in original) + (sum(node_id not in live for node_id in original) if is_first else 0)
+        measured, original = info.isr or self._basis[1], info.original
+        if self._node_id not in measured:
+            return 0
+        is_first = next(node_id for node_id in info.replicas if node_id in measured) == self._node_id
+        return (self._node_id in original) + (sum(node_id not in measured for node_id in original) if is_first else 0)
 
     def _sum(self) -> dict[str, int]:
         sums, log_of = Counter[str](), self._log_of

@@ -1,6 +1,10 @@
 """Connects the measured quotas of prefixes in one node: what its heartbeats report, and what it refuses (ADR 109)."""
 
+from collections.abc import Callable
+
 from penstock.internal.v1 import controller_pb2 as controller
+from penstock.node.coordinators.transaction.id_quota import TransactionalIdQuota
+from penstock.node.coordinators.transaction.local_coordinators import LocalTransactionCoordinators
 from penstock.node.partitions.stored_bytes import StoredBytesMeter, reached_quotas
 from penstock.node.parts.cluster import ClusterSubsystem
 from penstock.node.parts.context import NodeContext
@@ -24,11 +28,15 @@ class PrefixQuotaSubsystem(Subsystem):
         cluster: ClusterSubsystem,
         membership: MembershipSubsystem,
         partitions: PartitionSubsystem,
+        coordinators: Callable[[], LocalTransactionCoordinators],
     ) -> None:
         self._view, self._replicas = cluster.view, partitions.replicas
+        self._coordinators = coordinators
+        self.ids = TransactionalIdQuota(lambda: cluster.view.image, membership.session.tell)
         self._meter = StoredBytesMeter(node.config.node_id, storage.store.log)
         self._replicas.reached_quotas = reached_quotas(cluster.view.image)
         membership.session.usage = self._report
+        membership.session.on_id_grants.append(self.ids.on_grants)
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
         """See Subsystem."""
@@ -41,4 +49,9 @@ class PrefixQuotaSubsystem(Subsystem):
         stored_bytes = self._meter.measure(image, by_size, monotonic_ms())
         if not (by_size or by_ids):
             return None
-        return controller.UsageReport(metadata_version=image.version, stored_bytes=stored_bytes)
+        return controller.UsageReport(
+            metadata_version=image.version,
+            stored_bytes=stored_bytes,
+            coordinators=self._coordinators().count_by(by_ids, self.ids.granted()) if by_ids else (),
+            wanted_ids=self.ids.wanted(),
+        )

@@ -14,6 +14,7 @@ from google.protobuf.message import Message
 from penstock.internal.v1 import transactions_pb2, transactions_pb2_grpc
 from penstock.node.cluster.forwarding import Effect, Forwarder, Owner, coordinator_of
 from penstock.node.coordinators.transaction.coordinator import TransactionCoordinatorDependencies
+from penstock.node.coordinators.transaction.id_quota import TransactionalIdQuota
 from penstock.node.coordinators.transaction.local_coordinators import LocalTransactionCoordinators
 from penstock.node.coordinators.transaction.owners import NOBODY, ProducerIdOwnerCache
 from penstock.node.coordinators.transaction.peer_exchange import (
@@ -144,6 +145,7 @@ class TransactionSubsystem(CoordinatingSubsystem):
         records: RecordSubsystem,
         groups: ConsumerGroupSubsystem,
         calls: TransactionCalls,
+        id_quota: TransactionalIdQuota,
     ) -> None:
         self._config, self._view, self._forwarder = node.config, cluster.view, cluster.forwarder
         self._barrier, self._locator, self._groups = cluster.barrier, records.locator, groups.coordinators
@@ -161,6 +163,7 @@ class TransactionSubsystem(CoordinatingSubsystem):
             most_ids=self._config.limits.transactional_ids,
             keep_ms=self._config.limits.transactional_id_keep_ms,
             is_own_producer_id=records.producer_ids.is_own,
+            admission=id_quota.admission,
         )
         self.coordinators = LocalTransactionCoordinators(records.coordinator_host, dependencies)
 

@@ -4,6 +4,7 @@ import asyncio
 import os
 import shutil
 from dataclasses import replace
+from types import SimpleNamespace
 
 import grpc
 import pytest
@@ -11,13 +12,19 @@ import pytest
 from penstock.client import Admin, PenstockError, Producer
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
+from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.calls import answer_of
+from penstock.protocol.kafka_batch import kafka_prefix
+from penstock.protocol.payload import to_kafka
 from penstock.protocol.reasons import Reason
 from penstock.v1 import producer_service_pb2 as pb
 from penstock.v1.producer_service_pb2_grpc import ProducerServiceStub
-from penstock.v1.queue_service_pb2 import QueueSettings
+from penstock.v1.transaction_service_pb2 import InitTransactionsRequest
+from penstock.v1.transaction_service_pb2_grpc import TransactionServiceStub
 from tests.cluster.conftest import CALM
 from tests.cluster.queues.queueing import GIVE_UP, raw_queue
+from tests.kafka.access.raw_client import RawClient, part
 from tests.names import new_name
 from tests.nodes import formatted, running
 from tests.waiting import until
@@ -101,18 +108,72 @@ async def test_a_prefix_at_its_limit_is_refused_alone_and_can_make_room(cluster,
     await until(lambda: publish(cluster, small, {"value": b"x"}), lambda refusal: refusal is None)
 
 
-async def test_dead_letters_reach_the_teams_full_topic_on_each_node(cluster, admin):
-    async with raw_queue(_WithGrpcPorts(cluster), letters=False, create=False) as queue:
-        await admin.create_topic(queue.dead, assignments=[[1], [2], [3]])
-        await queue.call("CreateQueue", settings=QueueSettings(dead_letter_topic=queue.dead), topics=[queue.topic])
-        await queue.send(b"job")
+async def test_dead_letters_reach_a_full_topic_from_any_node(cluster, admin):
+    grpc_ports = SimpleNamespace(bootstrap=",".join(node.client for node in cluster.plan.nodes))
+    async with raw_queue(grpc_ports, letters=False, create=False) as queue:
+        await queue.call("CreateQueue", topics=[queue.topic])
+        await queue.send(b"1", b"2", b"3")
         await admin.set_prefix_quota(queue.topic, {"stored_bytes": 0})
-        for partition in range(3):
-            await until_refused(cluster, queue.dead, partition=partition)
-        await queue.settle(await queue.take_exactly(1), GIVE_UP)
-        await queue.until(dying=0, leased=0)
+        for node in (1, 2, 3):  # one of them coordinates the queue
+            queue.dead = f"{queue.topic}-dead-{node}"
+            await admin.create_topic(queue.dead, assignments=[[node]])
+            await admin.alter_queue(queue.name, dead_letter_topic=queue.dead)
+            await until_refused(cluster, queue.dead)
+            await queue.settle(await queue.take_exactly(1), GIVE_UP)
+            assert len(await queue.letters(1)) == 1
+            await queue.until(dying=0)
 
 
-class _WithGrpcPorts:
-    def __init__(self, cluster):
-        self.bootstrap = ",".join(node.client for node in cluster.plan.nodes)
+async def test_producers_are_told_why_and_go_on_in_order_when_the_limit_is_raised(cluster, admin, team):
+    topic = f"{team}t"
+    await admin.create_topic(topic, 1, 3, {"cleanup_policy": "compact"})
+    await admin.set_prefix_quota(team, {"stored_bytes": 0})
+    await until_refused(cluster, topic)
+    assert await publish(cluster, topic, {"key": b"a tombstone"}) is None
+    values = [b"%d" % number * 1_000 for number in range(10)]
+    async with Producer(cluster.bootstrap, batch_bytes=1_024, delivery_timeout_ms=60_000) as producer:
+        sent = [await producer.send(topic, value, key=value) for value in values]
+        await asyncio.to_thread(refused_at_kafkas_port, cluster, (await admin.describe_topic(topic)), team)
+        assert not any(delivery.done() for delivery in sent)
+        await admin.set_prefix_quota(team, {"stored_bytes": 10**9})
+        assert [one.offset for one in await asyncio.gather(*sent)] == list(range(1, 11))
+
+
+def refused_at_kafkas_port(cluster, topic, team):
+    content = to_kafka(build([NewRecord(b"k", b"v", 0)]).SerializeToString(), 0).run()
+    batch = part("Produce", "PartitionProduceData", 0, [kafka_prefix(0, -1, len(content)), content])
+    data = part("Produce", "TopicProduceData", topic.name, partition_data=[batch])
+    with RawClient(cluster.plan.nodes[topic.partitions[0].leader - 1].kafka_port) as client:
+        answer = client.call("Produce", 11, transactional_id=None, acks=-1, timeout_ms=60_000, topic_data=[data])
+    (result,) = answer.responses[0].partition_responses
+    assert result.error_code == ErrorCode.KAFKA_STORAGE_ERROR
+    assert f"the prefix {team!r} uses " in result.error_message
+    assert "of its quota stored_bytes=0: trim or delete topics" in result.error_message
+
+
+async def test_a_burst_gets_exactly_the_quota_of_transactional_ids_and_those_keep_working(cluster, admin, team):
+    async with grpc.aio.insecure_channel(cluster.plan.nodes[0].client) as channel:
+
+        async def attempt(name):
+            request = InitTransactionsRequest(transactional_id=name, instance_id="only")
+            try:
+                await answer_of(TransactionServiceStub(channel).InitTransactions(request, timeout=60))
+            except PenstockError as error:
+                return error
+            return None
+
+        async def init(name):
+            return await until(lambda: attempt(name), lambda error: error is None or "quota" in error.metadata)
+
+        assert await init(f"{team}before") is None
+        await admin.set_prefix_quota(team, {"transactional_ids": 4})
+        await until_usage(admin, team, lambda one: one.used == 1)  # so all nodes know the quota
+        results = await asyncio.gather(*(init(f"{team}{number}") for number in range(50)))
+        assert results.count(None) == 3
+        assert {error.message.partition(":")[0] for error in results if error} == {
+            f"the prefix {team!r} uses 4 of its quota transactional_ids=4"
+        }
+        await until_usage(admin, team, lambda one: one.used == 4)
+        assert [await init(f"{team}before"), await init(new_name("other"))] == [None, None]
+        await admin.set_prefix_quota(team, {"transactional_ids": 5})
+        await until(lambda: attempt(f"{team}more"), lambda error: error is None)

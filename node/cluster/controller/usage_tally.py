@@ -21,7 +21,8 @@ from penstock.raft.metadata.prefix_usage import measured_usages
 NOTE_INTERVAL_MS = 10_000
 """Usage that has changed without crossing a limit or its warning share is noted at most this often."""
 AGREEMENT_MS = 1_000
-"""How long a crossing waits for reports of one metadata version. Others may count a moved replica twice."""
+"""How long a note waits for reports of one metadata version. Others count a replica twice or not at all, if it has
+just moved, or has joined or left the in-sync replicas."""
 
 _Quota = tuple[str, str]  # a prefix and a key
 _Partitions = frozenset[tuple[bytes, int]]
@@ -40,14 +41,22 @@ class _Sums(NamedTuple):
     """False if a part has not been reported."""
 
 
-class _Offline(NamedTuple):
-    """The partitions of a prefix that have no live replica, and the bytes that they count with."""
+class _Total(NamedTuple):
+    """The usage of a quota, and the part of it that is in partitions which nobody can measure."""
 
-    partitions: _Partitions
-    size_bytes: int
+    used: int
+    offline: _Partitions
+    of_offline: int
 
-
-_NONE_OFFLINE = _Offline(frozenset(), 0)
+    def following(self, measured: int, offline: _Partitions) -> "_Total":
+        """Return the next total. An offline partition that is deleted or comes back takes an equal share with it."""
+        if not offline:
+            of_offline = 0
+        elif offline <= self.offline:
+            of_offline = self.of_offline * len(offline) // len(self.offline)
+        else:
+            of_offline = max(0, self.used - measured)
+        return _Total(measured + of_offline, offline, of_offline)
 
 
 class PrefixUsageTally:
@@ -60,19 +69,19 @@ class PrefixUsageTally:
         self._reports: dict[int, _Report] = {}
         self._granted: dict[int, dict[str, int]] = {}
         """The new ids that each node was granted after its last report. Its next one counts those that it has used."""
-        self._totals: dict[str, int] = {}
-        """The stored bytes by prefix when all nodes had last reported."""
-        self._offline: dict[str, _Offline] = {}
+        self._totals: dict[_Quota, _Total] = {}
+        """The usage when all nodes had last reported."""
         self._looked_at: tuple[object, dict[str, _Partitions]] = (None, {})
         """The topics in which offline partitions were last looked for, and the result."""
-        self._crossed_ms: dict[_Quota, int] = {}
+        self._due_ms: dict[_Quota, int] = {}
+        """Since when each quota has needed a note."""
         self._routine_ms = 0
-        self._due: list[QuotaUsage] = []
+        self._note: list[QuotaUsage] = []
 
     @property
     def has_note(self) -> bool:
         """Whether `take_commands` has something."""
-        return bool(self._due)
+        return bool(self._note)
 
     def heard(
         self, image: MetadataImage, request: controller.HeartbeatRequest, now_ms: int
@@ -101,7 +110,7 @@ class PrefixUsageTally:
 
     def take_commands(self, image: MetadataImage) -> list[pb.MetadataCommand]:
         """Return the note that is due, once. If it fails, the next heartbeat makes another."""
-        due, self._due = self._due, []
+        due, self._note = self._note, []
         usages = [
             pb.PrefixUsage(prefix=prefix, key=key, used=used or 0)
             for prefix, key, _, used in due
@@ -117,15 +126,13 @@ class PrefixUsageTally:
             return
         self._basis, self._since, self._reports, self._looked_at = basis, image.version, {}, (None, {})
         self._granted = {node_id: granted for node_id, granted in self._granted.items() if node_id in live}
-        limited = {prefix for prefix, key in basis[1] if key == QuotaKey.STORED_BYTES}
-        self._totals = {prefix: total for prefix, total in self._totals.items() if prefix in limited}
-        self._offline = {prefix: offline for prefix, offline in self._offline.items() if prefix in limited}
+        self._totals = {quota: total for quota, total in self._totals.items() if quota in basis[1]}
 
     @property
     def _has_all_reports(self) -> bool:
         return len(self._reports) == len(self._basis[0])
 
-    # ---- stored bytes
+    # ---- sums
 
     def _stored_bytes(self, image: MetadataImage, noted: list[QuotaUsage]) -> _Sums:
         sums = Counter[str]()
@@ -133,33 +140,36 @@ class PrefixUsageTally:
             sums.update(report.stored_bytes)
         if not self._has_all_reports:
             return _Sums(sums, is_whole=False)
-        former = {one.prefix: one.used or 0 for one in noted if one.key == QuotaKey.STORED_BYTES} | self._totals
+        own = [usage for usage in noted if usage.key == QuotaKey.STORED_BYTES]
         if self._looked_at[0] is not image.topics:
-            self._looked_at = (image.topics, _offline_partitions(image, sorted(former)))
-        self._offline = {
-            prefix: _estimate(self._offline.get(prefix, _NONE_OFFLINE), partitions, former[prefix] - sums[prefix])
-            for prefix, partitions in self._looked_at[1].items()
-        }
-        sums.update({prefix: offline.size_bytes for prefix, offline in self._offline.items()})
-        self._totals = {prefix: sums[prefix] for prefix in former}
-        return _Sums(sums, is_whole=True)
-
-    # ---- transactional ids
+            self._looked_at = (image.topics, _offline_partitions(image, [usage.prefix for usage in own]))
+        return self._whole(sums, own, self._looked_at[1])
 
     def _ids(self, image: MetadataImage, noted: list[QuotaUsage]) -> _Sums:
-        """Add up the present coordinators' counts. While a partition has no leader, the usage does not fall."""
-        topic = image.topics.get(image.topic_ids.get(TRANSACTIONS_TOPIC, b""))
-        partitions = () if topic is None else topic.partitions
+        """Add up the counts of the present coordinators. A partition without a leader has none, and is offline."""
+        own = [usage for usage in noted if usage.key == QuotaKey.TRANSACTIONAL_IDS]
+        topic_id = image.topic_ids.get(TRANSACTIONS_TOPIC, b"")
+        partitions = image.topics[topic_id].partitions if topic_id and own else ()
         sums, is_whole = Counter[str](), self._has_all_reports
-        led = [info for info in partitions if info.leader != NO_LEADER]
-        for info in led:
+        for info in partitions:
             report = self._reports.get(info.leader)
             counts = None if report is None else report.ids.get((info.partition, info.leader_epoch))
             sums.update(counts or {})
-            is_whole &= counts is not None
-        if len(led) < len(partitions):
-            sums |= Counter({one.prefix: one.used or 0 for one in noted if one.key == QuotaKey.TRANSACTIONAL_IDS})
-        return _Sums(sums, is_whole)
+            is_whole &= counts is not None or info.leader == NO_LEADER
+        if not is_whole:
+            return _Sums(sums, is_whole=False)
+        offline = frozenset((topic_id, info.partition) for info in partitions if info.leader == NO_LEADER)
+        return self._whole(sums, own, {usage.prefix: offline for usage in own})
+
+    def _whole(self, sums: Counter[str], noted: list[QuotaUsage], offline: Mapping[str, _Partitions]) -> _Sums:
+        """Add the offline partitions to the sums of all reports."""
+        for prefix, key, _, used in noted:
+            former = self._totals.get((prefix, key)) or _Total(used or 0, frozenset(), 0)
+            total = self._totals[prefix, key] = former.following(sums[prefix], offline.get(prefix, frozenset()))
+            sums[prefix] = total.used
+        return _Sums(sums, is_whole=True)
+
+    # ---- new transactional ids
 
     def _grant(
         self, node_id: int, wanted: Mapping[str, int], noted: list[QuotaUsage], counts: Counter[str]
@@ -176,24 +186,24 @@ class PrefixUsageTally:
     # ---- notes
 
     def _plan(self, noted: list[QuotaUsage], sums: Mapping[str, _Sums], now_ms: int) -> None:
-        changed, crossed_ms = [], {}
+        changed, due_ms = {}, {}
         for old in noted:
             by_prefix, is_whole = sums[old.key]
             used = by_prefix[old.prefix]
             if used == old.used or not (is_whole or used > (old.used or 0)):
                 continue
             new, quota = old._replace(used=used), (old.prefix, old.key)
-            if (old.used is None and is_whole) or (new.is_near, new.is_reached) != (old.is_near, old.is_reached):
-                crossed_ms[quota] = self._crossed_ms.get(quota, now_ms)
-            if is_whole or quota in crossed_ms:
-                changed.append(new)
-        self._crossed_ms = crossed_ms
-        do_agree = len({report.metadata_version for report in self._reports.values()}) == 1
-        waiting = {quota for quota, at_ms in crossed_ms.items() if not do_agree and now_ms < at_ms + AGREEMENT_MS}
-        self._due = [usage for usage in changed if (usage.prefix, usage.key) not in waiting]
-        if len(waiting) == len(crossed_ms) and now_ms < self._routine_ms:
-            self._due = []
-        if self._due:
+            is_crossing = (new.is_near, new.is_reached) != (old.is_near, old.is_reached)
+            if is_crossing or (is_whole and (old.used is None or now_ms >= self._routine_ms)):
+                due_ms[quota] = self._due_ms.get(quota, now_ms)
+            if is_crossing or is_whole:
+                changed[quota] = new
+        self._due_ms = due_ms
+        if len({report.metadata_version for report in self._reports.values()}) == 1:
+            self._note = list(changed.values()) if due_ms else []
+        else:
+            self._note = [changed[quota] for quota, at_ms in due_ms.items() if now_ms >= at_ms + AGREEMENT_MS]
+        if self._note:
             self._routine_ms = now_ms + NOTE_INTERVAL_MS
 
 
@@ -207,10 +217,3 @@ def _offline_partitions(image: MetadataImage, prefixes: list[str]) -> dict[str, 
                 if live.isdisjoint(info.replicas):
                     found.setdefault(prefix, []).append((topic.topic_id, info.partition))
     return {prefix: frozenset(partitions) for prefix, partitions in found.items()}
-
-
-def _estimate(former: _Offline, partitions: _Partitions, lost_bytes: int) -> _Offline:
-    """Return what offline partitions count with. One that is deleted or comes back takes an equal share with it."""
-    if partitions <= former.partitions:
-        return _Offline(partitions, former.size_bytes * len(partitions) // len(former.partitions))
-    return _Offline(partitions, max(0, lost_bytes))

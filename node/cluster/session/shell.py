@@ -8,7 +8,7 @@ Rule numbers refer to docs/internals/replication-rules.md.
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from typing import Protocol
 
 from penstock import __version__
@@ -139,6 +139,8 @@ class BrokerLifecycleManager:
     """Returns the store's state for heartbeats; see `tell`."""
     usage: Callable[[], controller.UsageReport | None]
     """Returns what a heartbeat reports of the quotas of prefixes."""
+    on_id_grants: list[Callable[[Iterable[controller.TransactionalIdGrant]], None]]
+    """Called with the answer to each heartbeat, before the next one is made."""
     on_cluster_time: list[Callable[[int, int, bool, bool], None]]
     """Called with the arguments of `ClockSkewDetector.on_cluster_time`."""
 
@@ -156,6 +158,7 @@ class BrokerLifecycleManager:
         self.on_accepted = []
         self.on_cluster_time = []
         self.usage = lambda: None
+        self.on_id_grants = []
         self._registration = registration
         own = registration()
         self._node_id, self._has_kafka = own.node_id, own.HasField("kafka_address")
@@ -335,6 +338,7 @@ class BrokerLifecycleManager:
         response = await self._controller.heartbeat(request, self._core.heartbeat_timeout_ms / 1000)
         self._pass_on_time(response, sent_ms, image)
         self.hear_version(response.metadata_version)
+        self._call(self.on_id_grants, response.id_grants)
         known = response.status == controller.HEARTBEAT_STATUS_OK
         if not known:
             text = "the controller no longer knows this node's registration: registering again"

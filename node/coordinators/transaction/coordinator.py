@@ -13,8 +13,9 @@ Rule numbers refer to docs/internals/replication-rules.md.
 
 import asyncio
 import logging
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from heapq import nsmallest
@@ -113,6 +114,8 @@ class TransactionCoordinatorDependencies:
     """An id that was used within this time is not forgotten to make room."""
     is_own_producer_id: Callable[[int], bool] = lambda _: True
     """Returns False for a producer id that another cluster may have too."""
+    admission: Callable[[str], AbstractAsyncContextManager[None]] = lambda _: nullcontext()
+    """A new transactional id is written within this block. See `TransactionalIdQuota.admission`."""
 
 
 _FINAL_REASONS = frozenset({Reason.PRODUCER_FENCED, Reason.UNKNOWN_TRANSACTIONAL_ID, Reason.TRANSACTION_ABORTED})
@@ -170,7 +173,7 @@ class TransactionCoordinator(BaseCoordinator):
     async def init(self, request: pb.InitTransactionsRequest) -> pb.InitTransactionsResponse:
         """See TransactionService.InitTransactions."""
         event = messages.read_init(request, self._dependencies.max_timeout_ms)
-        transaction = await self._request(request.transactional_id, event)
+        transaction = await self._init(request.transactional_id, event)
         return pb.InitTransactionsResponse(
             producer_id=transaction.producer_id,
             producer_epoch=transaction.producer_epoch,
@@ -198,7 +201,11 @@ class TransactionCoordinator(BaseCoordinator):
             await self._surely(transactional_id, partial(self._check_present, transactional_id, present, request))
         state = self._table.get(transactional_id)
         takeover = None if state is None else state.takeovers
-        transaction: TransactionKey = await self._request(transactional_id, request._replace(takeover=takeover))
+        return await self._init(transactional_id, request._replace(takeover=takeover))
+
+    async def _init(self, transactional_id: str, request: InitProducerEvent) -> TransactionKey:
+        async with nullcontext() if self.has(transactional_id) else self._dependencies.admission(transactional_id):
+            transaction: TransactionKey = await self._request(transactional_id, request)
         return transaction
 
     def _check_present(self, transactional_id: str, named: TransactionKey, request: InitProducerEvent) -> None:
@@ -374,6 +381,10 @@ class TransactionCoordinator(BaseCoordinator):
             return []
         holder = f"the coordinator of partition {self.partition.key.partition} of {TRANSACTIONS_TOPIC}"
         return [self._core.count(holder), self._core.largest(monotonic_ms())]
+
+    def count_by(self, prefixes: list[str]) -> Counter[str]:
+        """See `TransactionStateTable.count_by`."""
+        return self._table.count_by(prefixes)
 
     def _summary(self, transactional_id: str, state: TransactionMetadata) -> pb.TransactionSummary:
         dependencies = self._dependencies

@@ -1,5 +1,9 @@
 """This node's transaction coordinators. Finds the one of a transactional id or producer id, or says where it is."""
 
+from collections.abc import Iterable
+
+from penstock.internal.v1.controller_pb2 import CoordinatorIds
+from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
 from penstock.node.coordinators.internal_log.local_coordinators import (
     CoordinatorHostNode,
     CoordinatorKind,
@@ -45,6 +49,22 @@ class LocalTransactionCoordinators(LocalCoordinators[TransactionCoordinator]):
         """Create __transactions if it does not exist. Raises INVALID_TRANSACTIONAL_ID, and UNSUPPORTED."""
         check_transactional_id(transactional_id)
         await self.create_topic(timeout_s)
+
+    def count_by(self, prefixes: list[str], granted: Iterable[tuple[str, str]]) -> list[CoordinatorIds]:
+        """Count the ids of each serving coordinator by prefix. `granted` has ids that may be unwritten, with theirs."""
+        topic = self.topic
+        if topic is None:
+            return []
+        serving = {one.partition.key.partition: one for one in self.all() if one.state is CoordinatorState.ACTIVE}
+        counts = {index: one.count_by(prefixes) for index, one in serving.items()}
+        for name, prefix in granted:
+            index = transactions_index(name, len(topic.partitions))
+            if index in serving and not serving[index].has(name):
+                counts[index][prefix] += 1
+        return [
+            CoordinatorIds(partition=index, leader_epoch=one.leader_epoch, ids=counts[index])
+            for index, one in serving.items()
+        ]
 
     def of_transaction(self, transaction: TransactionKey) -> TransactionCoordinator:
         """Return the coordinator of a transaction. It is found by the producer id alone. Raises the errors of `at`."""

@@ -6,7 +6,7 @@ TransactionMetadata explains the fields. Each transaction has its own producer e
 that has used a transactional id; `takeovers` counts them.
 """
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Iterator
 from typing import NamedTuple
 
@@ -19,6 +19,7 @@ from penstock.node.coordinators.transaction.states import (
     TransactionPhase,
 )
 from penstock.node.partitions.transaction_ports import Participant, TransactionGroupParticipant, TransactionKey
+from penstock.protocol.prefix_quotas import prefix_of
 from penstock.storage.types import PartitionKey
 
 _STATES = {
@@ -148,6 +149,9 @@ class TransactionStateTable:
         self._committed_since: dict[str, int] = {}
         self._dispensable: OrderedDict[str, TransactionMetadata] = OrderedDict()
         """The ids that may be dropped early, oldest first. Finding a plain dict's first key is slow after deletes."""
+        self._prefixes: list[str] = []
+        self._counts = Counter[str | None]()
+        """The number of ids for each of these prefixes."""
 
     def __len__(self) -> int:
         return len(self._states)
@@ -166,6 +170,12 @@ class TransactionStateTable:
     def owner(self, producer_id: int) -> str | None:
         """Return the transactional id that has this producer id now."""
         return self._ids.get(producer_id)
+
+    def count_by(self, prefixes: list[str]) -> Counter[str]:
+        """Return how many ids begin with each of these sorted prefixes. Only other prefixes than before cost time."""
+        if prefixes != self._prefixes:
+            self._prefixes, self._counts = prefixes, Counter(prefix_of(name, prefixes) for name in self._states)
+        return Counter({prefix: count for prefix, count in self._counts.items() if prefix is not None and count})
 
     def dispensable(self) -> Iterator[tuple[str, TransactionMetadata]]:
         """Yield the ids that may be forgotten before they expire, least recently used first.
@@ -195,6 +205,8 @@ class TransactionStateTable:
         transactional_id, state = record
         previous = self._states.pop(transactional_id, None)
         self._dispensable.pop(transactional_id, None)
+        if self._prefixes and (previous is None) != (state is None):
+            self._counts[prefix_of(transactional_id, self._prefixes)] += -1 if state is None else 1
         if state is not None and state.state is TransactionPhase.EMPTY and state.takeovers == 1:
             self._dispensable[transactional_id] = state
         if state is None:

@@ -74,6 +74,7 @@ from penstock.node.listeners.kafka.stuck_producers import offsets_added, transac
 from penstock.node.partitions.transaction_ports import CurrentTransaction, TransactionGroupParticipant, TransactionKey
 from penstock.node.process.log_output import RateLimitedLogger
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.prefix_quotas import QUOTA
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import GroupPartition
 from penstock.v1 import group_service_pb2 as pb
@@ -147,6 +148,10 @@ async def init_transactional_producer(
         context.permissions.check(TRANSACTIONAL_ID, request.transactional_id or "")
         producer = await _take_over(request.transactional_id or "", begin, present, context)
     except PenstockError as error:
+        if QUOTA in error.metadata:
+            complaints(context.services).say(
+                f"refused the transactional id {request.transactional_id!r:.300}: {error.message}"
+            )
         epochs_rise = context.version >= 4  # PRODUCER_FENCED is known since then
         code = transaction_code("InitProducerId", error, epochs_rise=epochs_rise)
         return InitProducerIdResponse(0, code)
