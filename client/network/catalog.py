@@ -40,6 +40,8 @@ class CachedTopicMetadata(NamedTuple):
     lineage: TopicLineage | None = None
     """None if the node's version knows no lineages."""
     delete_retention_ms: int = 0
+    lacking_replicas: frozenset[int] = frozenset()
+    """The partitions that refuse writes, because they have too few in-sync replicas."""
 
 
 class MetadataCatalog:
@@ -219,6 +221,7 @@ class MetadataCatalog:
             topic.config.cleanup_policy in _COMPACTING,
             TopicLineage.parse(topic.lineage) if topic.HasField("lineage") else None,
             topic.config.delete_retention_time.ToMilliseconds(),
+            frozenset(p.partition for p in topic.partitions if len(p.isr) < topic.config.min_insync_replicas),
         )
 
 

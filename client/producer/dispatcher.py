@@ -592,6 +592,8 @@ class BatchDispatcher:
                 self._expire_lane(lane, now_ms)
             if lane.stream is None or lane.stream.trouble is not None:
                 self._await_leader(lane)
+            if (route := self._known.get(lane.topic)) is not None and route.sticky is lane:
+                route.leave_if_failing()
         for stream in self._streams.values():
             if stream.silence_ms() > self._config.request_timeout_ms + UNANSWERED_GRACE_MS:
                 stream.break_off()
@@ -664,10 +666,11 @@ class BatchDispatcher:
             route.add_lane(lane)
         route.require_keys(known.compacted)
         for lane, leadership in zip(route.lanes, leaders, strict=False):
-            lane.append_time = known.append_time
+            lane.append_time, lane.lacks_replicas = known.append_time, lane.partition in known.lacking_replicas
             self._accumulator.fit(lane, known.max_batch_bytes)
             if leadership.leader_epoch >= lane.leader_epoch:
                 self._follow(lane, leadership)
+        route.leave_if_failing()
 
     def _follow(self, lane: PartitionSendQueue, leadership: LeaderAndEpoch) -> None:
         """Move a lane to this leader. With idempotence, its attempts at another broker count as lost."""

@@ -1,11 +1,13 @@
 """Chooses the partition of a record: by the murmur2 hash of its key, as Kafka's clients do.
 
-Records without a key stick to one partition until its batch is closed, so that they fill whole batches. A "lane" is
-the queue of one partition's unsent batches.
+Records without a key stick to one partition until its batch is closed, so that they fill whole batches. A slow
+partition's batch stays open longest, so the next one is that which has got the least, of those that can be written.
+A "lane" is the queue of one partition's unsent batches.
 """
 
 import random
 from functools import lru_cache
+from operator import attrgetter
 
 from penstock.client.errors import InvalidRequestError, UnknownPartitionError, UnknownTopicError
 from penstock.client.producer.accumulator import RecordAccumulator
@@ -38,6 +40,20 @@ def next_sticky(rng: random.Random, partitions: int, present: int | None) -> int
     return chosen + 1 if chosen >= present else chosen
 
 
+_READY, _BUSY, _FAILING, _LEADERLESS = range(4)
+_given = attrgetter("given_bytes")
+
+
+def _trouble(lane: PartitionSendQueue) -> int:
+    """Return how far a lane is from writing a new batch at once."""
+    if lane.stream is None:
+        return _LEADERLESS
+    flights = lane.window.flights
+    if lane.lacks_replicas or lane.stream.trouble is not None or (flights and flights[0].error is not None):
+        return _FAILING
+    return _READY if lane.window.has_room and not lane.closed else _BUSY
+
+
 class TopicPartitioner:
     """The partitioner of one topic, also called its "route": it has the partitions' lanes, and chooses among them.
 
@@ -59,6 +75,9 @@ class TopicPartitioner:
         """The sticky lane before the first record. It never has a batch, so `lane_of` chooses another one."""
         self.sticky = self._not_chosen
         """The lane for records without a key, while its batch has room."""
+        self._closed_bytes = 0  # those of the sticky lane when it was chosen
+        self._level = 0
+        """The `given_bytes` of the lane that was chosen last. One that was left out does not catch up from below it."""
         self._needs_keys = False
         self._lanes_of_keys: dict[bytes, PartitionSendQueue] = {}
         """Lanes of recent keys, at most KEY_CACHE."""
@@ -109,6 +128,16 @@ class TopicPartitioner:
         """Return the lane that `lane_of` chose for the last record without a key."""
         return self.sticky if partition is None else self.lanes[partition]
 
+    def leave_if_failing(self) -> None:
+        """Let the next record without a key choose another lane if the sticky one cannot be written, and another can.
+
+        Its batch cannot be sent, so it would take records until it is full.
+        """
+        if self.sticky.partition >= 0 and (trouble := _trouble(self.sticky)) >= _FAILING:  # noqa: SIM102  two steps
+            if any(_trouble(lane) < trouble for lane in self.lanes):
+                self._end_turn(self.sticky)
+                self.sticky = self._not_chosen
+
     def _keyless(self) -> InvalidRequestError:
         message = f"topic {self.topic!r} is compacted: every record must have a key"
         return InvalidRequestError(Reason.KEY_REQUIRED, message, {"topic": self.topic})
@@ -121,12 +150,21 @@ class TopicPartitioner:
         return lane
 
     def _turn(self, full: PartitionSendQueue) -> PartitionSendQueue:
-        """Close the sticky lane's full batch and choose another sticky lane. Prefers partitions that have a leader."""
-        if full.open is not None:
-            self._accumulator.close(full)
-            if full.stream is not None:
-                full.stream.mark(full)
-        candidates = [lane for lane in self.lanes if lane.stream is not None] or self.lanes
-        present = candidates.index(full) if full in candidates else None
-        self.sticky = candidates[next_sticky(self._rng, len(candidates), present)]
-        return self.sticky
+        """Close the sticky lane's full batch and choose another sticky lane."""
+        self._end_turn(full)
+        lanes = self.lanes
+        start = next_sticky(self._rng, len(lanes), full.partition if full.partition >= 0 else None)
+        lanes = lanes[start:] + lanes[:start]  # the first of equal ones wins
+        lane = min(lanes, key=_given)
+        if _trouble(lane):
+            lane = min(lanes, key=lambda one: (_trouble(one), one.given_bytes))
+        self._level = lane.given_bytes = max(self._level, lane.given_bytes)
+        self.sticky, self._closed_bytes = lane, lane.closed_bytes
+        return lane
+
+    def _end_turn(self, lane: PartitionSendQueue) -> None:
+        if lane.open is not None:
+            self._accumulator.close(lane)
+            if lane.stream is not None:
+                lane.stream.mark(lane)
+        lane.given_bytes += max(1, lane.closed_bytes - self._closed_bytes)
