@@ -12,7 +12,7 @@ The numbered rules are those of docs/internals/replication-rules.md.
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 
-from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, PartitionInfo
+from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
 from penstock.v1 import common_pb2 as common
 
 
@@ -64,6 +64,19 @@ def is_full(nodes: Mapping[int, NodeInfo], node_id: int) -> bool:
     """Whether the node's store is full and refuses appends, according to the metadata."""
     node = nodes.get(node_id)
     return node is not None and node.store_state == common.STORE_STATE_FULL
+
+
+def takes_writes(image: MetadataImage, topic: TopicInfo, info: PartitionInfo) -> bool:
+    """Whether a partition has a leader with room, and enough in-sync replicas, according to the metadata."""
+    has_replicas = info.copies(info.isr) >= topic.config.min_insync_replicas
+    return info.leader != NO_LEADER and has_replicas and not is_full(image.nodes, info.leader)
+
+
+def writable_from(image: MetadataImage, topic: TopicInfo, start: int) -> int:
+    """Return the first partition that takes writes, counting round from `start`, or that one if none does."""
+    count = len(topic.partitions)
+    indexes = (index % count for index in range(start, start + count))
+    return next((index for index in indexes if takes_writes(image, topic, topic.partitions[index])), start % count)
 
 
 def is_needed(image: MetadataImage, node_id: int) -> bool:

@@ -46,6 +46,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import UNSETTLED_REASON
 from penstock.protocol.tuples import new
 from penstock.raft.metadata.image import EMPTY_IMAGE
+from penstock.raft.metadata.isr import writable_from
 from penstock.raft.metadata.queues import QueueInfo
 
 LOG_START = -1
@@ -600,7 +601,7 @@ class QueuePartition:
         most_bytes = PARCEL_BYTES if target is None else min(PARCEL_BYTES, target.config.max_batch_bytes)
         size = entry.size + len(entry.reason.encode()) + LETTER_BYTES
         if parcel is None or len(parcel.entries) >= most_records or parcel.size + size > most_bytes:
-            address = (b"", 0) if target is None else (target.topic_id, self.index % len(target.partitions))
+            address = (b"", 0) if target is None else (target.topic_id, writable_from(image, target, self.index))
             parcel = self._parcel = Parcel(self._coordinator.new_number(), self, *address)
             self.queue.parcels[parcel] = self.queue.unsent[parcel] = None
         self._leave(entry)

@@ -256,6 +256,17 @@ def test_rule_54_a_parcel_keeps_its_number_until_its_letters_are_committed():
     assert not stand.partition.entries
 
 
+def test_a_parcel_goes_to_a_partition_that_has_a_leader():
+    stand = Stand(1, dead_letter_topic="dead")
+    stand.alter_topic(DEAD, partitions=2, min_insync_replicas=1)
+    topic = stand.image.topics[DEAD]
+    topic = replace(topic, partitions=(replace(topic.partitions[0], leader=-1), topic.partitions[1]))
+    stand.image = replace(stand.image, topics={**stand.image.topics, DEAD: topic})
+    stand.run()
+    stand.settle(stand.take(), GIVE_UP)
+    assert [order.parcel.target_partition for order in stand.parcels] == [1]
+
+
 @pytest.mark.parametrize("reason", ["", "ü" * 500])
 def test_a_parcel_fits_into_a_batch_of_its_topic(reason):
     class Large(Stand):
