@@ -113,10 +113,10 @@ def after_write(*, may_have_written: bool) -> Iterator[None]:
         raise
 
 
-async def pause(news: asyncio.Event) -> None:
+async def pause(news: asyncio.Event, pause_s: float = RETRY_S) -> None:
     """Wait between two attempts. `news` is the forwarder's, from before the last attempt."""
     with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(RETRY_S):
+        async with asyncio.timeout(pause_s):
             await news.wait()
 
 

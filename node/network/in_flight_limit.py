@@ -5,7 +5,8 @@ Refusing the request would make the client resend everything, and keep the node 
 
 Large requests are admitted only up to the amount that the node answers in QUEUE_S. More would only add latency, and
 followers would lag until they leave the ISR. If almost none of them is answered, the node is not busy: it is waiting
-for the replicas of some partitions. Those requests count as stalled, and do not keep others out.
+for the replicas of some partitions. Those requests count as stalled, and do not keep others out. Once it is known which
+partitions they are, their requests leave this limit altogether: see stalled_writes.py.
 
 Small requests overtake large ones, and do not use up their allowance. The two kinds share only the overall limit, at
 which they take turns. So a request waits for earlier ones of its own kind, and later ones cannot starve it.
@@ -14,6 +15,7 @@ which they take turns. So a request waits for earlier ones of its own kind, and 
 import asyncio
 from collections.abc import Callable
 
+from penstock.node.network.stalled_writes import WATCHED_BYTES, StalledWrites
 from penstock.node.process.clock import loop_s
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -37,8 +39,10 @@ _AdmissionQueue = dict["asyncio.Future[None]", int]
 class InFlightLimit:
     """The node's limit of produced bytes in flight, with the queue of requests that wait for room. Loop thread only."""
 
-    def __init__(self, limit: int, now_s: Callable[[], float] = loop_s) -> None:
+    def __init__(self, limit: int, now_s: Callable[[], float] = loop_s, stalled: StalledWrites | None = None) -> None:
         self.limit = limit
+        self.stalled = stalled or StalledWrites(limit)
+        """Where requests count instead while they wait for stalled partitions."""
         self.used = 0
         self._now_s = now_s
         self._small: _AdmissionQueue = {}
@@ -59,6 +63,8 @@ class InFlightLimit:
         self.used += size
         if not is_small:
             self._large_bytes += size
+        if self.used > WATCHED_BYTES and not self.stalled.is_watching:
+            self.stalled.watch()
 
     def remove(self, size: int, *, is_small: bool = False) -> None:
         """Stop counting bytes that were answered. `is_small` must be the same as when they were added."""
@@ -84,12 +90,16 @@ class InFlightLimit:
         """Admit a request if it need not wait. Return whether it was admitted."""
         # A small request needs room and no small one waiting. A large one needs a short backlog and no large one
         # waiting.
-        is_admitted = (
-            self.used <= self.limit and not self._small if is_small else not self._large and self._is_backlog_short()
-        )
-        if is_admitted:
-            self.add(size, is_small=is_small)
-        return is_admitted
+        if is_small:
+            if (used := self.used) > self.limit or self._small:
+                return False
+            if used < WATCHED_BYTES or self.stalled.is_watching:  # the hot path: as `add`, without a call
+                self.used = used + size
+                return True
+        elif self._large or not self._is_backlog_short():
+            return False
+        self.add(size, is_small=is_small)
+        return True
 
     async def turn(self, size: int, *, is_small: bool, every_s: float, waits_on: Callable[[], None]) -> None:
         """Wait for admission after `enter` has failed. `waits_on` is called every `every_s`, and may raise."""

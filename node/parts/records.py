@@ -52,6 +52,7 @@ class RecordSubsystem(Subsystem):
         )
         self.new_partitions = NewPartitionWaiter(view, locator, cluster.others)
         self.publisher = PublishHandler(node_id, locator, cluster.new_forwarder(cluster.write_channels), self._limits)
+        view.subscribe(self.publisher.on_image)
         self.quotas = QuotaManager(lambda: view.image.quotas)
         self._admissions = None
         if access.authorizer.enforces or not access.is_on:  # else each call that would be denied is logged

@@ -7,6 +7,7 @@ from typing import Protocol
 
 from penstock.node.cluster.metadata_propagation import MetadataPropagationWaiter
 from penstock.node.coordinators.transaction.owners import ProducerIdOwnerCache
+from penstock.node.network.stalled_writes import PartitionState
 from penstock.node.partitions import Partition
 from penstock.node.process.counters import OTHER_RACK, SAME_RACK, UNKNOWN_RACK, NodeCounters
 from penstock.node.requests.schema_barrier import (
@@ -96,6 +97,18 @@ class PartitionLocator:
             return partition
         topic, info = self.known(topic_id, index)
         raise self._not_leader(topic, info)
+
+    def state_of(self, key: tuple[bytes, int]) -> PartitionState | None:
+        """Return what tells whether a partition is stalled, or None if it does not exist."""
+        topic_id, index = key
+        topic = self._view.image.topics.get(topic_id)
+        if topic is None or not 0 <= index < len(topic.partitions):
+            return None
+        info = topic.partitions[index]
+        led = self._replicas.find(PartitionKey(topic_id, index)) if info.leader == self._node_id else None
+        lacks_replicas = info.copies(info.isr) < topic.config.min_insync_replicas
+        mark = None if led is None else led.high_watermark
+        return PartitionState(topic.name, (info.leader, info.isr), info.leader != NO_LEADER, lacks_replicas, mark)
 
     async def leads(self, topic_id: bytes) -> None:
         """Return when this node leads all partitions of a topic that the metadata makes it lead."""

@@ -38,6 +38,11 @@ class CallerIdentity:
         return bool(self.method)
 
     @property
+    def known_user(self) -> str:
+        """The user, or nothing if the caller has not authenticated."""
+        return self.user if self.method else ""
+
+    @property
     def has_login(self) -> bool:
         """Whether the caller has shown credentials of its own, and not only those of a proxy."""
         return self.is_known and not (self.user == PROXY_USER and self.method == "certificate")

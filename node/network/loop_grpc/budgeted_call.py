@@ -6,6 +6,7 @@ those that a call has in memory, whether or not it has *reserved* them in a pool
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, suppress
 from typing import Any, Protocol, cast
 
 import grpc
@@ -16,6 +17,7 @@ from penstock.node.network.loop_grpc.headers import DETAILS_KEY, Code, Request
 from penstock.node.network.loop_grpc.memory import (
     CHECK_S,
     FIRST_WINDOW_BYTES,
+    HELD_BACK_S,
     LARGE_BYTES,
     SLOW_CHECKS,
     UNAUTHENTICATED_SLOW_CHECKS,
@@ -130,7 +132,7 @@ class BudgetedCall(ServedCall):
         """The pools in which the latest request has or awaits reservations."""
         self._granted: asyncio.Future[None] | None = None  # done when the awaited reservation is granted
         self._is_counted = False
-        """Whether `CallMemory` may be counting a read-ahead window or a waiting response of this call."""
+        """Whether `CallMemory` may have this call: its read-ahead window, its waiting response, or in `aside`."""
         self._is_unwinding = False
         """Whether the cancelled handler is still running. It then holds a response, or may still read one."""
 
@@ -192,6 +194,22 @@ class BudgetedCall(ServedCall):
         for pool in pools:
             pool.release(self)
 
+    def step_aside(self) -> None:
+        """Stop counting the call and its request, because they count among the stalled writes."""
+        if self._connection is not None:
+            self.release()
+            self._is_counted = True
+            self._memory.aside.add(self)
+
+    def holding_back(self, head: bytes) -> AbstractContextManager[None]:
+        """See `CallMemory.holding_back`. It applies to this call's method."""
+        return self._memory.holding_back(self._request.method, head)
+
+    @property
+    def is_crowded(self) -> bool:
+        """Whether the connection has half of the calls that it may have."""
+        return self._connection is not None and 2 * len(self._connection.streams) >= self._connection.limits.streams
+
     def tell_waiting(self) -> None:
         """Called each CHECK_S while a reservation waits. Refuses a first request at the last check before its deadline.
 
@@ -224,8 +242,19 @@ class BudgetedCall(ServedCall):
     async def _reserve_arriving(self, pool: ReservationPool) -> None:
         self._unwatch()
         await self._reserve(pool, self._inbox.size)
+        if self._memory.held_back and (end := self._memory.hold_on(self._request.method, self._inbox.head)):
+            await self._stay_unread(end)
+            await self._reserve(pool, self._inbox.size)
         if not self._has_all:
             self._watch()
+
+    async def _stay_unread(self, end: asyncio.Event) -> None:
+        """Wait without a reservation, but leave the handler the time to say why the call fails."""
+        self.set_aside()
+        left_s = self.time_remaining()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(HELD_BACK_S if left_s is None else min(HELD_BACK_S, left_s / 2)):
+                await end.wait()
 
     def _watch(self) -> None:
         patience = SLOW_CHECKS if self._account.is_authenticated else UNAUTHENTICATED_SLOW_CHECKS
@@ -387,6 +416,7 @@ class BudgetedCall(ServedCall):
             self._drop_unread()
         if self._is_counted:
             self._memory.end_ahead(self)
+            self._memory.aside.discard(self)
             self.release_response()
         self.on_wait = None
         ServedCall._detach(self)  # noqa: SLF001  as above

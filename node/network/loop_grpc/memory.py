@@ -20,7 +20,8 @@ import heapq
 import itertools
 import logging
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -58,6 +59,8 @@ SITTING_CHECKS = 2
 """A handler that keeps others waiting for this many checks loses its reservations, if its request fits without them."""
 LAST_SITTING_CHECKS = 30
 """After this many checks the handler loses its reservations anyway, even if calls must be ended for that."""
+HELD_BACK_S = 5.0
+"""The longest time that a large request stays unread because earlier ones like it wait."""
 
 
 class Holder(Protocol):
@@ -184,6 +187,11 @@ class CallMemory:
         self.holders: set[Holder] = set()
         self.held_bytes = 0
         """The bytes of all requests that are unread or with their handlers."""
+        self.aside: set[Call] = set()
+        """The calls whose requests count among the stalled writes instead (stalled_writes.py)."""
+        self.held_back: dict[tuple[str, bytes], asyncio.Event] = {}
+        """The method and the first bytes of the large requests that stay unread, each with the event that ends this."""
+        self._holding_back = Counter[tuple[str, bytes]]()
         self._most_unreserved_bytes = 4 * request_bytes
         self._most_ahead_bytes = request_bytes * 3 // 4
         self._ahead: dict[Call, tuple[int, float]] = {}
@@ -235,6 +243,24 @@ class CallMemory:
     def end_ahead(self, call: Call) -> None:
         """Stop counting the window of a stream."""
         self._ahead_bytes -= self._ahead.pop(call, (0,))[0]
+
+    @contextmanager
+    def holding_back(self, method: str, head: bytes) -> Iterator[None]:
+        """Meanwhile, the large requests of a method that begin with these bytes stay unread, for up to HELD_BACK_S."""
+        key = method, head
+        self._holding_back[key] += 1
+        self.held_back.setdefault(key, asyncio.Event())
+        try:
+            yield
+        finally:
+            self._holding_back[key] -= 1
+            if not self._holding_back[key]:
+                del self._holding_back[key]
+                self.held_back.pop(key).set()
+
+    def hold_on(self, method: str, head: bytes) -> asyncio.Event | None:
+        """Return the event for which a large request with these first bytes must wait, if any."""
+        return next((end for key, end in self.held_back.items() if key[0] == method and head.startswith(key[1])), None)
 
     # ---- messages that have begun
 

@@ -42,6 +42,11 @@ class Inbox:
         """Whether nothing is left, not even a part of a message."""
         return not self._chunks and self.missing < 0
 
+    @property
+    def head(self) -> bytes:
+        """The first bytes of the message that was begun."""
+        return self._parts[0] if self._parts else b""
+
     def add(self, data: bytes) -> None:
         """Append data that has arrived."""
         self.unread_bytes += len(data)

@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable
 from functools import partial
+from itertools import islice
 from math import ceil
 from time import perf_counter
 from typing import Any, NamedTuple
@@ -28,8 +29,9 @@ from penstock.node.guard.quotas.rules import PRODUCED
 from penstock.node.guard.quotas.throttling import paid, turn_to_write
 from penstock.node.network.in_flight_limit import SMALL_BYTES, InFlightLimit
 from penstock.node.network.loop_grpc.budgeted_call import budgeted, set_aside
+from penstock.node.network.stalled_writes import CHECK_S, Key
 from penstock.node.partitions import AppendRequest, AppendResult, Done, Partition
-from penstock.node.process.clock import monotonic_ms, wall_ms
+from penstock.node.process.clock import loop_s, monotonic_ms, wall_ms
 from penstock.node.process.counters import GRPC
 from penstock.node.process.wakeup import Wakeup
 from penstock.node.requests.locator import PartitionLocator
@@ -161,6 +163,17 @@ class _ProduceRequestOptions(NamedTuple):
     is_named: bool
 
 
+class _UnansweredBatch(NamedTuple):
+    """A batch of a stream, from its append until its result."""
+
+    batch_number: int
+    size: int
+    is_small: bool
+    acks: int
+    topic_id: bytes
+    partition: int
+
+
 class ProducerService:
     """The gRPC handlers for Produce, Publish and producer ids."""
 
@@ -197,7 +210,7 @@ class ProducerService:
         """Append plain records, on this node or on the leaders of their partitions."""
         if self._admissions is not None:
             self._admissions.admit(request, context)
-        return await self._publisher.publish(request, context.time_remaining())
+        return await self._publisher.publish(request, context.time_remaining(), budgeted(context))
 
     def handler(self) -> grpc.GenericRpcHandler:
         """Return the service for a server. The messages of Produce are tuples, which keep batches as bytes."""
@@ -237,6 +250,7 @@ class ProduceStreamHandler:
             self._lease.told["last_batch"] = "none"
         self._of_node = unanswered
         """The node's limit on unanswered bytes, which all streams share."""
+        self._stalled = unanswered.stalled
         self._unanswered_bytes = 0
         self._has_room = Wakeup()
         """Set when the unanswered bytes fall below the stream's limit, and when results are sent."""
@@ -253,7 +267,8 @@ class ProduceStreamHandler:
         self._quota = ""  # the quota that caused the pause
         self._results: list[Result] = []
         self._changed = Wakeup()
-        self._in_flight = 0  # batches
+        self._in_flight: dict[int, _UnansweredBatch] = {}
+        """By their `id`, which also stands for them among the stalled writes. A client may repeat its numbers."""
         self._ended = False
 
     async def run(self) -> None:
@@ -261,6 +276,7 @@ class ProduceStreamHandler:
         writer = asyncio.create_task(self._write())
         if self._call is not None:
             self._call.on_wait = self._tell_queue_time
+        self._stalled.senders[self] = None
         try:
             await self._read()
             self._ended = True
@@ -269,8 +285,47 @@ class ProduceStreamHandler:
         finally:
             self._ended = True
             self._of_node.release(self._reserved, is_small=self._is_small)
+            self._leave_if_done()
             for task in (writer, *self._requests):
                 task.cancel()
+
+    def _leave_if_done(self) -> None:
+        """The batches of a stream that has broken still count, and may have to step aside."""
+        if not self._in_flight:
+            self._stalled.senders.pop(self, None)
+
+    def awaited(self) -> set[Key]:
+        """See Sender."""
+        return {(one.topic_id, one.partition) for one in self._in_flight.values() if one.acks == common_pb2.ACKS_ALL}
+
+    def review(self) -> None:
+        """See Sender."""
+        self._step_aside(len(self._in_flight))
+
+    def _step_aside(self, count: int) -> None:
+        """Of the latest `count` batches, let those for stalled partitions step aside."""
+        stalled, user = self._stalled, self._permissions.identity.known_user
+        for holder, batch in islice(reversed(self._in_flight.items()), count):
+            key = batch.topic_id, batch.partition
+            if batch.acks != common_pb2.ACKS_ALL or holder in stalled.held or not stalled.is_stalled(key):
+                continue
+            if stalled.may_hold(owner := stalled.owner_of(user, key)):
+                stalled.add(holder, owner, batch.size)
+                self._of_node.release(batch.size, is_small=batch.is_small)
+
+    async def _hold_back(self, request: ProduceStreamRequest) -> None:
+        """Wait while a request has batches for stalled partitions, and there is no room for those."""
+        stalled, user = self._stalled, self._permissions.identity.known_user
+        keys, tell_s = {(item.topic_id, item.partition) for item in request.batches}, loop_s() + ALIVE_S
+        while any(
+            stalled.would_wait(key, only_if_led=True) and not stalled.has_room(stalled.owner_of(user, key))
+            for key in keys
+        ):
+            set_aside(self._context)
+            if loop_s() >= tell_s:
+                tell_s = loop_s() + ALIVE_S
+                self._tell_queue_time()
+            await asyncio.sleep(CHECK_S)
 
     async def _read(self) -> None:
         while True:
@@ -283,6 +338,8 @@ class ProduceStreamHandler:
                 self._lease.check()
                 self._lease.told["last_batch"] = str(request.batches[-1].batch_number)
             await self._take(request)
+            if self._stalled.is_active:
+                self._step_aside(len(request.batches))
             del request  # an idle stream would keep it
             if self._call is not None:
                 self._call.release()
@@ -296,6 +353,8 @@ class ProduceStreamHandler:
         size = sum([len(item.batch or item.requests) for item in request.batches])
         if self._meter.is_noted:
             await turn_to_write(self._meter, size, self._tell)
+        if self._stalled.is_active and request.acks == common_pb2.ACKS_ALL:
+            await self._hold_back(request)
         is_small = size + self._unanswered_bytes <= SMALL_BYTES
         if not self._of_node.enter(size, is_small=is_small):
             if not is_small and self._of_node.queue_time_s() >= ALIVE_S:
@@ -321,7 +380,6 @@ class ProduceStreamHandler:
 
     async def _take(self, request: ProduceStreamRequest) -> None:
         """Append the batches of a request. What they share is checked once."""
-        is_answered = request.acks != common_pb2.ACKS_NONE
         options: _ProduceRequestOptions | PenstockError
         try:
             options = self._check(request)
@@ -331,10 +389,12 @@ class ProduceStreamHandler:
             if self._refusals > MAX_REFUSALS:
                 await self._wait_for_client()
             size = len(item.batch or item.requests)
-            self._in_flight += 1
+            fields = item.batch_number, size, self._is_small, request.acks, item.topic_id, item.partition
+            batch = new(_UnansweredBatch, fields)
+            self._in_flight[id(batch)] = batch
             self._reserved -= size
             self._unanswered_bytes += size
-            done = partial(self._done, item.batch_number, size, self._is_small, is_answered)
+            done = partial(self._done, id(batch))
             if isinstance(options, PenstockError):
                 done(self._locator.explain(options, item.topic_id, item.partition))
                 continue
@@ -450,12 +510,18 @@ class ProduceStreamHandler:
         fields = (header, payload, acks, now_ms, deadline_ms, expected_offset, leader_epoch, kind, is_named, False)
         partition.append_batch(new(AppendRequest, fields), done)
 
-    def _done(self, batch_number: int, size: int, is_small: bool, answered: bool, outcome: _Outcome) -> None:
-        self._in_flight -= 1
+    def _done(self, holder: int, outcome: _Outcome) -> None:
+        batch_number, size, is_small, acks, _, _ = self._in_flight.pop(holder)
+        answered = acks != common_pb2.ACKS_NONE
         if self._unanswered_bytes > self._limits.produce_stream_bytes:
             self._has_room.set()
         self._unanswered_bytes -= size
-        self._of_node.remove(size, is_small=is_small)
+        if holder in self._stalled.held:
+            self._stalled.leave(holder)
+        else:
+            self._of_node.remove(size, is_small=is_small)
+        if self._ended:
+            self._leave_if_done()
         if isinstance(outcome, PenstockError):
             self._locator.counters.errors[GRPC, "Produce", outcome.reason.name] += 1
             self._refusals += answered
@@ -470,7 +536,7 @@ class ProduceStreamHandler:
 
     async def _write(self) -> None:
         """Send results as they arrive. Ends when the client has ended and everything is answered."""
-        while not (self._ended and self._in_flight == 0 and not self._results):
+        while not (self._ended and not self._in_flight and not self._results):
             await self._changed.wait()
             while self._results or self._pause_ms or self._queue_ms:
                 sending, pause_ms, queue_ms = self._results[:RESULTS_PER_RESPONSE], self._pause_ms, self._queue_ms

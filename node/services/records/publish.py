@@ -10,15 +10,23 @@ leader compares a repeat with its log before it answers (`repeats`).
 import asyncio
 import math
 from abc import ABC, abstractmethod
+from collections.abc import Iterable
+from contextlib import nullcontext
 from functools import partial
+from typing import NamedTuple, cast
 
 from penstock.internal.v1 import forward_pb2, forward_pb2_grpc
 from penstock.node.cluster.forwarding import Forwarder, Stop
 from penstock.node.cluster.multiplexer import Answer
+from penstock.node.guard.access.authorizer import PERMISSIONS
+from penstock.node.network import in_flight_limit
 from penstock.node.network.in_flight_limit import SMALL_BYTES, InFlightLimit
+from penstock.node.network.loop_grpc.budgeted_call import BudgetedCall
+from penstock.node.network.stalled_writes import Key, StalledWrites
 from penstock.node.process.clock import loop_s, wall_ms
 from penstock.node.requests.locator import PartitionLocator, partition_of_topic
 from penstock.node.requests.validation import check_records
+from penstock.node.services.records.keyless import KeylessTurns
 from penstock.node.services.records.partition_reads import ForwardingPartitionReader
 from penstock.node.services.records.publish_delivery import BatchAppender, BatchRouter, Waits, time_left_s
 from penstock.node.services.records.publish_messages import merged, records_of, response_of
@@ -28,14 +36,43 @@ from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.keys import partition_of
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.image import TopicInfo
+from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.v1 import producer_service_pb2 as pb
 
-TURN_BYTES = 16 * 1024
-"""Records without keys stick to one partition for this many bytes, and then go to the next one."""
+CALL_BYTES = 4 << 10
+RECORD_BYTES = 80
+"""Among the stalled writes, a call counts as CALL_BYTES plus its size, or plus RECORD_BYTES for each record if more."""
 _FIELD_BYTES = 4  # the most that a record's tag and length take in a request that may share a batch
 
 CallOutcome = pb.PublishResponse | PenstockError
+
+
+class InFlightEntry(NamedTuple):
+    """How a call or a forwarded batch counts at this node."""
+
+    limit: InFlightLimit
+    size: int
+    user: str = ""
+    served: BudgetedCall | None = None
+    """What holds its request in gRPC's memory."""
+
+    def weight(self, parts: Iterable[PublishPart]) -> int:
+        """Return what it counts as among the stalled writes."""
+        return CALL_BYTES + max(self.size, RECORD_BYTES * sum(len(part.records) for part in parts))
+
+    def release(self) -> None:
+        """Take it out of the limits that all writes share."""
+        self.limit.release(self.size, is_small=self.size <= SMALL_BYTES)
+        if self.served is not None:
+            self.served.step_aside()
+
+
+def _end(limit: InFlightLimit, caller: object, size: int) -> None:
+    """Stop counting a call or a forwarded batch."""
+    if caller in limit.stalled.held:
+        limit.stalled.leave(caller)
+    else:
+        limit.remove(size, is_small=size <= SMALL_BYTES)
 
 
 class PublishCall(ABC):
@@ -50,6 +87,10 @@ class PublishCall(ABC):
         """The indexes of the records by partition, if there are several."""
         self.outcomes: dict[int, CallOutcome]
         """The outcomes so far by partition, if there are several."""
+
+    @abstractmethod
+    def entry(self) -> InFlightEntry:
+        """Return how the call counts."""
 
     @abstractmethod
     def answer(self, outcome: CallOutcome) -> None:
@@ -83,12 +124,17 @@ class PublishCall(ABC):
 class _AwaitedCall(PublishCall):
     """A call whose task waits for it."""
 
-    __slots__ = ("_answered", "_outcome")
+    __slots__ = ("_answered", "_limit", "_outcome", "_permissions", "_served", "_size")
 
-    def __init__(self) -> None:
-        super().__init__()
+    def __init__(self, limit: InFlightLimit, size: int, served: BudgetedCall | None = None) -> None:
+        PublishCall.__init__(self)
+        self._limit, self._size, self._served, self._permissions = limit, size, served, PERMISSIONS.get()
         self._outcome: CallOutcome
         self._answered: asyncio.Future[None] | None = None
+
+    def entry(self) -> InFlightEntry:
+        user = self._permissions.identity.known_user
+        return InFlightEntry(self._limit, self._size, user, self._served)
 
     def answer(self, outcome: CallOutcome) -> None:
         self._outcome = outcome
@@ -125,22 +171,54 @@ class _LeavingFuture(asyncio.Future[None]):
 class _ForwardedBatch:
     """A batch that another node has passed on by their stream."""
 
-    __slots__ = ("_answer", "_limit")
+    __slots__ = ("_answer", "_limit", "_size")
 
-    def __init__(self, answer: Answer, limit: InFlightLimit) -> None:
-        self._answer, self._limit = answer, limit
+    def __init__(self, answer: Answer, limit: InFlightLimit, size: int) -> None:
+        self._answer, self._limit, self._size = answer, limit, size
+
+    def entry(self) -> InFlightEntry:
+        return InFlightEntry(self._limit, self._size)
 
     def placed(self, part: PublishPart, offset: int, is_duplicate: bool) -> None:
-        self._limit.remove(part.size, is_small=part.size <= SMALL_BYTES)
+        _end(self._limit, self, part.size)
         self._answer(pb.PublishedRecord(offset=offset, duplicate=is_duplicate).SerializeToString())
 
     def failed(self, part: PublishPart, error: PenstockError) -> None:
-        self._limit.remove(part.size, is_small=part.size <= SMALL_BYTES)
+        _end(self._limit, self, part.size)
         self._answer(error)
 
     def stop(self, part: PublishPart) -> None:
         part.leave()
-        self._limit.remove(part.size, is_small=part.size <= SMALL_BYTES)
+        _end(self._limit, self, part.size)
+
+
+def _key(part: PublishPart) -> Key:
+    return part.topic.topic_id, part.partition
+
+
+class _PublishSender:
+    """The calls and forwarded batches that count in one limit, as a `stalled_writes.Sender`."""
+
+    def __init__(self, limit: InFlightLimit, *accumulators: PublishBatchAccumulator) -> None:
+        self._limit, self._accumulators = limit, accumulators
+
+    def awaited(self) -> set[Key]:
+        return {(part.topic.topic_id, part.partition) for one in self._accumulators for part in one.parts()}
+
+    def review(self) -> None:
+        stalled = self._limit.stalled
+        keys = {key for key in self.awaited() if stalled.is_stalled(key)}
+        for accumulator in self._accumulators if keys else ():
+            for part in accumulator.parts():
+                if part.caller not in stalled.held and _key(part) in keys:
+                    self._step_aside(part)
+
+    def _step_aside(self, part: PublishPart) -> None:
+        stalled, caller = self._limit.stalled, cast("PublishCall | _ForwardedBatch", part.caller)
+        entry = caller.entry()
+        if entry.limit is self._limit and stalled.may_hold(owner := stalled.owner_of(entry.user, _key(part))):
+            stalled.add(caller, owner, entry.weight(caller.parts if isinstance(caller, PublishCall) else [part]))
+            entry.release()
 
 
 class PublishHandler:
@@ -150,23 +228,35 @@ class PublishHandler:
         self._node_id = node_id
         self._locator = locator
         self.limit_s = limits.produce_timeout_max_ms / 1000
-        self.unanswered = InFlightLimit(limits.produce_node_bytes)
+        most = limits.produce_node_bytes
+        self.unanswered = InFlightLimit(most, stalled=StalledWrites(most, locator.state_of))
         """Limits the unanswered bytes of all clients of this node."""
-        self.passed_on = InFlightLimit(limits.produce_node_bytes)
+        self.passed_on = InFlightLimit(most, stalled=StalledWrites(most, locator.state_of))
         """Limits what other nodes have forwarded. With one shared limit, two full nodes would wait for each other."""
         self._waits = Waits()
         appender = BatchAppender(locator, self._waits)
-        self._router = BatchRouter(node_id, locator, forwarder, appender, self._waits)
+        self._router = BatchRouter(node_id, locator, forwarder, appender, self.unanswered.stalled)
         self._led = PublishBatchAccumulator(appender.append)
         """Merges the parts for each partition that this node leads, also those that other nodes have passed on."""
         self._routed = PublishBatchAccumulator(self._router.send)
         """The same for all other parts. Their batches follow the leader, also to this node."""
-        self._turn = 0
-        """Chooses the partition of records without keys."""
-        self._turn_bytes = 0
+        self.unanswered.stalled.senders[_PublishSender(self.unanswered, self._led, self._routed)] = None
+        self.passed_on.stalled.senders[_PublishSender(self.passed_on, self._led)] = None
+        self._turns: dict[bytes, KeylessTurns] = {}
+        """By the ids of the topics that have had records without keys."""
+
+    def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
+        """Forget the turns of deleted topics, and note which nodes take writes."""
+        if old.topics is not new.topics:
+            self._turns = {topic_id: turns for topic_id, turns in self._turns.items() if topic_id in new.topics}
+        if old.nodes is not new.nodes:
+            for topic_id, turns in self._turns.items():
+                turns.update(new.topics[topic_id], new)
 
     async def close(self) -> None:
         """End the calls that are left."""
+        self.unanswered.stalled.close()
+        self.passed_on.stalled.close()
         self._led.close()
         self._routed.close()
         self._router.close()
@@ -175,13 +265,18 @@ class PublishHandler:
     # ---- the calls of clients
 
     async def publish(
-        self, request: pb.PublishRequest, time_remaining_s: float | None, *, is_dead_letters: bool = False
+        self,
+        request: pb.PublishRequest,
+        time_remaining_s: float | None,
+        served: BudgetedCall | None = None,
+        *,
+        is_dead_letters: bool = False,
     ) -> pb.PublishResponse:
         """Append the records of all partitions in parallel. All in-sync replicas must acknowledge them."""
-        size, deadline = request.ByteSize(), _deadline(time_remaining_s)
-        await self.unanswered.hold(size)
+        size, deadline, limit = request.ByteSize(), _deadline(time_remaining_s), self.unanswered
+        call = _AwaitedCall(limit, size, served)
+        await limit.hold(size)
         try:
-            call = _AwaitedCall()
             try:
                 self.divide(call, request, size, self._limited(deadline))
             except PenstockError as error:
@@ -191,11 +286,49 @@ class PublishHandler:
                 self.divide(call, request, size, self._limited(deadline))
             for part in call.parts if is_dead_letters else ():
                 part.is_dead_letters = True
+            if limit.stalled.is_active:
+                await self._give_way(call, deadline)
             self.enter(call)
             self.begin()
             return await call.response()
         finally:
-            self.unanswered.remove(size, is_small=size <= SMALL_BYTES)
+            call.parts = []  # those of a refused call refer to it
+            _end(limit, call, size)
+
+    async def _give_way(self, call: _AwaitedCall, deadline: float) -> None:
+        """Let a call for a stalled partition step aside, as soon as there is room for it. Raises OVERLOADED.
+
+        However this ends, the call counts either in its limit or among the stalled writes.
+        """
+        entry = call.entry()
+        limit, stalled, served = entry.limit, entry.limit.stalled, entry.served
+        key = next(filter(stalled.would_wait, map(_key, call.parts)), None)
+        if key is None:
+            return
+        if served is not None and served.is_crowded and stalled.silent_s(key) >= self.limit_s:
+            raise stalled.refusal(key)  # such calls fail anyway by now, and would take all streams of the connection
+        owner, weight = stalled.owner_of(entry.user, key), entry.weight(call.parts)
+        entry.release()
+        if stalled.has_room(owner):
+            stalled.add(call, owner, weight)
+            return
+        try:
+            head = pb.PublishRequest(topic=call.parts[0].topic.name).SerializeToString()
+            with nullcontext() if served is None else served.holding_back(head):
+                await stalled.turn(call, owner, key, weight, min(in_flight_limit.PATIENCE_S, deadline - loop_s()))
+            if call not in stalled.held:
+                await limit.hold(entry.size)
+        except BaseException:
+            if call not in stalled.held:
+                stalled.add(call, owner, 0)
+            raise
+        deadline = self._limited(deadline)
+        for part in call.parts:
+            part.deadline = deadline
+
+    def would_wait(self, call: PublishCall) -> bool:
+        """Whether a call that is divided would wait for a stalled partition."""
+        return any(map(self.unanswered.stalled.would_wait, map(_key, call.parts)))
 
     def _limited(self, deadline: float) -> float:
         """Return until when this node works on a call. Raises OVERLOADED if its deadline has passed."""
@@ -254,21 +387,19 @@ class PublishHandler:
         return groups
 
     def _keyless(self, request: pb.PublishRequest, size: int, topic: TopicInfo) -> int:
-        """Return the partition of a request's records without keys.
-
-        They stick to one partition for a number of bytes, as long as calls for it are in flight, so that they can share
-        a batch.
-        """
-        count = len(topic.partitions)
+        """Return the partition of a request's records without keys."""
         if request.request_id:
-            return partition_of(request.request_id.encode(), count)
-        partition = self._turn % count
-        is_under_way = self._routed.is_under_way(topic, partition) or self._led.is_under_way(topic, partition)
-        if self._turn_bytes >= TURN_BYTES or not is_under_way:
-            self._turn += 1
-            self._turn_bytes = 0
-        self._turn_bytes += size
-        return self._turn % count
+            return partition_of(request.request_id.encode(), len(topic.partitions))
+        topic_id, now_s = topic.topic_id, loop_s()
+        if (turns := self._turns.get(topic_id)) is None:
+            turns = self._turns[topic_id] = KeylessTurns(topic, self._locator.image, self._node_id + len(self._turns))
+        elif turns.topic is not topic:
+            turns.update(topic, self._locator.image)
+        partition, stalled = turns.partition, self.unanswered.stalled
+        accumulator = self._led if topic.partitions[partition].leader == self._node_id else self._routed
+        if accumulator.is_under_way(topic, partition) and turns.stays(size, now_s):
+            return partition
+        return turns.turn(size, now_s, stalled.is_stalled if stalled.is_active else None)
 
     # ---- the batches of other nodes
 
@@ -277,9 +408,11 @@ class PublishHandler:
         forward, size = forward_pb2.ForwardPublishRequest.FromString(data), len(data)
         request = forward.publish
         topic, _ = self._locator.known(forward.topic_id, request.partition)
-        if not self.passed_on.enter(size, is_small=size <= SMALL_BYTES):
+        limit, stalled = self.passed_on, self.passed_on.stalled
+        is_stalled = stalled.is_active and stalled.would_wait((topic.topic_id, request.partition), only_if_led=True)
+        if is_stalled or not limit.enter(size, is_small=size <= SMALL_BYTES):
             return self._waits.run(partial(self._first_position, forward, timeout_s), answer)
-        batch, deadline = _ForwardedBatch(answer, self.passed_on), loop_s() + min(timeout_s, self.limit_s)
+        batch, deadline = _ForwardedBatch(answer, limit, size), loop_s() + min(timeout_s, self.limit_s)
         part = PublishPart(batch, request, topic, request.partition, request.records[:], size, deadline)
         part.is_dead_letters = forward.dead_letters
         self._led.add(part)
@@ -295,18 +428,22 @@ class PublishHandler:
         """Append the records that another node has passed on, to a partition that this node must lead."""
         request, topic_id = forward.publish, forward.topic_id
         size, deadline = request.ByteSize(), _deadline(time_remaining_s)
+        call = _AwaitedCall(self.passed_on, size)
         await self.passed_on.hold(size)
         try:
-            topic, _ = self._locator.known(topic_id, request.partition)
-            call, deadline = _AwaitedCall(), self._limited(deadline)
-            part = PublishPart(call, request, topic, request.partition, request.records[:], size, deadline)
+            topic, info = self._locator.known(topic_id, request.partition)
+            records = request.records[:]
+            part = PublishPart(call, request, topic, request.partition, records, size, self._limited(deadline))
             part.is_dead_letters = forward.dead_letters
             call.parts.append(part)
+            if self.passed_on.stalled.is_active and info.leader == self._node_id:
+                await self._give_way(call, deadline)
             self._led.add(part)
             self._led.begin()
             return await call.response()
         finally:
-            self.passed_on.remove(size, is_small=size <= SMALL_BYTES)
+            call.parts = []
+            _end(self.passed_on, call, size)
 
 
 class LeaderForwardService(forward_pb2_grpc.ForwardServiceServicer):

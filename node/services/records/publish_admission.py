@@ -21,7 +21,7 @@ from penstock.node.network.loop_grpc.whole_calls import ListedCall
 from penstock.node.process.clock import loop_s
 from penstock.node.process.counters import GRPC
 from penstock.node.requests.locator import PartitionLocator
-from penstock.node.services.records.publish import CallOutcome, PublishCall, PublishHandler
+from penstock.node.services.records.publish import CallOutcome, InFlightEntry, PublishCall, PublishHandler
 from penstock.node.services.rpc.readdressing import LISTENER, readdressed
 from penstock.node.services.rpc.requests import LimitedParser
 from penstock.node.services.rpc.status import end_of
@@ -81,6 +81,10 @@ class _AdmittedCall(PublishCall):
         PublishCall.__init__(self)
         self._admissions, self._listed, self._grant, self._size = admissions, listed, grant, size
 
+    def entry(self) -> InFlightEntry:
+        user = "" if self._grant is None else self._grant.permissions.identity.known_user
+        return InFlightEntry(self._admissions.limit, self._size, user)
+
     def answer(self, outcome: CallOutcome) -> None:
         self._admissions.ended(self, self._grant, self._size)
         if isinstance(outcome, PenstockError):
@@ -107,6 +111,7 @@ class PublishAdmissions:
         """`guard` is None without access control. `most_objects` is the node's limit for any request."""
         self._publisher, self._locator, self._quotas, self._guard = publisher, locator, quotas, guard
         self._counters, self._take = locator.counters, self.take
+        self.limit, self._stalled = publisher.unanswered, publisher.unanswered.stalled
         most_objects = min(most_objects, MAX_OBJECTS)
         self._parse = LimitedParser(METHOD, pb.PublishRequest.FromString, most_objects, is_stream=False)
         self._basis = _Basis(None, 0)
@@ -177,7 +182,7 @@ class PublishAdmissions:
             self._publisher.divide(call, request, size, min(listed.deadline_s, latest_s))
         except Exception:  # noqa: BLE001  its handler meets the same error, and reports it
             return None
-        if not self._publisher.unanswered.enter(size, is_small=True):
+        if (self._stalled.is_active and self._publisher.would_wait(call)) or not self.limit.enter(size, is_small=True):
             call.leave()
             return None
         self._counters.requests[_COUNTED_AS] += 1
@@ -192,7 +197,10 @@ class PublishAdmissions:
     def ended(self, call: _AdmittedCall, grant: _Grant | None, size: int) -> None:
         """Stop counting a call as in progress."""
         self._counters.running[_COUNTED_AS] -= 1
-        self._publisher.unanswered.release(size, is_small=True)
+        if call in self._stalled.held:
+            self._stalled.leave(call)
+        else:
+            self.limit.release(size, is_small=True)
         if grant is not None and self._guard is not None:
             del grant.calls[call]
             if not grant.calls:

@@ -13,8 +13,19 @@ from typing import Any, TypeVar
 import grpc
 
 from penstock.internal.v1 import forward_pb2, forward_pb2_grpc
-from penstock.node.cluster.forwarding import Effect, Forwarder, Owner, Retries, SentAttempt, Stop, leader_of, pause
+from penstock.node.cluster.forwarding import (
+    RETRY_S,
+    Effect,
+    Forwarder,
+    Owner,
+    Retries,
+    SentAttempt,
+    Stop,
+    leader_of,
+    pause,
+)
 from penstock.node.cluster.multiplexer import MultiplexClient
+from penstock.node.network.stalled_writes import StalledWrites
 from penstock.node.partitions import AppendRequest, AppendResult, Done, Partition
 from penstock.node.partitions.requests import DeadLetterAppend
 from penstock.node.process.clock import loop_s, monotonic_ms, wall_ms
@@ -29,6 +40,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.protocol.tuples import new
 from penstock.raft.metadata.command import MULTIPLEXED_LEVEL
+from penstock.raft.metadata.image import NO_LEADER
 from penstock.v1 import producer_service_pb2 as pb
 from penstock.v1.common_pb2 import ACKS_ALL
 
@@ -37,6 +49,8 @@ FORWARD_METHOD = "ForwardPublish"
 """The name of the method in MultiplexService."""
 MULTIPLEXED_BYTES = 64 * 1024
 """Batches up to this size are forwarded on one stream per leader that many calls share (MultiplexService)."""
+LEADERLESS_PAUSE_S = 2.0
+"""The pause between attempts doubles up to this while the metadata names no leader. New metadata ends it at once."""
 _GONE = {Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION}
 _IDEMPOTENT, _UNREPEATABLE = Effect.IDEMPOTENT, Effect.UNREPEATABLE  # members of enums are slow to look up
 
@@ -79,13 +93,13 @@ class BatchAppender:
     """Appends batches to the partitions that this node leads, after checks by its own settings and clock."""
 
     def __init__(self, locator: PartitionLocator, waits: Waits) -> None:
-        self._locator, self._waits = locator, waits
+        self._locator, self.waits = locator, waits
 
     def append(self, batch: PublishBatch, done: OnOutcome | None = None) -> None:
         """Make one attempt. Its outcome goes to `done`, or else ends the batch."""
         done = done or batch.end
         if batch.request_id:
-            batch.stop = self._waits.run(partial(self._append_with_id, batch), done)
+            batch.stop = self.waits.run(partial(self._append_with_id, batch), done)
             return
         try:
             self._write(batch, NOT_STAMPED, done)
@@ -93,7 +107,7 @@ class BatchAppender:
             # A shared batch does not wait for an unknown schema: after a refusal, each call does so alone.
             if error.reason is Reason.SCHEMA_MISMATCH and not batch.is_shared:
                 batch.refused(Reason.METADATA_BEHIND, "this node looks for a schema in the latest metadata; try again")
-                batch.stop = self._waits.run(partial(self._append_later, batch, NOT_STAMPED), done)
+                batch.stop = self.waits.run(partial(self._append_later, batch, NOT_STAMPED), done)
             else:
                 done(error.with_traceback(None))
 
@@ -144,9 +158,14 @@ class BatchRouter:
     """Takes batches to the leaders of their partitions, on whichever node, and retries while those move."""
 
     def __init__(
-        self, node_id: int, locator: PartitionLocator, forwarder: Forwarder, appender: BatchAppender, waits: Waits
+        self,
+        node_id: int,
+        locator: PartitionLocator,
+        forwarder: Forwarder,
+        appender: BatchAppender,
+        stalled: StalledWrites,
     ) -> None:
-        self.forwarder, self.waits = forwarder, waits
+        self.forwarder, self.waits, self.stalled = forwarder, appender.waits, stalled
         self._node_id, self._locator, self._appender = node_id, locator, appender
         self._image = lambda: locator.image
         self._stub_of = lru_cache(STUBS_KEPT)(forward_pb2_grpc.ForwardServiceStub)
@@ -178,6 +197,11 @@ class BatchRouter:
             return
         batch.stop = self.waits.run(partial(self._call, batch, owner, effect), answered)
 
+    def is_leaderless(self, batch: PublishBatch) -> bool:
+        """Whether the metadata names no leader for a batch."""
+        info = self._locator.image.partition(batch.topic.topic_id, batch.partition)
+        return info is not None and info.leader == NO_LEADER
+
     def _may_multiplex(self, batch: PublishBatch, leader: int) -> bool:
         """Whether a batch travels on the stream to its leader. A large one would hold up the others there."""
         node = self._locator.image.nodes.get(leader)
@@ -198,13 +222,14 @@ class BatchRouter:
 class _Delivery:
     """The attempts for one batch."""
 
-    __slots__ = ("_batch", "_effect", "_news", "_retries", "_router")
+    __slots__ = ("_batch", "_effect", "_news", "_pause_s", "_retries", "_router")
 
     def __init__(self, router: BatchRouter, batch: PublishBatch) -> None:
         self._router, self._batch = router, batch
         self._effect = _IDEMPOTENT if batch.request_id else _UNREPEATABLE
         self._retries = Retries(batch.deadline, ELSEWHERE, self._effect)
         self._news: asyncio.Event
+        self._pause_s = RETRY_S
 
     def attempt(self, _: object = None) -> None:
         """Begin the next attempt."""
@@ -224,13 +249,25 @@ class _Delivery:
     def _ended(self, outcome: BatchOutcome) -> None:
         batch, retries = self._batch, self._retries
         if not (isinstance(outcome, PenstockError) and batch.parts):
+            if (stalled := self._router.stalled).is_watching:
+                stalled.answered.add((batch.topic.topic_id, batch.partition))
             batch.end(outcome)
         elif not retries.allow_another(outcome):
             batch.end(retries.final(outcome))
         else:
             batch.is_in_doubt = retries.is_in_doubt
             batch.refused(outcome.reason, outcome.message)
-            batch.stop = self._router.waits.run(partial(pause, self._news), self.attempt)
+            batch.stop = self._router.waits.run(partial(pause, self._news, self._next_pause_s()), self.attempt)
+
+    def _next_pause_s(self) -> float:
+        """Thousands of batches may wait for a leader, and their attempts would take the loop's time."""
+        if not self._router.is_leaderless(self._batch):
+            self._pause_s = RETRY_S
+            return RETRY_S
+        pause_s, self._pause_s = self._pause_s, min(2 * self._pause_s, LEADERLESS_PAUSE_S)
+        if pause_s == LEADERLESS_PAUSE_S:  # however few bytes they have
+            self._router.stalled.watch()
+        return max(RETRY_S, min(pause_s, self._batch.deadline - loop_s() - RETRY_S))
 
 
 def _forward_request(batch: PublishBatch) -> forward_pb2.ForwardPublishRequest:

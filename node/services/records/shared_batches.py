@@ -242,6 +242,10 @@ class PublishBatchAccumulator:
         """Whether a part for this partition would find others."""
         return (topic.topic_id, partition) in self._queues
 
+    def parts(self) -> list[PublishPart]:
+        """Return all parts that are under way."""
+        return self._deadlines.parts()
+
     def add(self, part: PublishPart) -> None:
         """Take a part. One that may share a batch goes with the next `begin`, or after what is under way."""
         part.accumulator = self

@@ -185,6 +185,8 @@ class ProduceAdmission:
         """`on_turn` is called when a request that had to wait may begin."""
         self._of_node = of_node
         self._on_turn = on_turn
+        self._is_aside = False
+        """Whether the admitted requests count among the stalled writes instead."""
         self._running = 0
         """Bytes of requests that have begun and are not answered."""
         self._running_small = 0
@@ -201,6 +203,8 @@ class ProduceAdmission:
             is_small = self._is_small = size + self._running <= SMALL_BYTES
             if self._of_node.enter(size, is_small=is_small):
                 self._granted = size
+                if self._is_aside:
+                    self._of_node.release(size, is_small=is_small)
             else:
                 self._waiting = asyncio.create_task(self._wait(size, is_small=is_small))
         return bool(self._granted)
@@ -218,21 +222,42 @@ class ProduceAdmission:
         self._running -= size
         if is_small:
             self._running_small -= size
-        self._of_node.remove(size, is_small=is_small)
+        if not self._is_aside:
+            self._of_node.remove(size, is_small=is_small)
+
+    def step_aside(self) -> None:
+        """Take the admitted requests out of the node's limit. Later ones still wait for their turn, and then leave."""
+        if not self._is_aside:
+            self._is_aside = True
+            small, large = self._admitted()
+            self._of_node.release(small, is_small=True)
+            self._of_node.release(large)
+
+    def come_back(self) -> None:
+        """Undo `step_aside`."""
+        self._is_aside = False
+        small, large = self._admitted()
+        self._of_node.add(small, is_small=True)
+        self._of_node.add(large)
+
+    def _admitted(self) -> tuple[int, int]:
+        """Return the bytes of the small and of the large requests that are admitted and not answered."""
+        small = self._running_small + (self._granted if self._is_small else 0)
+        return small, self._running + self._granted - small
 
     def close(self) -> None:
         """Leave the queue and release all admitted bytes, because the connection has ended."""
         if self._waiting is not None:
             self._waiting.cancel()
-        self.begin()  # counts a request that was admitted but has not begun, so that it is released too
-        size, small, self._running, self._running_small = self._running, self._running_small, 0, 0
-        self._of_node.release(small, is_small=True)
-        self._of_node.release(size - small)
+        self.step_aside()
+        self._running = self._running_small = self._granted = 0
 
     async def _wait(self, size: int, *, is_small: bool) -> None:
         if not self._of_node.enter(size, is_small=is_small):  # room may have come before this task began
             await self._of_node.turn(size, is_small=is_small, every_s=2 * QUEUE_S, waits_on=lambda: None)
         self._waiting, self._granted = None, size
+        if self._is_aside:
+            self._of_node.release(size, is_small=is_small)
         self._on_turn()
 
 

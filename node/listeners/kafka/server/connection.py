@@ -12,6 +12,8 @@ closed.
 
 Memory is counted in three places: a stranger's in the node's *budget* (network/budget.py), which also shares out the
 loop's time; other clients' requests in the *pool* (backpressure.py); long polls and responses in shared_limits.py.
+A connection that waits for a stalled partition can get no later response, so all its requests step aside: they count
+among the stalled writes (network/stalled_writes.py) instead of in the pool.
 """
 
 import asyncio
@@ -39,6 +41,7 @@ from penstock.node.listeners.kafka.api import (
 )
 from penstock.node.listeners.kafka.authorization import FOR_EVERYBODY, NEVER_INTERRUPTED, RULES
 from penstock.node.listeners.kafka.listener_view import MAIN_LISTENER, ListenerView
+from penstock.node.listeners.kafka.records.produce import awaited_by
 from penstock.node.listeners.kafka.server import authentication, frames
 from penstock.node.listeners.kafka.server.authentication import ConnectionAuthenticator
 from penstock.node.listeners.kafka.server.backpressure import (
@@ -61,6 +64,7 @@ from penstock.node.listeners.kafka.shared_limits import (
 )
 from penstock.node.listeners.kafka.wire import Buffer, KafkaDecodeError, TooManyItemsError
 from penstock.node.network.budget import REQUEST_US, ConnectionAccount, NodeBudget
+from penstock.node.network.stalled_writes import Key
 from penstock.node.network.tls.subject import subject_of_connection
 from penstock.node.process import shares
 from penstock.node.process.clock import agreed_ms
@@ -151,6 +155,19 @@ class KafkaListenerState:
         """The connections whose responses count in `limits`, in the order in which their clients last read some."""
         self.stopping = False
         self._complaints = RateLimitedLogger(_log)
+        self.stalled = services.in_flight.stalled
+        self.stalled.senders[self] = None
+
+    def awaited(self) -> Iterator[Key]:
+        """See Sender."""
+        for connection in self.connections.values():
+            if not connection.is_idle:
+                yield from connection.awaited()
+
+    def review(self) -> None:
+        """See Sender."""
+        for connection in [one for one in self.connections.values() if not one.is_idle or one in self.stalled.held]:
+            connection.review()
 
     def complain(self, text: str) -> None:
         """Log a problem with a client, at a limited rate."""
@@ -212,6 +229,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._has_probed = False  # `probe` has already sent the first byte of the next response
         self._bytes = 0  # the bytes of unanswered requests, plus `_held`
         self._held = 0  # the bytes held for requests that are not parsed yet
+        self._owner: str | None = None  # set while `_bytes` count among the stalled writes, and not in the pool
         self._may_write = True
         self._may_read = True
         self._phase = _CLOSED
@@ -403,6 +421,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
             return False
         if not self._running and not self._waiting:
             return True
+        if self._owner is not None:
+            return len(self._waiting) < MAX_WAITING and self._shared.stalled.has_room(self._owner)
         is_full = self._shared.memory.used > self._shared.memory.limit and self._frames.is_behind
         return len(self._waiting) < MAX_WAITING and not self.is_stranger and not is_full
 
@@ -489,6 +509,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """
         if not self._may_write or self._pieces or self.info.is_held or self._pause is not None:
             return False
+        if self._owner is not None and self._running and not self._shared.stalled.has_room(self._owner):
+            return False
         if self._running and not (api.side_by_side and self._running[-1].request.api.side_by_side):
             return False
         if self.info.identity is None and self.info.certificate_subject is not None:
@@ -550,6 +572,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         pending.future.add_done_callback(partial(self._answered, pending))
         if not permissions.caller.is_open and api.name not in NEVER_INTERRUPTED:
             self._watch(permissions.caller, pending.future)
+        if shared.stalled.is_active and self._owner is None and not pending.future.done():
+            self._step_aside(self._awaited_by(request))
 
     def _watch(self, caller: CallerPermissions, work: "asyncio.Future[Any]") -> None:
         """End the connection if the request loses a right. The client then connects again, and is refused as usual."""
@@ -684,12 +708,56 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._shared.blocked[self] = self._shared.blocked.pop(self)
         return now_s - self._blocked_s
 
+    # ---- stalled partitions
+
+    def awaited(self) -> Iterator[Key]:
+        """Yield the partitions of the Produce requests that wait for all in-sync replicas."""
+        for pending in self._running:
+            if pending.buffers is None:
+                yield from self._awaited_by(pending.request)
+
+    def _awaited_by(self, request: QueuedRequest) -> Iterator[Key]:
+        if request.api.name == "Produce":
+            yield from awaited_by(request.message, request.version, self._shared.services.image)
+
+    def review(self) -> None:
+        """Step aside while a request waits for a stalled partition, and come back afterwards."""
+        if self._owner is None:
+            if not self._step_aside(self.awaited()):
+                return
+        elif not any(map(self._shared.stalled.is_stalled, self.awaited())):
+            self._come_back()
+        self._proceed()
+
+    def _step_aside(self, awaited: Iterator[Key]) -> bool:
+        """Step aside if one of these partitions is stalled, and there is room. Return whether it did."""
+        stalled, memory, identity = self._shared.stalled, self._shared.memory, self.info.identity
+        key = None if self.is_stranger else next(filter(stalled.is_stalled, awaited), None)
+        if key is None or not stalled.may_hold(owner := stalled.owner_of(identity.known_user if identity else "", key)):
+            return False
+        self._owner = owner
+        stalled.add(self, owner, self._bytes)
+        memory.leave(self)
+        memory.arriving -= self._held
+        memory.count(-self._bytes)
+        self._admission.step_aside()
+        return True
+
+    def _come_back(self) -> None:
+        self._owner = None
+        self._shared.stalled.leave(self)
+        self._shared.memory.arriving += self._held
+        self._shared.memory.count(self._bytes)
+        self._admission.come_back()
+
     # ---- memory and flow control
 
     def _count(self, size: int, arriving: int = 0) -> None:
         """Add `size` bytes to the connection's and the pool's usage. `arriving` of them are not parsed yet."""
         self._bytes += size
-        if not self.is_stranger:
+        if self._owner is not None:
+            self._shared.stalled.add(self, self._owner, size)
+        elif not self.is_stranger:
             if arriving:
                 self._shared.memory.arriving += arriving
             self._shared.memory.count(size)
@@ -706,7 +774,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if self._phase is _CLOSED or self._phase is _DRAINING or self.is_stranger:
             return
         has_room = self._may_go_on()
-        if has_room and self._bytes:
+        if self._owner is not None:
+            has_room = has_room and self._shared.stalled.has_room(self._owner)
+        elif has_room and self._bytes:
             has_room = self._shared.memory.may_read(self, has_unanswered=self._bytes > self._held)
         else:
             self._shared.memory.step_out(self)
@@ -850,6 +920,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._account.close()
         self._count(-self._bytes, -self._held)
         self._held = 0
+        if self._owner is not None:
+            self._owner = None
+            self._shared.stalled.leave(self)
 
     @property
     def caller(self) -> MeteredCaller:

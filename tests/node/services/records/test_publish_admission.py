@@ -23,8 +23,9 @@ from penstock.node.guard.quotas.meter import QuotaManager
 from penstock.node.guard.quotas.rules import PRODUCED
 from penstock.node.guard.quotas.throttling import THROTTLE_KEY
 from penstock.node.listeners.metrics.requests import GrpcRequestCounter
+from penstock.node.network import in_flight_limit
 from penstock.node.network.budget import NodeBudget
-from penstock.node.network.loop_grpc import whole_calls
+from penstock.node.network.loop_grpc import budgeted_call, whole_calls
 from penstock.node.network.loop_grpc.memory import CallMemory
 from penstock.node.network.loop_grpc.server import Admission
 from penstock.node.partitions import AppendResult
@@ -418,3 +419,22 @@ async def test_a_login_with_a_key_that_is_removed_while_its_request_comes_admits
         client.writer.write(ends.call(3, "", ends.message(REQUEST), headers))
         await until_ended(client, 3)
     assert node.log == [b"first", b"raw"]
+
+
+async def test_calls_without_a_leader_leave_grpcs_memory_and_large_ones_stay_unread_until_there_is_one(
+    node, monkeypatch
+):
+    monkeypatch.setattr(in_flight_limit, "PATIENCE_S", 3_600)
+    monkeypatch.setattr(budgeted_call, "HELD_BACK_S", 3_600)
+    stalled, topic, value = node.publisher.unanswered.stalled, IMAGE.topics[b"b" * 16], bytes(100_000)
+    stalled.limit, node.high_watermark, node.memory.ordinary.limit = 250_000, 0, 1
+    leaderless = replace(topic, partitions=(replace(LED[0], leader=-1),))
+    node.image = replace(IMAGE, topics={**IMAGE.topics, topic.topic_id: leaderless})
+    calls = [node.call(value, "b") for _ in range(12)]
+    await until(lambda: len(node.server.handlers) == 12 and node.memory.held_back, what="the room is full")
+    await node.call(value, "a")
+    assert (len(node.memory.aside), len(stalled.held), node.publisher.unanswered.used) == (4, 3, 0)
+    node.image = IMAGE
+    await asyncio.gather(*calls)
+    await until(lambda: not node.memory.aside, what="the calls have ended")
+    assert (len(node.log), stalled.used, node.memory.held_back) == (14, 0, {})
