@@ -11,7 +11,7 @@ UPGRADED, which says that the cluster was founded without a UUID. The UUID is "c
 """
 
 from collections.abc import Callable, Generator, Iterable
-from functools import lru_cache, partial
+from functools import lru_cache, partial, partialmethod
 from typing import Any, NamedTuple, Self, cast
 
 import grpc
@@ -184,9 +184,6 @@ class IdentityCheckedPeerChannel:
         self._channel = channel
         self._addressee = addressee
         self._streams: dict[Any, None] = {}  # the open streaming calls, as an ordered set
-        self.unary_unary = partial(self._method, "unary_unary")
-        self.unary_stream = partial(self._method, "unary_stream")
-        self.stream_stream = partial(self._method, "stream_stream")
         self.get_state = channel.get_state
         self.wait_for_state_change = channel.wait_for_state_change
         self.channel_ready = channel.channel_ready
@@ -203,6 +200,10 @@ class IdentityCheckedPeerChannel:
             return grpc_call
 
         return call
+
+    unary_unary = partialmethod(_method, "unary_unary")
+    unary_stream = partialmethod(_method, "unary_stream")
+    stream_stream = partialmethod(_method, "stream_stream")
 
     def _on_error(self, addressee: NodeAddressee, error: grpc.aio.AioRpcError) -> None:
         self._note_end(addressee, error.code(), error.trailing_metadata())

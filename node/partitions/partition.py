@@ -11,6 +11,7 @@ Rule numbers refer to docs/internals/replication-rules.md.
 
 import asyncio
 import contextlib
+import weakref
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
@@ -121,7 +122,7 @@ class Partition:
         """The tiered storage with the records below the local start, if the topic has or had `remote_storage`."""
         self.compaction = CompactionBounds()
         self._follower_reader = FollowerReader(self.shell)
-        self._producers = ProducerStateManager(self._load_producer, self._load_end, key)
+        self._producers = ProducerStateManager(partial(_load_producer, self.shell), partial(_load_end, self.shell), key)
         # Appends with acks ALL wait in `_in_sync` for the high watermark, the others in `_local` for the durable end.
         self._in_sync: OffsetWaitQueue[PendingAppend] = OffsetWaitQueue()
         self._local: OffsetWaitQueue[PendingAppend] = OffsetWaitQueue()
@@ -145,6 +146,11 @@ class Partition:
         self.traffic = counters.topic(self.topic_name)
         self._acknowledging = counters.acknowledging
         self._replication_wait = ReplicationWaitTimer(counters.replicating)
+
+    def close(self) -> None:
+        """Stop for good, and end the cycles of references: a node rarely collects them, and a replica is large."""
+        self.shell.close()
+        self.participant = PartitionTransactionManager(weakref.proxy(self), self._dependencies.registrar)
 
     # ---- state
 
@@ -924,14 +930,16 @@ class Partition:
         self._succeed(committed + written)
         self._fail(uncommitted + lost, reason, text)
 
-    def _load_producer(self, producer_id: int) -> ProducerState | None:
-        return None if self.shell.log is None else self.shell.log.producer(producer_id)
 
-    def _load_end(self, producer_id: int) -> TransactionEnd | None:
-        try:
-            return None if self.shell.log is None else self.shell.log.transaction_end(producer_id)
-        except DamagedBlockError:
-            return None
+def _load_producer(shell: ReplicaShell, producer_id: int) -> ProducerState | None:
+    return None if shell.log is None else shell.log.producer(producer_id)
+
+
+def _load_end(shell: ReplicaShell, producer_id: int) -> TransactionEnd | None:
+    try:
+        return None if shell.log is None else shell.log.transaction_end(producer_id)
+    except DamagedBlockError:
+        return None
 
 
 def is_committed(isolation: int) -> bool:

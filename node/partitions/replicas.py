@@ -349,7 +349,7 @@ class ReplicaManager:
     def _release(self, partition: Partition) -> None:
         del self._partitions[partition.key]
         self._fetcher.unfollow(partition.shell)
-        partition.shell.stop()
+        partition.close()
         self._busy.pop(partition, None)
 
     def _drop_removed(self, removed: Mapping[bytes, str]) -> None:

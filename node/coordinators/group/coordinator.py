@@ -169,6 +169,7 @@ class GroupCoordinator(BaseCoordinator):
             self._committer.close(error)
             self.client_assigned.close(error)
             self.membership.close(error)
+            self._expiring = None
 
     def _groups(self) -> list[ConsumerGroupMetadata]:
         """Return the groups that this coordinator is responsible for."""

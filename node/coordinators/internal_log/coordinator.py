@@ -3,7 +3,8 @@
 Invariants:
 
 - Nothing is answered before the partition has been read up to the end found at election (rules 12, 17).
-- An instance lives for one leader epoch and is closed when that ends.
+- An instance lives for one leader epoch and is closed when that ends. Its parts then let go of it, because a node
+  rarely collects cycles of references.
 
 Rule numbers refer to docs/internals/replication-rules.md.
 """

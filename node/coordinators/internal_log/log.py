@@ -203,6 +203,7 @@ class CoordinatorLogWriter(Generic[Record]):
         """
         if self._closed_by is None:
             self._closed_by = error
+        self._append, self._lost = partial(_refuse, error), lambda _: None  # they would keep the coordinator in memory
         waiting, self._queue, self._to_retry = [*self._to_retry, *self._queue], deque(), []
         for write in waiting:
             write.on_result(error)
@@ -247,6 +248,10 @@ class CoordinatorLogWriter(Generic[Record]):
             self._write_next_batch()
         else:
             self._busy = False
+
+
+def _refuse(error: PenstockError, _: AppendRequest, done: Done) -> None:
+    done(error)
 
 
 def append_request(keys: Sequence[bytes | None], values: Sequence[bytes | None], now_ms: int) -> AppendRequest:

@@ -133,11 +133,11 @@ class Queue:
         """Per dead-letter partition, what `holds` has read of it to learn which records a retry still needs."""
         self.changed_topics: dict[str, None] = {}  # the keys of `topics` to write in this step
         self.changed_retried: dict[TopicPartition, None] = {}  # likewise of `retried`
-        self.reads = ReadPlanner(self.context, self._is_awaited)
         self.workers: dict[str, int] = {}
         """The workers, each with the time of its last call."""
         self._selections: dict[_SelectionKey, Selection] = {}
         self._selected: dict[QueuePartition, dict[Selection, None]] = {}  # the selections that include each partition
+        self.reads = ReadPlanner(self.context, partial(_is_awaited, self._selected))
         self._awaited: dict[Selection, None] = {}  # the selections with waiting calls
         self._waiting = 0  # the number of waiting calls
         self._sending = 0  # the number of parcels being published
@@ -410,9 +410,6 @@ class Queue:
                 del self._selected[partition]
                 self.reads.deactivate(partition)
 
-    def _is_awaited(self, partition: QueuePartition) -> bool:
-        return any(selection.waiting for selection in self._selected.get(partition, ()))
-
     def _is_coming(self, selection: Selection) -> bool:
         """Whether jobs that exist already may soon be deliverable to a selection, as they are being read."""
         reads, members = self.reads, selection.members
@@ -427,7 +424,7 @@ class Queue:
         context = self.context
         if context.to_sweep or (context.unsent and self._sending < SENDING_PARCELS):
             return True
-        return bool(self._awaited) and any(one.at_hand and self._is_awaited(one) for one in context.offering)
+        return bool(self._awaited) and any(one.at_hand and _is_awaited(self._selected, one) for one in context.offering)
 
     def serve(self) -> None:
         """Give jobs to the waiting calls."""
@@ -566,3 +563,8 @@ class Queue:
     def _refuse(self, parcel: Parcel, error: PenstockError) -> None:
         self.dead_letter_error = error
         self._refused[parcel] = self._coordinator.now_ms + PARCEL_PAUSE_MS
+
+
+def _is_awaited(selected: dict[QueuePartition, dict[Selection, None]], partition: QueuePartition) -> bool:
+    """Whether a call waits for jobs of a partition. As a method it would keep a deleted queue in memory."""
+    return any(selection.waiting for selection in selected.get(partition, ()))

@@ -150,14 +150,15 @@ class TransactionCoordinator(BaseCoordinator):
         self._start_serving(table)
 
     def _start_serving(self, table: TransactionStateTable) -> None:
-        self._partitions = len(self._dependencies.image().topics[self.partition.key.topic_id].partitions)
+        image = self._dependencies.image
+        self._partitions = len(image().topics[self.partition.key.topic_id].partitions)
         self._transitions = TransactionStateTransitions(
-            self._is_known, self._dependencies.last_epoch, is_own=self._dependencies.is_own_producer_id
+            partial(_is_known, image), self._dependencies.last_epoch, is_own=self._dependencies.is_own_producer_id
         )
         # This coordinator's share of the limit, rounded up.
         most_ids = -(-self._dependencies.most_ids // self._partitions)
         self._table = table
-        self._core = TransactionCoordinatorCore(table, self._transitions, self._is_deleted, most_ids)
+        self._core = TransactionCoordinatorCore(table, self._transitions, partial(_is_deleted, image), most_ids)
         self._log = TransactionLogWriter(table, self._append, self._on_log_lost)
         self.state = CoordinatorState.ACTIVE
         LOG.debug("coordinating the transactions of partition %s in epoch %d", self.partition.name, self.leader_epoch)
@@ -442,18 +443,6 @@ class TransactionCoordinator(BaseCoordinator):
             )
         return answer
 
-    def _is_known(self, participant: Participant) -> bool:
-        if isinstance(participant, TransactionGroupParticipant):
-            return True
-        topic = self._dependencies.image().topics.get(participant.topic_id)
-        return topic is not None and participant.partition < len(topic.partitions)
-
-    def _is_deleted(self, participant: Participant) -> bool:
-        """Return whether a participant's topic is gone (rule 41). Our metadata is newer than its registration."""
-        return not isinstance(participant, TransactionGroupParticipant) and (
-            participant.topic_id not in self._dependencies.image().topics
-        )
-
     # ---- metadata and time
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
@@ -539,3 +528,15 @@ def _answer(reply: SendTransactionReply) -> None:
         future.set_exception(reply.answer)
     else:
         future.set_result(reply.answer)
+
+
+def _is_known(image: Callable[[], MetadataImage], participant: Participant) -> bool:
+    if isinstance(participant, TransactionGroupParticipant):
+        return True
+    topic = image().topics.get(participant.topic_id)
+    return topic is not None and participant.partition < len(topic.partitions)
+
+
+def _is_deleted(image: Callable[[], MetadataImage], participant: Participant) -> bool:
+    """Return whether a participant's topic is gone (rule 41). Our metadata is newer than its registration."""
+    return not isinstance(participant, TransactionGroupParticipant) and participant.topic_id not in image().topics

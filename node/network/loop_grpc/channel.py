@@ -11,7 +11,7 @@ import socket
 import ssl
 import sys
 from collections.abc import Callable
-from functools import partial
+from functools import partial, partialmethod
 from typing import Any, Self
 
 import grpc
@@ -63,8 +63,6 @@ class LoopChannel:
         self._waiting: dict[ClientCall, bool] = {}  # calls that await a connection -> wait_for_ready
         self._targets: list[ResolvedAddress] = []
         self._resolved_s = 0.0
-        self.unary_unary = self.unary_stream = partial(self._method, self._call_with_request)
-        self.stream_unary = self.stream_stream = partial(self._method, self._call_with_stream)
         self._authority = str(address)
 
     # ---- calls
@@ -78,7 +76,7 @@ class LoopChannel:
         _registered_method: bool = False,
     ) -> Callable[..., ClientCall]:
         block = request_block(self._authority, method, is_secure=self._tls is not None)
-        return partial(call, block, Codec(request_serializer, response_deserializer))
+        return partial(call, self, block, Codec(request_serializer, response_deserializer))
 
     def _call_with_request(self, block: bytes, codec: Codec, request: Any, **options: Any) -> ClientCall:
         return self._call(block, codec, lambda call: call.send_only(request), **options)
@@ -89,6 +87,9 @@ class LoopChannel:
                 call.send_all(request_iterator)
 
         return self._call(block, codec, prepare, **options)
+
+    unary_unary = unary_stream = partialmethod(_method, _call_with_request)
+    stream_unary = stream_stream = partialmethod(_method, _call_with_stream)
 
     def _call(
         self,

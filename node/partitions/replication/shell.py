@@ -254,6 +254,24 @@ class ReplicaListener(Protocol):
         ...
 
 
+class _FormerOwner:
+    """The listener of a replica that was removed. Streams and reads in progress may still hold its shell."""
+
+    is_used, last_stable_offset = False, 0
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+    @property
+    def participant(self) -> TransactionParticipant:
+        return self
+
+    def _ignore(self, *_: object, **__: object) -> None:
+        """Nobody listens."""
+
+    wake_readers = advanced = role_began = role_ended = append_failed = _ignore
+
+
 class RetentionPause:
     """A pause of one partition's retention while a seed is on its way (rule 14).
 
@@ -407,6 +425,11 @@ class ReplicaShell:
             link.return_credit(size, cold=cold)
         while self._staging:
             self._staging.pop().return_seed_credit()
+
+    def close(self) -> None:
+        """Stop, and let go of the partition, which is removed from this node."""
+        self.stop()
+        self.owner, self.on_wake = _FormerOwner(self.name), lambda: None
 
     def leading(self) -> ReplicaCore:
         """Return the core, for a caller that knows that the replica has its log. The role is not checked."""

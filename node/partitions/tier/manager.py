@@ -85,7 +85,13 @@ class TierManager:
         view = self._node.view
         if not (topic.config.is_tiered or topic.topic_id in view.image.tiers):
             return None
-        return partition.tier or PartitionTier(partition.shell, partition.wake_readers, lambda: view.image, self.cache)
+        shell = partition.shell  # the tier must not hold the partition, or a removed one would stay in memory
+        return partition.tier or PartitionTier(
+            shell,
+            lambda: shell.owner.wake_readers(),  # noqa: PLW0108  the owner changes
+            lambda: view.image,
+            self.cache,
+        )
 
     # ---- the start offset
 

@@ -1,7 +1,9 @@
 """What the replicas of a node cost when they start, and while nothing happens in them. Over a store in memory."""
 
 import asyncio
+import gc
 import random
+import weakref
 from dataclasses import replace
 from typing import Any
 from unittest import mock
@@ -265,3 +267,18 @@ async def test_the_replicas_of_internal_topics_are_there_when_coordinators_look_
     node.image = replace(node.image, topics={TOPIC: replace(node.image.topics[TOPIC], internal=True)})
     node.start_again()
     assert len(list(node.replicas.partitions())) == PARTITIONS
+
+
+@pytest.mark.parametrize("how", ["deleted", "moved"])
+def test_a_removed_replica_is_freed_at_once(how):
+    node = Node()
+    replicas = [weakref.ref(one) for partition in node.replicas.partitions() for one in (partition, partition.shell)]
+    gc.disable()
+    try:
+        if how == "deleted":
+            node.replicas.apply(replace(node.image, topics={}, topic_ids={}), 1)
+        else:
+            node.change(replicas=(2,), isr=(2,), leader=2, leader_epoch=1, partition_epoch=1)
+        assert [one() for one in replicas] == [None] * 2 * PARTITIONS
+    finally:
+        gc.enable()

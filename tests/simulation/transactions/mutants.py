@@ -16,6 +16,7 @@ from penstock.node.coordinators.group.offsets.records import OffsetsRecord, Stag
 from penstock.node.coordinators.group.offsets.staging import TransactionalOffsetManager, TransactionEndWrite
 from penstock.node.coordinators.group.offsets.staging_rules import GroupTransactionTracker
 from penstock.node.coordinators.group.offsets.table import OpenGroupTransaction
+from penstock.node.coordinators.transaction import coordinator as transaction_coordinator
 from penstock.node.coordinators.transaction.coordinator import TransactionCoordinator
 from penstock.node.coordinators.transaction.core import (
     Action,
@@ -158,7 +159,7 @@ def _always_sure(self: TransactionCoordinatorCore, state: TransactionMetadata | 
     return step.answer if isinstance(step, AnswerNeedingLeadershipProof) else step
 
 
-def _nothing_is_deleted(self: TransactionCoordinator, participant: Any) -> bool:
+def _nothing_is_deleted(image: Any, participant: Any) -> bool:
     return False
 
 
@@ -482,7 +483,7 @@ MUTANTS = [
         "41 waits for deleted topics",
         "41",
         "the end of a transaction waits for a topic that was deleted",
-        ((TransactionCoordinator, "_is_deleted", _nothing_is_deleted),),
+        ((transaction_coordinator, "_is_deleted", _nothing_is_deleted),),
     ),
     _mutant(
         "commits too early",

@@ -182,6 +182,7 @@ class ClientAssignedGroupManager:
     def close(self, error: PenstockError) -> None:
         """The leadership has ended."""
         self._error = error
+        self._save = lambda _group_id, _group, done: done(False)  # noqa: FBT003  the former one holds the coordinator
         for waiting in self._waiting.values():
             if not waiting.done():
                 waiting.set_exception(error)

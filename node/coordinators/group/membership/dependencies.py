@@ -4,12 +4,13 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, NoReturn, Protocol
 
 from penstock.internal.v1 import metadata_pb2
 from penstock.node.coordinators.group.membership.subscription import SubscribableTopicsCache
 from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.node.process.scheduling import LoopWorkBudget
+from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, MetadataImage
 from penstock.v1 import group_service_pb2 as pb
 
@@ -114,3 +115,18 @@ class CommittedOffsetStore(Protocol):
     def on_rebalance(self, group: ConsumerGroupMetadata) -> None:
         """A group has a new generation: add it to the group's history."""
         ...
+
+
+class ClosedOffsetStore:
+    """The CommittedOffsetStore of a coordinator that was closed with this error."""
+
+    def __init__(self, error: PenstockError) -> None:
+        self._error = error
+
+    def _refuse(self, *_: object, **__: object) -> NoReturn:
+        raise PenstockError(self._error.reason, self._error.message, self._error.metadata)
+
+    committed = commit = _refuse
+
+    def on_rebalance(self, group: ConsumerGroupMetadata) -> None:
+        """Do nothing: the next coordinator records what is missing."""

@@ -10,7 +10,11 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 
 from penstock.internal.v1 import metadata_pb2
 from penstock.node.coordinators.group.membership.core import ConsumerGroupCore, CoordinatorEpoch
-from penstock.node.coordinators.group.membership.dependencies import CommittedOffsetStore, MembershipDependencies
+from penstock.node.coordinators.group.membership.dependencies import (
+    ClosedOffsetStore,
+    CommittedOffsetStore,
+    MembershipDependencies,
+)
 from penstock.node.coordinators.group.membership.due_times import GroupDeadlineHeap
 from penstock.node.coordinators.group.membership.join_request import (
     GroupLimits,
@@ -83,6 +87,10 @@ class GroupChangeSender:
         self._at_limit: dict[str, str] = {}
         """The groups whose last change was refused because of a limit, each with the message that was logged."""
         self._not_created = RateLimitedLogger(_log)
+
+    def close(self) -> None:
+        """Let go of the groups' manager. The task of `run` is cancelled already."""
+        self._perform = lambda _core, _outputs: None
 
     def _log_refusal(self, change: metadata_pb2.GroupChange, result: Result) -> None:
         """Log a refusal. A group at a limit stays unchanged and retries, so its refusal is logged only once."""
@@ -231,6 +239,9 @@ class GroupMembershipManager:
             task.cancel()
         self.streams.end_all(error)
         self._notify_waiters()
+        # Without cycles of references, the groups and their coordinator are freed at once.
+        self._tasks, self._offsets, self.on_fault = [], ClosedOffsetStore(error), lambda _: None
+        self._change_sender.close()
 
     # ---- streams
 

@@ -401,6 +401,7 @@ class OffsetCommitHandler:
         for _, call in self._calls:
             call.expire()
         self._calls.clear()
+        self._spawn = asyncio.ensure_future  # the coordinator's function would keep it in memory
 
 
 def committed_message(commit: OffsetCommitValue) -> pb.CommittedOffset:

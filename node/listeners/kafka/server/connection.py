@@ -19,6 +19,7 @@ among the stalled writes (network/stalled_writes.py) instead of in the pool.
 import asyncio
 import logging
 import socket
+import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from enum import Enum, auto
@@ -382,7 +383,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._pause.cancel()
         for callback in self.info.on_close:
             callback()
-        # The connection is part of reference cycles, which are collected rarely. What is large must not wait for that.
+        # Cycles of references are collected rarely. Nor must what is large wait for whoever still holds the connection.
+        services = self._shared.services
+        self._admission = ProduceAdmission(services.in_flight, lambda: None)
+        self._throttle = throttling.QuotaThrottle(services.quotas, weakref.proxy(self), lambda: None)
         self._frames, self._transport = frames.FrameReader(self._shared.room), _EndedTransport()
         self._unsent, self.info.state = [], HandlerState()
         self._account = ConnectionAccount(self._shared.budget, self._transport)
