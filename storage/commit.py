@@ -6,7 +6,7 @@ updated only with what is durable. After a disk failure, nothing is tried again:
 
     a group fails because of    then
     a full journal              it waits for checkpoints. If it does not fit even so, it goes to the state store
-    a lack of space             its appends are refused, and everything else is performed, so that deleting still works
+    a lack of space             appends beyond the reserve are refused. All else is performed, so deleting still works
     a damaged block             it is reported, and only the write that needs it fails, as after a bug
     other damage                DamagedStoreError: the process must end
     the disk                    CommitFailedError: the process must end

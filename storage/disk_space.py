@@ -1,7 +1,7 @@
 """How full the store is. Appends are refused before the file system is full.
 
-The capacity is the size of the store's files plus the free space on the file system, less the reserve (space that is
-left free) and the ballast (space that is preallocated so that deleting works on a full disk; see `env`). If the
+The capacity is the size of the store's files plus the free space on the file system, less what is left free for
+others, and the ballast (space that is preallocated so that deleting works on a full disk; see `env`). If the
 operator set a lower limit, that is the capacity. So the capacity falls when others fill the disk. The write-ahead
 journal's file counts neither as capacity nor as used, but its batches count as used. The space that the journal may
 still grow into does not count as free.
@@ -14,6 +14,9 @@ when the files may not grow any more, batches are kept in the state store instea
     NEARLY_FULL   usage reaches the watermark
     FULL          an append does not fit, or others used the space   usage is below RESUME_SHARE
 
+A FULL store still takes some appends (`reserve`), from the space that is set aside: the ballast, except what deleting
+and compaction need, and half of what is left free. It exceeds an operator's limit by at most `store_ballast_bytes`.
+
 The watermark is a share of the capacity (`store_watermark_percent`), not a partition's high watermark.
 """
 
@@ -24,6 +27,7 @@ from enum import IntEnum
 from typing import TYPE_CHECKING, NamedTuple
 
 from penstock.storage.errors import StoreFullError
+from penstock.storage.reserve import ReserveBudget
 
 if TYPE_CHECKING:
     from penstock.storage.env import StoreEnvironment
@@ -88,6 +92,11 @@ class DiskSpaceGuard:
 
     segment_refusal = ""
     """Why writes of segments keep failing (see REFUSED_SECONDS), or "" if they do not. Any thread may read it."""
+    has_reserve = False
+    """Whether the store is FULL, but takes the appends for which it has a reserve. Any thread may read it."""
+    is_reserve_low = False
+    """Whether the store is FULL, and less than half of its reserve is left. Any thread may read it."""
+    _reserve_left = 0  # bytes, when the store was last measured. 0 unless an append did not fit then
 
     def __init__(self, environment: "StoreEnvironment", usage: Callable[[], StoreSizes]) -> None:
         self.state = DiskSpaceState.OK
@@ -99,7 +108,7 @@ class DiskSpaceGuard:
         self.growth = 0
         """How many bytes the files may still grow by."""
         self._is_cramped = False
-        """The file system has no more than the reserve."""
+        """The file system has no more than what is left free for others."""
         self._capacity = self._measure()
         self._unmeasured = 0  # bytes appended since the free space was read
         self._needed = 0  # bytes in use, plus those appended since they were counted
@@ -119,7 +128,7 @@ class DiskSpaceGuard:
         taken = disk - environment.ballast.size_bytes
         available = self._free - environment.reserve_bytes - max(0, environment.journal_bytes - self._journal)
         self._is_cramped = available <= 0
-        disk_capacity = taken + max(0, available)  # not less if others used up the reserve
+        disk_capacity = taken + max(0, available)  # not less if others used what is left free
         capacity = min([max(0, disk_capacity), *filter(None, (options.map_bytes, options.limit_bytes))])
         self.growth = 0 if self._is_cramped else capacity - taken
         return capacity
@@ -168,7 +177,7 @@ class DiskSpaceGuard:
             raise StoreFullError(f"{text}; {self._remedy()}")
 
     def check_repair(self, size_bytes: int) -> None:
-        """Raise StoreFullError if copied batches would leave no room for deleting, or less than half the reserve."""
+        """Raise StoreFullError if copied batches would leave no room for deleting, or too little free for others."""
         environment = self._environment
         if not self.can_spare(size_bytes) or environment.free_bytes() - size_bytes < environment.reserve_bytes // 2:
             raise StoreFullError(f"the store has no room for the copied batches; {self._remedy()}")
@@ -188,7 +197,37 @@ class DiskSpaceGuard:
         share = self.share_used()
         self._needed += appended
         self._ran_out &= not self._environment.has_ballast and share >= self._watermark - CALM_BELOW
-        self._become(self._state_at(share, fits=self._needed <= self._capacity and not self._is_cramped))
+        state = self._state_at(share, fits=self._needed <= self._capacity and not self._is_cramped)
+        self._measure_reserve(usage, state)
+        self._become(state)
+
+    def _measure_reserve(self, usage: StoreSizes, state: DiskSpaceState) -> None:
+        """Find out how much of the reserve is left. Once it is used up, it must grow a little before it counts."""
+        environment, ballast = self._environment, self._environment.ballast
+        is_full = state is DiskSpaceState.FULL
+        draws = not self._ran_out and (is_full or self._needed > self._capacity)
+        # Otherwise the ballast would follow the appends from the reserve, until the file system has nothing left.
+        ballast.leaves_bytes = environment.reserve_bytes // 2 if draws and is_full else 0
+        left = self._room_in_reserve(usage) if draws else 0
+        was_used_up = self.state is DiskSpaceState.FULL and not self.has_reserve
+        is_left = left > ballast.kept_bytes // (4 if was_used_up else 8)
+        if is_full and is_left == was_used_up and (self.state is DiskSpaceState.FULL or not is_left):
+            text = "has room again" if is_left else "is used up: groups, queues and transactions cannot write either"
+            _log.warning("the reserve of the store at %s %s", environment.path, text)
+        self._reserve_left = left if is_left else 0
+        self.has_reserve, self.is_reserve_low = is_full and is_left, is_full and 2 * left < ballast.deleting_bytes
+
+    def _room_in_reserve(self, usage: StoreSizes) -> int:
+        """Return how many bytes may be appended beyond the capacity. They end up in the state store."""
+        environment, options, ballast = self._environment, self._environment.options, self._environment.ballast
+        unused = environment.disk_bytes() - usage.state + max(0, self._free - environment.reserve_bytes // 2)
+        on_disk = int((unused - 2 * ballast.kept_bytes) / OVERHEAD) - usage.pending
+        limits = filter(None, (options.map_bytes, options.limit_bytes))
+        return min([ballast.deleting_bytes, on_disk, *(one + ballast.deleting_bytes - usage.needed for one in limits)])
+
+    def reserve_budget(self) -> ReserveBudget:
+        """Return what a group may take from the reserve, after `check` has refused it."""
+        return ReserveBudget(self._reserve_left, self._environment.ballast.kept_bytes)
 
     def note_refusal(self, cause: str) -> None:
         """Note why a segment could not be written in the last second. `cause` is empty if none was refused."""
@@ -199,7 +238,8 @@ class DiskSpaceGuard:
 
     def on_exhausted(self) -> None:
         """Note that a commit has failed for lack of space. The state becomes FULL."""
-        self._ran_out = True
+        self._ran_out = self.is_reserve_low = True
+        self.has_reserve, self._reserve_left = False, 0
         self._capacity = self._measure()
         self._become(DiskSpaceState.FULL)
 

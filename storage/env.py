@@ -3,8 +3,8 @@
 The state store has the index and all state, the write-ahead journal the latest appends, the segments the older batches,
 and the legacy file those from before a migration. All disk access goes through a `StoreEnvironment`.
 
-Two kinds of space are set aside: the reserve is left free on the file system, and the ballast (see below) is allocated
-in advance. The map is LMDB's memory map of the state store, and a key space is one of its named databases.
+Two kinds of space are set aside: `reserve_bytes` are left free on the file system, and the ballast (see below) is
+allocated in advance. The map is LMDB's memory map of the state store, and a key space is one of its named databases.
 
 Invariants: only one process uses the store at a time. Commits of the state store are synchronous at every durability
 level. Its map is never writable, because a full disk would then cause a SIGBUS. A file that is unformatted, foreign,
@@ -87,6 +87,9 @@ class DiskBallast:
         """The ballast lets the state store take a full journal's batches. `deleting_bytes` 0 disables the ballast."""
         self.file = file
         self.size_bytes = deleting_bytes and deleting_bytes + int(journal_bytes * JOURNAL_SHARE)
+        self.deleting_bytes = deleting_bytes
+        self.leaves_bytes = 0
+        """An allocation leaves this much free on the file system."""
         self.kept_bytes = deleting_bytes // 4
         """The part that is reserved for deleting. The rest may hold batches for a while, if that frees a segment."""
         self._least_bytes = self.size_bytes - deleting_bytes // 2  # when less than this is left, more is allocated
@@ -127,7 +130,7 @@ class DiskBallast:
 
     def _allocate_to(self, needed: int, end: int) -> None:
         """Check the free space first. Some file systems use up all of it before they report that it is not enough."""
-        if end - self.file.stat().st_blocks * 512 > _free_bytes(self.file):
+        if end - self.file.stat().st_blocks * 512 > max(0, _free_bytes(self.file) - self.leaves_bytes):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         if (start := max(needed, self._allocated)) < end:
             with self.file.open("r+b", buffering=0) as file:

@@ -41,6 +41,7 @@ from penstock.storage.types import (
     OpenTransaction,
     PartitionKey,
     ReplicaSeed,
+    ReserveUse,
     SeedPortion,
     TransactionEnd,
 )
@@ -68,7 +69,7 @@ def _repeated(read: Callable[P, T]) -> Callable[P, T]:
 class Log:
     """The log of a partition. `state` is the durable state, and is replaced as a whole after each commit."""
 
-    __slots__ = ("_snapshots", "is_cached", "key", "local", "state")
+    __slots__ = ("_snapshots", "is_cached", "key", "local", "reserve_use", "state")
 
     def __init__(self, snapshots: LogSnapshotSource, key: PartitionKey, local: int, state: LogState) -> None:
         self._snapshots = snapshots
@@ -77,6 +78,8 @@ class Log:
         self.state = state
         self.is_cached = True
         """Whether new blocks stay in the page cache. Any thread may set it. A follower without readers clears it."""
+        self.reserve_use = ReserveUse.NONE
+        """Any thread may set it. It is not stored."""
 
     @_repeated
     def read(self, start: int, end: int, max_bytes: int) -> list[LogBatch]:

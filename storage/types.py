@@ -4,6 +4,7 @@ The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from collections.abc import Hashable, Mapping
+from enum import IntEnum
 from typing import NamedTuple
 
 from penstock.protocol.batch import NO_TIMESTAMP, BatchHeader
@@ -14,6 +15,18 @@ APPEND_TIME = common_pb2.TIMESTAMP_TYPE_APPEND
 NO_EPOCH = -1
 """Stands for no leader epoch. For example, an empty log has no last epoch."""
 LOWEST_PRODUCER_ID = -(2**63)
+
+
+class ReserveUse(IntEnum):
+    """Which appends to a log a full store still takes, from its reserve. Each value includes the ones before it."""
+
+    NONE = 0
+    MARKERS = 1
+    """The markers that end transactions."""
+    REPLICATION = 2
+    """The batches that a leader has taken already, because markers come after them. They get only a part of it."""
+    ALL = 3
+    """For internal topics."""
 
 
 class PartitionKey(NamedTuple):

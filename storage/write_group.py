@@ -85,10 +85,11 @@ class WriteGroup:
     ) -> None:
         """`failed` has the local ids of the logs to which an earlier write failed.
 
-        `refused` is the error with which appends fail.
+        `refused` is the error with which appends fail, unless the store's reserve takes them.
         """
         self.failed = set(failed)
         self._refused = refused
+        self._reserve = None if refused is None else store.room.reserve_budget()
         self._store = store
         self._state = state
         self._producers = ProducerStateTable(state, store.producer_cache, store.memtables)
@@ -269,7 +270,7 @@ class WriteGroup:
     def _append(self, write: Append) -> Log:
         row = self._continuing_row(write.log, write.leader_epoch)
         changes.check_append(write, row.state)
-        if self._refused is not None:
+        if self._refused is not None and not (self._reserve and self._reserve.take(write)):
             raise self._refused
         added = self._added.setdefault(write.log.local, Memtable(write.log.local, row))
         self._appended(write, *changes.append_batches(added, self._producers, row, write.batches))

@@ -132,7 +132,7 @@ groups:
           description: "`penstock cluster health` names it and its user. Give its programs a new one, then revoke it."
       # These cannot wait for the next rule, and some end by themselves after 5 minutes.
       - alert: PenstockNodeTrouble
-        expr: penstock_health_problems{reason=~"AUDIT_LOG_FAILING|BROKER_RESTARTS|CERTIFICATE_(ENDED|UNSUITABLE)|CLOCK_OFF|CONNECTIONS_REFUSED|NODE_ID_REUSED|SEGMENTS_REFUSED"} > 0
+        expr: penstock_health_problems{reason=~"AUDIT_LOG_FAILING|BROKER_RESTARTS|CERTIFICATE_(ENDED|UNSUITABLE)|CLOCK_OFF|CONNECTIONS_REFUSED|NODE_ID_REUSED|SEGMENTS_REFUSED|STORE_RESERVE_USED_UP"} > 0
         for: 1m
         labels: {severity: warning}
         annotations:

@@ -54,6 +54,7 @@ from penstock.storage import (
     LogDroppedError,
     OffsetBelowStartError,
     PartitionKey,
+    ReserveUse,
     StorageError,
     StoreFullError,
     TransactionEnd,
@@ -240,6 +241,12 @@ class Partition:
         """Whether this leader has too few in-sync replicas. Appends that it has taken wait until it has enough."""
         core = self.shell.core
         return core is not None and core.append_refusal() is AppendRefusal.NOT_ENOUGH_REPLICAS
+
+    @property
+    def is_short_of_room(self) -> bool:
+        """Whether this node's store is full, or that of another replica which has a reserve."""
+        view = None if self.shell.core is None else self.shell.core.view
+        return self._dependencies.store_is_full() or bool(view and view.full)
 
     @property
     def passed_offset(self) -> int:
@@ -638,14 +645,28 @@ class Partition:
         item = PendingAppend(base, epoch, wall_ms(), ACKS_ALL, duplicate=False, done=done, since_s=perf_counter())
         self._in_sync.add_waiter(end, deadline_ms, item)
 
-    def _check_open(self, core: ReplicaCore) -> None:
-        """Refuse every append while the store or the replicas do not take any."""
+    def _check_open(self, core: ReplicaCore, *, is_marker: bool = False) -> None:
+        """Refuse an append that the store or the replicas would not take."""
         # Refuse before the batch gets an offset. If it failed after being sent to followers, this leader would resign.
-        if self._dependencies.store_is_full():
-            raise PenstockError(Reason.STORE_FULL, f"partition {self.name}: {Reason.STORE_FULL.text}")
+        if self._dependencies.store_is_full() or (core.view is not None and core.view.full):
+            self._check_reserve(core, is_marker=is_marker)
         refusal = core.append_refusal()
         if refusal is not None:
             raise PenstockError(_REFUSALS[refusal], f"partition {self.name}: {refusal.value}")
+
+    def _check_reserve(self, core: ReplicaCore, *, is_marker: bool) -> None:
+        """While a member of the ISR is full, refuse all but markers and the appends of internal topics (rule 124)."""
+        view, log, node = core.view, self.shell.log, self._dependencies
+        is_full = node.store_is_full()
+        if is_marker or (log is not None and log.reserve_use is ReserveUse.ALL):
+            if is_full and not node.store_has_reserve():
+                text = f"partition {self.name}: the node's store is full, and its reserve is used up; make room"
+                raise PenstockError(Reason.STORE_FULL, text)
+        elif is_full:
+            raise PenstockError(Reason.STORE_FULL, f"partition {self.name}: {Reason.STORE_FULL.text}")
+        elif view is not None and (full := sorted((view.full & view.isr) - self._own)):
+            text = f"partition {self.name}: the stores of its in-sync replicas {full} are full; reads continue"
+            raise PenstockError(Reason.STORE_FULL, text)
 
     def _out_of_sequence(self, header: BatchHeader, refusal: SequenceRefusal) -> PenstockError:
         reason = _PRODUCER_REASONS[refusal]
@@ -755,7 +776,7 @@ class Partition:
     def append_marker(self, transaction: TransactionKey, *, committed: bool) -> int:
         """Append a commit or abort marker, and return its offset. Raises PenstockError if no append is possible."""
         core, now_ms = self.shell.leading(), wall_ms()
-        self._check_open(core)
+        self._check_open(core, is_marker=True)
         batch = marker(*transaction, committed=committed, now_ms=now_ms)
         created = common_pb2.TIMESTAMP_TYPE_CREATE
         return self._append(core, header_of(batch), batch.SerializeToString(), now_ms, created).base_offset

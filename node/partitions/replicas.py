@@ -50,6 +50,7 @@ from penstock.storage import (
     Outcome,
     PartitionKey,
     RecordStart,
+    ReserveUse,
     SeedPortion,
     StorageError,
     Write,
@@ -138,6 +139,8 @@ class ReplicaManagerDependencies:
     """Returns the repairer, which is made after the replicas."""
     is_leader_whole: Callable[[PartitionKey, int], bool]
     """Whether the leader has shown that it can read what this follower has from an offset on. Asks it if not."""
+    store_has_reserve: Callable[[], bool] = lambda: False
+    """Whether the store is full, but takes markers and the appends of internal topics."""
 
 
 class ReplicaManager:
@@ -168,7 +171,8 @@ class ReplicaManager:
         self.tail_budget = TailCacheBudget(options.tail_cache_bytes)
         self._copy_pace = ReassignmentThrottle(options.copy_bytes_per_second)
         self.submit = submit
-        self.store_is_full = dependencies.store_is_full
+        self.store_is_full, self.store_has_reserve = dependencies.store_is_full, dependencies.store_has_reserve
+        self._full: frozenset[int] = frozenset()  # the nodes that are full but have a reserve, as replicas were told
         self.registrar, self.tiers = dependencies.registrar, dependencies.tiers
         self.counters = NodeCounters()
         self.source = ReplicationServer(self)  # the leader's side of replication streams
@@ -286,8 +290,9 @@ class ReplicaManager:
             self._acted.clear()
             self._to_create.clear()
             self._fetcher.restart()  # rule 7: streams belong to one registration
+        were_full, self._full = self._full, frozenset(one.node_id for one in image.nodes.values() if one.has_reserve)
         for topic_id, topic in image.topics.items():
-            if self._acted.get(topic_id) is not topic:
+            if self._acted.get(topic_id) is not topic or were_full != self._full:
                 self._acted[topic_id] = topic
                 self._act_on(topic, node_epoch)
         self._create_some(node_epoch)
@@ -306,7 +311,7 @@ class ReplicaManager:
                     moved.append(partition.name)
             elif partition is not None:
                 partition.tier = None if self.tiers is None else self.tiers.tier_of(partition, topic)
-                partition.shell.on_view(_view_of(topic, info), node_epoch)
+                self._show(partition, topic, node_epoch)
             elif topic.internal:  # coordinators look for their partitions only when the metadata changes
                 self._begin(key, node_epoch)
             else:
@@ -332,7 +337,14 @@ class ReplicaManager:
         partition.topic_name = topic.name
         partition.tier = None if self.tiers is None else self.tiers.tier_of(partition, topic)
         partition.count_in(self.counters)
-        partition.shell.on_view(_view_of(topic, topic.partitions[key.partition]), node_epoch)
+        self._show(partition, topic, node_epoch)
+
+    def _show(self, partition: Partition, topic: TopicInfo, node_epoch: int) -> None:
+        """Pass a partition's metadata to its replica."""
+        view = _view_of(topic, topic.partitions[partition.key.partition], self._full)
+        if (log := partition.shell.log) is not None:
+            log.reserve_use = ReserveUse.ALL if topic.internal else _reserve_use(view, self.node_id)
+        partition.shell.on_view(view, node_epoch)
 
     def _create(self, key: PartitionKey) -> Partition:
         partition = self._partitions[key] = Partition(key, self)
@@ -455,7 +467,7 @@ class ReplicaManager:
             return
         topic = self._acted.get(partition.key.topic_id)
         if topic is not None and partition.key.partition < len(topic.partitions):
-            partition.shell.on_view(_view_of(topic, topic.partitions[partition.key.partition]), node_epoch)
+            self._show(partition, topic, node_epoch)
 
     def tick(self, now_ms: int) -> None:
         """Called every TICK_MS. Checks lag and deadlines, writes checkpoints, and retries what failed.
@@ -617,7 +629,13 @@ def _started_again(old_image: MetadataImage, image: MetadataImage) -> set[int]:
     return {node_id for node_id in both if old_image.nodes[node_id].start_id != image.nodes[node_id].start_id}
 
 
-def _view_of(topic: TopicInfo, info: PartitionInfo) -> LeaderAndIsr:
+def _reserve_use(view: LeaderAndIsr, node_id: int) -> ReserveUse:
+    """Return what a user's partition gets of the reserve. A replica that markers need must catch up (rule 124)."""
+    is_needed = node_id in view.full and (node_id in view.isr or len(view.isr) < view.min_insync_replicas)
+    return ReserveUse.REPLICATION if is_needed else ReserveUse.MARKERS
+
+
+def _view_of(topic: TopicInfo, info: PartitionInfo, full: frozenset[int] = frozenset()) -> LeaderAndIsr:
     return LeaderAndIsr(
         info.leader,
         info.leader_epoch,
@@ -628,6 +646,7 @@ def _view_of(topic: TopicInfo, info: PartitionInfo) -> LeaderAndIsr:
         # While a replica moves within a machine, both ends count as one copy, so the ISR must be larger by that much.
         topic.config.min_insync_replicas + len(info.isr) - info.copies(info.isr),
         frozenset(info.elr),
+        full and full.intersection(info.replicas),
     )
 
 

@@ -43,7 +43,7 @@ class MembershipSubsystem(Subsystem):
         self._node, self._storage, self._cluster = node, storage, cluster
         self._until_usable = until_usable
         self._outage = Outage()
-        self._reported_state = DiskSpaceState.OK  # the store's state that last caused a heartbeat
+        self._reported_state = DiskSpaceState.OK, False  # the state and `has_reserve` that last caused a heartbeat
         view, raft, limits = cluster.view, cluster.raft, node.config.limits
         table = LinkTable(node.config.node_id, limits.session_timeout_ms, monotonic_ms())
         self.links = LinkProber(table, cluster.channels.dial, raft.connected_channel)
@@ -61,6 +61,7 @@ class MembershipSubsystem(Subsystem):
             limits,
             store_state=lambda: STORE_STATES[storage.store.room.state],
         )
+        self.session.has_reserve = lambda: storage.store.room.has_reserve
         self.session.on_change.append(self._log_session)
         self.session.on_accepted += [storage.on_registered, lambda _: self._reset_reported_state()]
         self.session.on_cluster_time.append(node.clock_trust.on_cluster_time)
@@ -137,11 +138,11 @@ class MembershipSubsystem(Subsystem):
 
     def _reset_reported_state(self) -> None:
         """Report a full store again at once, because each registration resets the store's state in the metadata."""
-        self._reported_state = DiskSpaceState.OK
+        self._reported_state = DiskSpaceState.OK, False
 
     def _check_store(self) -> None:
         """Send a heartbeat at once if the state of the store's disk space has changed."""
-        state = self._storage.store.room.state
-        if state is not self._reported_state:
+        room = self._storage.store.room
+        if (state := (room.state, room.has_reserve)) != self._reported_state:
             self._reported_state = state
             self.session.tell()

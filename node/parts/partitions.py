@@ -115,6 +115,7 @@ class PartitionSubsystem(Subsystem):
             connection_refused=membership.report_unreachable,
             fatal=node.fatal,
             store_is_full=lambda: store.room.state is DiskSpaceState.FULL,
+            store_has_reserve=lambda: store.room.has_reserve,
             registrar=registrar,
             tiers=self.tiers,
             repairer=lambda: self.repairer,
@@ -132,7 +133,10 @@ class PartitionSubsystem(Subsystem):
             node.platform.compaction_planner(node.config),
             node.wall,
             CompactionLimits(
-                limits.compaction_interval_ms, limits.compaction_key_bytes, limits.internal_compaction_bytes
+                limits.compaction_interval_ms,
+                limits.compaction_key_bytes,
+                limits.internal_compaction_bytes,
+                lambda: self._storage.store.room.is_reserve_low,
             ),
             on_damage=on_damage,
         )

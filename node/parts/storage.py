@@ -7,11 +7,12 @@ docs/internals/replication-rules.md). The store's "room" is its disk space.
 
 from collections.abc import Callable, Iterable, Sequence
 
-from penstock.node.cluster.vitals.conditions import HealthCondition, of_segments
+from penstock.node.cluster.vitals.conditions import HealthCondition, of_reserve, of_segments
 from penstock.node.partitions.replicas import WriteOutcomeDispatcher
 from penstock.node.parts.context import NodeContext
 from penstock.node.parts.subsystem import BrokerStartError, Subsystem
 from penstock.storage import Committer, ForgetStarts, Outcome, RecordStart, Store
+from penstock.storage.disk_space import DiskSpaceState
 
 
 class StorageSubsystem(Subsystem):
@@ -45,7 +46,9 @@ class StorageSubsystem(Subsystem):
 
     def conditions(self) -> Iterable[HealthCondition]:
         """See Subsystem."""
-        return of_segments(self._node_id, self.store.room.segment_refusal)
+        room = self.store.room
+        yield from of_segments(self._node_id, room.segment_refusal)
+        yield from of_reserve(self._node_id, is_used_up=room.state is DiskSpaceState.FULL and not room.has_reserve)
 
     async def close(self) -> None:
         """Let the writer finish its queue."""

@@ -35,7 +35,7 @@ from penstock.raft.metadata.image import (
     RestartReservation,
     TopicInfo,
 )
-from penstock.raft.metadata.isr import is_full, led_by, with_isr
+from penstock.raft.metadata.isr import is_exhausted, led_by, must_leave, with_isr
 from penstock.raft.metadata.records import listener_of
 from penstock.v1 import common_pb2 as common
 
@@ -240,24 +240,25 @@ def remove_node(draft: MetadataImageBuilder, command: pb.RemoveNode, index: int)
 def note_store_state(draft: MetadataImageBuilder, command: pb.NoteStoreState, index: int) -> pb.MetadataResult:
     """Record how full the node's store is.
 
-    When it becomes FULL, the node leaves each ISR in which another member has space, as a fenced node does. Partitions
-    that it led there have no leader. The last member with space never leaves. When the store is no longer FULL, the
-    partition_epoch rises for each partition where the node is a replica but not in the ISR. So a change that was
+    When it is FULL, the node leaves the ISRs that `must_leave` names, as a fenced node does. Partitions that it led
+    there have no leader. The last member never leaves. When the store takes appends again, if only from its reserve,
+    the partition_epoch rises for each partition where the node is a replica but not in the ISR. So a change that was
     refused because the store was full remains refused (rule 5).
     """
     del index
     node = _present(draft, command.node_id, command.node_epoch)
     if command.state not in common.StoreState.values()[1:]:  # all but UNSPECIFIED
         raise malformed(f"store state {command.state} is unknown")
-    was_full = is_full(draft.nodes, node.node_id)
-    draft.put_node(replace(node, store_state=command.state))
-    now_full = is_full(draft.nodes, node.node_id)
+    was_exhausted = is_exhausted(draft.nodes, node.node_id)
+    now_full = command.state == common.STORE_STATE_FULL
+    draft.put_node(replace(node, store_state=command.state, has_reserve=now_full and command.has_reserve))
+    may_join_again = was_exhausted and not is_exhausted(draft.nodes, node.node_id)
     for topic, info in draft.each_partition():
         if now_full and node.node_id in info.isr:
-            isr = [member for member in info.isr if member != node.node_id]
-            if not all(is_full(draft.nodes, member) for member in isr):
+            if must_leave(info, topic.config.min_insync_replicas, draft.nodes, node.node_id):
+                isr = [member for member in info.isr if member != node.node_id]
                 draft.put_partition(topic.topic_id, with_isr(info, isr, topic.config.min_insync_replicas))
-        elif was_full and not now_full and node.node_id in info.replicas and node.node_id not in info.isr:
+        elif may_join_again and node.node_id in info.replicas and node.node_id not in info.isr:
             draft.put_partition(topic.topic_id, replace(info, partition_epoch=info.partition_epoch + 1))
     return pb.MetadataResult()
 

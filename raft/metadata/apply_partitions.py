@@ -17,7 +17,7 @@ from penstock.raft.metadata.apply_topics import check_replicas, put_config
 from penstock.raft.metadata.command import CommandRefused, stale
 from penstock.raft.metadata.draft import MetadataImageBuilder
 from penstock.raft.metadata.image import NO_LEADER, NodeInfo, PartitionInfo, TopicInfo
-from penstock.raft.metadata.isr import is_full, is_live, led_by, with_isr
+from penstock.raft.metadata.isr import is_exhausted, is_live, led_by, with_isr
 from penstock.raft.metadata.topic_rules import RULES_LEVEL, fewest_replicas, replication_factor, with_replication_factor
 
 Change = TypeVar("Change", pb.IsrChange, pb.Election, pb.ReplicasChange, pb.Reassignment, pb.ReassignmentCompletion)
@@ -82,7 +82,7 @@ def _alter_isr(draft: MetadataImageBuilder, change: pb.IsrChange) -> PartitionIn
 
 
 def _check_member(draft: MetadataImageBuilder, node_id: int, node_epoch: int) -> None:
-    """Check a new ISR member: it must be the registration whose fetch was counted, live, and not full (rule 7).
+    """Check a new ISR member: it must be the registration whose fetch was counted, live, and able to write (rule 7).
 
     Each of these refusals is final for this partition_epoch (rule 5). See ADR 9, and ADR 18 for a full store.
     """
@@ -91,7 +91,7 @@ def _check_member(draft: MetadataImageBuilder, node_id: int, node_epoch: int) ->
         what_happened = "has left" if node is None else "was fenced" if node.fenced else "has registered again"
         text = f"node {node_id} had caught up, but {what_happened} meanwhile"
         raise CommandRefused(pb.REFUSAL_INELIGIBLE_MEMBER, text)
-    if is_full(draft.nodes, node_id):
+    if is_exhausted(draft.nodes, node_id):
         raise CommandRefused(pb.REFUSAL_INELIGIBLE_MEMBER, f"the store of node {node_id} is full")
 
 

@@ -112,6 +112,9 @@ command."""
 PREFIX_QUOTA_LEVEL = 22
 """First feature level with quotas for prefixes of names."""
 
+RESERVE_LEVEL = 22
+"""First feature level at which full nodes stay in the ISRs that need them. A full node with a reserve raises it."""
+
 _LEVELS = {
     "genesis": 0,
     "reassign_partitions": REASSIGNMENT_LEVEL,
@@ -183,6 +186,8 @@ def level_of(command: pb.MetadataCommand) -> int:
         needed_level = MIRROR_LEVEL
     if command.allocate_producer_ids.at_least:
         needed_level = COUNTER_LEVEL
+    if command.note_store_state.has_reserve:
+        needed_level = RESERVE_LEVEL
     if command.set_tiers.HasField("location"):
         needed_level = CATALOG_LEVEL
     return max(needed_level, command.feature_level)

@@ -101,8 +101,7 @@ class NodeInfo:
     is removed and re-added (rule 27).
     """
     store_state: int = 0
-    """The last reported v1.StoreState, or 0 if none since the registration. A FULL node joins no ISR (`isr.is_full`).
-    """
+    """The last reported v1.StoreState, or 0 if none since the registration. See `isr.is_full`."""
     kafka_address: Address | None = None
     """The listener for Kafka's own clients."""
     open_listeners: tuple[str, ...] = ()
@@ -111,6 +110,8 @@ class NodeInfo:
     """The node's machine; its nodes fail together. If empty, the node counts as a machine of its own."""
     listeners: tuple[NodeListener, ...] = ()
     """The named listeners, for clients in other networks."""
+    has_reserve: bool = False
+    """Whether its store is FULL, but takes markers and the appends of internal topics. Never true in another state."""
 
     def listener(self, name: str) -> NodeListener:
         """Return a named listener. It has no addresses if the node lacks it."""

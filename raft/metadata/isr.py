@@ -67,9 +67,9 @@ def is_full(nodes: Mapping[int, NodeInfo], node_id: int) -> bool:
 
 
 def takes_writes(image: MetadataImage, topic: TopicInfo, info: PartitionInfo) -> bool:
-    """Whether a partition has a leader with room, and enough in-sync replicas, according to the metadata."""
+    """Whether a partition has a leader and enough in-sync replicas, all with room, according to the metadata."""
     has_replicas = info.copies(info.isr) >= topic.config.min_insync_replicas
-    return info.leader != NO_LEADER and has_replicas and not is_full(image.nodes, info.leader)
+    return info.leader != NO_LEADER and has_replicas and not any(is_full(image.nodes, one) for one in info.isr)
 
 
 def writable_from(image: MetadataImage, topic: TopicInfo, start: int) -> int:
@@ -77,6 +77,22 @@ def writable_from(image: MetadataImage, topic: TopicInfo, start: int) -> int:
     count = len(topic.partitions)
     indexes = (index % count for index in range(start, start + count))
     return next((index for index in indexes if takes_writes(image, topic, topic.partitions[index])), start % count)
+
+
+def is_exhausted(nodes: Mapping[int, NodeInfo], node_id: int) -> bool:
+    """Whether the node's store is full and has no reserve, so that it takes no append at all."""
+    return is_full(nodes, node_id) and not nodes[node_id].has_reserve
+
+
+def must_leave(info: PartitionInfo, min_insync_replicas: int, nodes: Mapping[int, NodeInfo], node_id: int) -> bool:
+    """Whether a full member must leave the ISR, because the partition can do more without it (rule 124).
+
+    With a reserve it leaves if enough members have room. Without one it leaves if another member takes any append.
+    """
+    others = [member for member in info.isr if member != node_id]
+    if nodes[node_id].has_reserve:
+        return info.copies([member for member in others if not is_full(nodes, member)]) >= min_insync_replicas
+    return not all(is_exhausted(nodes, member) for member in others)
 
 
 def is_needed(image: MetadataImage, node_id: int) -> bool:

@@ -29,7 +29,7 @@ from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.links.table import SLOW_WEIGHT, UNFIT_WEIGHT
 from penstock.node.cluster.relapses import Relapses
 from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
-from penstock.raft.metadata.isr import is_full, is_live
+from penstock.raft.metadata.isr import is_exhausted, is_full, is_live
 from penstock.v1 import common_pb2 as common
 
 Suspects = Mapping[int, int]
@@ -104,9 +104,10 @@ def choose_leader(
 def initial_isr(leader: int, members: Iterable[int], nodes: Mapping[int, NodeInfo]) -> tuple[int, ...]:
     """Return the ISR with which this member starts to lead.
 
-    A leader with room starts without the full members, since they would only block its appends.
+    A leader with room starts without the full members, since they would only block its appends. But those with a
+    reserve may be needed (rule 124). If they are not, `heartbeats.full_members` finds them.
     """
-    return tuple(sorted(members if is_full(nodes, leader) else _with_room(members, nodes)))
+    return tuple(sorted(node for node in members if is_full(nodes, leader) or not is_exhausted(nodes, node)))
 
 
 def needs_leader(info: PartitionInfo, nodes: Mapping[int, NodeInfo]) -> bool:
@@ -164,8 +165,8 @@ def full_leader_for_move(
 ) -> int | None:
     """Return a full member of `elr` that must lead so that a reassignment can end, or None (rule 122).
 
-    If fewer than `minimum` of the target's replicas have room, the ISR needs a full one. A full node enters the ISR
-    only as its leader. It must do so before an added replica enters, because that empties the ELR.
+    If fewer than `minimum` of the target's replicas have room, the ISR needs a full one. Without a reserve, it enters
+    the ISR only as its leader. It must do so before an added replica enters, because that empties the ELR.
     """
     if info.copies(_with_room(info.target, nodes)) >= minimum:
         return None

@@ -11,9 +11,9 @@ from typing import NamedTuple
 from penstock.internal.v1 import controller_pb2 as controller
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.clock_trust import TOLERANCE_MS
-from penstock.raft.metadata.command import COMPACTION_LEVEL
-from penstock.raft.metadata.image import MetadataImage, NodeInfo
-from penstock.raft.metadata.isr import is_full
+from penstock.raft.metadata.command import COMPACTION_LEVEL, RESERVE_LEVEL
+from penstock.raft.metadata.image import MetadataImage, NodeInfo, PartitionInfo
+from penstock.raft.metadata.isr import is_exhausted, is_full, must_leave
 from penstock.v1 import common_pb2 as common
 
 # ---- When the controller last heard from each node. Fencing is based on this table. Times are monotonic ms.
@@ -142,6 +142,7 @@ class NodeHeartbeatReport:
 
     node_epoch: int
     store_state: int
+    has_reserve: bool
 
 
 class ClusterWallTime(NamedTuple):
@@ -171,7 +172,8 @@ class HeartbeatReports:
     def heard(self, request: controller.HeartbeatRequest, now_ms: int) -> None:
         """Record a heartbeat of a node's current registration. `now_ms`: the monotonic time of receipt."""
         state = request.store_state if request.store_state in common.StoreState.values() else 0
-        self._reports[request.node_id] = NodeHeartbeatReport(request.node_epoch, state)
+        has_reserve = request.has_reserve and state == common.STORE_STATE_FULL
+        self._reports[request.node_id] = NodeHeartbeatReport(request.node_epoch, state, has_reserve)
         self.heard_clock(request.node_id, request.node_epoch, request.wall_time_ms, now_ms)
 
     def heard_clock(self, node_id: int, node_epoch: int, wall_ms: int, now_ms: int) -> None:
@@ -180,24 +182,27 @@ class HeartbeatReports:
             self._clocks[node_id] = (node_epoch, wall_ms - now_ms)
 
     def store_state_commands(self, image: MetadataImage) -> list[pb.MetadataCommand]:
-        """Return commands for changed store states, and for full nodes that have to leave the ISR of new partitions.
+        """Return commands for changed store states, and for full nodes that have to leave an ISR.
 
-        The first change in a cluster raises the feature level instead, if all nodes support that.
+        A change that needs a higher feature level raises that instead, if all nodes support it. Until they do, a
+        reserve is not recorded.
         """
         if self._checked is None or self._checked[0] is not image:
             self._checked = (image, full_members(image))
         full_in_isr = self._checked[1]
-        store_state_commands = [
-            pb.NoteStoreState(node_id=node_id, node_epoch=report.node_epoch, state=report.store_state)
-            for node_id, report in sorted(self._present(image).items())
-            if _known(report.store_state) != _known(image.nodes[node_id].store_state) or node_id in full_in_isr
-        ]
-        if store_state_commands and image.feature_level < COMPACTION_LEVEL:
-            if any(node.supported_level < COMPACTION_LEVEL for node in image.nodes.values()):
-                return []
-            raised = pb.RaiseFeatureLevel(feature_level=COMPACTION_LEVEL)
-            return [pb.MetadataCommand(raise_feature_level=raised)]
-        return [pb.MetadataCommand(note_store_state=note) for note in store_state_commands]
+        notes = []
+        for node_id, report in sorted(self._present(image).items()):
+            node, state = image.nodes[node_id], report.store_state
+            has_reserve = report.has_reserve and _is_supported(image, RESERVE_LEVEL)
+            if (_known(state), has_reserve) != (_known(node.store_state), node.has_reserve) or node_id in full_in_isr:
+                notes.append(
+                    pb.NoteStoreState(node_id=node_id, node_epoch=node.node_epoch, state=state, has_reserve=has_reserve)
+                )
+        level = RESERVE_LEVEL if any(note.has_reserve for note in notes) else COMPACTION_LEVEL
+        if notes and image.feature_level < level:
+            raised = pb.MetadataCommand(raise_feature_level=pb.RaiseFeatureLevel(feature_level=level))
+            return [raised] if _is_supported(image, level) else []
+        return [pb.MetadataCommand(note_store_state=note) for note in notes]
 
     def cluster_time(self, image: MetadataImage, now_ms: int) -> ClusterWallTime:
         """Return what the clocks say at this monotonic time."""
@@ -220,17 +225,38 @@ class HeartbeatReports:
 
 
 def full_members(image: MetadataImage) -> frozenset[int]:
-    """Return the nodes with a full store that are in the ISR of a leader with space.
+    """Return the nodes with a full store that are in an ISR which they must leave.
 
-    New partitions start that way if too few nodes have space. Recording such a node's store state again removes it from
-    these ISRs, as from others before. It may still lead if the last replica with space is lost (rule 9).
+    New partitions start that way if too few nodes have space, and a node with a reserve stays until others have room.
+    Recording such a node's store state again removes it from these ISRs, as from others before. It may still lead if
+    the last replica with space is lost (rule 9).
     """
     full = frozenset(node_id for node_id in image.nodes if is_full(image.nodes, node_id))
     if not full:
         return frozenset()
-    led = {(info.leader, info.isr) for topic in image.topics.values() for info in topic.partitions}
-    has_space = image.nodes.keys() - full
-    return frozenset(node_id for leader, isr in led if leader in has_space for node_id in full.intersection(isr))
+    alike = {
+        (info.leader, info.isr, info.colocated, bool(info.target), topic.config.min_insync_replicas): info
+        for topic in image.topics.values()
+        for info in topic.partitions
+    }
+    return frozenset(
+        node_id
+        for (*_, minimum), info in alike.items()
+        for node_id in full.intersection(info.isr)
+        if must_leave(info, minimum, image.nodes, node_id) and not _is_left_to_elections(image, info)
+    )
+
+
+def _is_left_to_elections(image: MetadataImage, info: PartitionInfo) -> bool:
+    """Whether a partition's full members stay until it has another leader. A move may need a full one (rule 122)."""
+    nodes = image.nodes
+    if info.leader not in nodes or (info.target and is_full(nodes, info.leader)):
+        return True
+    return is_exhausted(nodes, info.leader) and not any(nodes[member].has_reserve for member in info.isr)
+
+
+def _is_supported(image: MetadataImage, level: int) -> bool:
+    return image.feature_level >= level or all(node.supported_level >= level for node in image.nodes.values())
 
 
 def _is_of(report: NodeHeartbeatReport, node: NodeInfo | None) -> bool:

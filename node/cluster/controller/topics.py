@@ -10,7 +10,6 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.node.cluster.controller.election import initial_isr
 from penstock.node.cluster.controller.internal_replicas import MAJORITY, needed_replicas, voter_ids
 from penstock.node.cluster.controller.placement import TooFewNodesError, candidates, place
 from penstock.node.settings.config import NodeLimits
@@ -250,7 +249,7 @@ def placement(image: MetadataImage, replicas: Sequence[int], min_insync_replicas
     """
     live = [node_id for node_id in replicas if is_live(image.nodes, node_id)]
     leader = min(live, key=lambda node_id: (is_full(image.nodes, node_id), image.nodes[node_id].draining))
-    isr = initial_isr(leader, live, image.nodes)
+    isr = sorted(node_id for node_id in live if is_full(image.nodes, leader) or not is_full(image.nodes, node_id))
     return pb.PartitionPlacement(
         replicas=replicas, isr=isr if len(isr) >= min_insync_replicas else sorted(live), leader=leader
     )

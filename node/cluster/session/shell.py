@@ -141,6 +141,8 @@ class BrokerLifecycleManager:
     """Returns what a heartbeat reports of the quotas of prefixes."""
     on_id_grants: list[Callable[[Iterable[controller.TransactionalIdGrant]], None]]
     """Called with the answer to each heartbeat, before the next one is made."""
+    has_reserve: Callable[[], bool]
+    """Returns whether the store is full but has a reserve, likewise."""
     on_cluster_time: list[Callable[[int, int, bool, bool], None]]
     """Called with the arguments of `ClockSkewDetector.on_cluster_time`."""
 
@@ -170,6 +172,7 @@ class BrokerLifecycleManager:
         self._clock = clock
         self.wall_clock = machine_ms
         self.store_state = store_state
+        self.has_reserve = lambda: False
         self._core = BrokerLifecycleCore(limits.session_timeout_ms, limits.heartbeat_interval_ms)
         self._announced: tuple[int | None, bool] = (None, False)
         self._logged_refusal = ""
@@ -331,6 +334,7 @@ class BrokerLifecycleManager:
             node_epoch=output.node_epoch,
             draining=output.draining,
             store_state=self.store_state(),
+            has_reserve=self.has_reserve(),
             wall_time_ms=self.wall_clock(),
             usage=self.usage(),
         )

@@ -170,6 +170,12 @@ def of_segments(node_id: int, refusal: str) -> Iterator[HealthCondition]:
         yield condition("SEGMENTS_REFUSED", node_id=node_id, why=refusal)
 
 
+def of_reserve(node_id: int, *, is_used_up: bool) -> Iterator[HealthCondition]:
+    """Yield a condition if the store is full and has no reserve left."""
+    if is_used_up:
+        yield condition("STORE_RESERVE_USED_UP", node_id=node_id)
+
+
 def of_audit_log(node_id: int, failure: str) -> Iterator[HealthCondition]:
     """Yield what went wrong with the last line of the audit log, if anything did."""
     if failure:

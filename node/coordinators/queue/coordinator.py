@@ -175,6 +175,7 @@ class QueueCoordinator(BaseCoordinator):
         # Records of the log were lost. Write the whole state again, or the next coordinator would repeat jobs.
         if self.partition.has_new_gap:
             self.partition.has_new_gap, self.core.must_restate = False, True
+        self.core.is_short_of_room = self.partition.is_short_of_room
         if self.core.queues:
             self.core.tick()
             self._plan_step()

@@ -41,6 +41,8 @@ WAITING_INPUTS = 20_000
 RESTATE_BYTES = 4 * 1024 * 1024
 """A log that is longer than this, and than RESTATE_FACTOR times the state, is written again and trimmed."""
 RESTATE_FACTOR = 4
+EARLY_SHARE = 16
+"""On a full disk, a part in this many of RESTATE_BYTES is long enough, so that the store's reserve lasts."""
 RESTATED_ENTRIES = 2_000
 """The maximum number of entries that one step writes again."""
 ENTRY_BYTES, PARTITION_BYTES = 25, 100
@@ -134,6 +136,7 @@ class QueueCoordinatorCore:
         self._lease_lag_ms = 0
         self._log_bytes = 0
         self._restating: Iterator[None] | None = None  # `_pieces`, while the state is being written again
+        self.is_short_of_room = False  # whether a replica of the log is on a full disk
         self.must_restate = False
         """The whole state is to be written again, however short the log is."""
         self._restated_from = 0  # the log end when that began, which becomes the log start
@@ -323,7 +326,8 @@ class QueueCoordinatorCore:
         return self._restated_from
 
     def _is_log_long(self) -> bool:
-        if self._log_bytes <= max(RESTATE_BYTES, 2 * self._restated_bytes):
+        least_bytes = RESTATE_BYTES // EARLY_SHARE if self.is_short_of_room else RESTATE_BYTES
+        if self._log_bytes <= max(least_bytes, 2 * self._restated_bytes):
             return False
         partitions = sum(len(of_topic) for queue in self.queues.values() for of_topic in queue.partitions.values())
         return self._log_bytes > RESTATE_FACTOR * (ENTRY_BYTES * self.context.open_jobs + PARTITION_BYTES * partitions)

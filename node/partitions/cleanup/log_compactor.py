@@ -18,7 +18,7 @@ import os
 import subprocess
 import sys
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Protocol, TypeVar
@@ -30,7 +30,7 @@ from penstock.node.partitions.cleanup.cleaner import RetentionClock, retention_o
 from penstock.node.partitions.cleanup.policy import CompactionCandidate, due_logs
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.process.threads import Work, in_thread, in_thread_for_each, wait_for_exit
-from penstock.raft.metadata.image import MetadataImage, TopicConfig
+from penstock.raft.metadata.image import MetadataImage, TopicConfig, TopicInfo
 from penstock.storage import (
     Compact,
     DamagedBlockError,
@@ -59,6 +59,8 @@ GROUP_WRITES = 16
 GROUP_OFFSETS = 1024
 """Limits of the steps in one write. The store rewrites the batches between them too, so their distance counts."""
 MAX_REST_S = 1.0
+EARLY_SHARE = 16
+"""While the reserve is low, an internal topic's log is compacted with a part in this many of the usual dirty bytes."""
 
 
 class PlannedCompactionWrite(NamedTuple):
@@ -224,6 +226,8 @@ class CompactionLimits:
     """Memory for the keys of one compaction."""
     internal_bytes: int = 0
     """With fewer uncompacted bytes than this, a log of an internal topic is compacted only to remove tombstones."""
+    is_reserve_low: Callable[[], bool] = lambda: False
+    """Whether the store is full and short of its reserve. Then internal topics are compacted early, and wholly."""
 
 
 @dataclass(slots=True)
@@ -316,7 +320,7 @@ class LogCompactor:
     def _is_unchanged(self, partition: Partition, config: TopicConfig) -> bool:
         """Whether the replica is still here, and its topic has the same settings: a round can take hours."""
         topic = self._image().topics.get(partition.key.topic_id)
-        return topic is not None and topic.config == config and not partition.shell.failed
+        return topic is not None and self._config_of(topic) == config and not partition.shell.failed
 
     async def _compact_and_record(self, partition: Partition, log: Log, config: TopicConfig, now_ms: int) -> None:
         """Compact one log, and note the result."""
@@ -346,13 +350,20 @@ class LogCompactor:
         for partition in self._partitions():
             topic = topics.get(partition.key.topic_id)
             if topic is not None and topic.config.compacts and not topic.config.restoring:
-                compacted.append((partition, topic.config, topic.internal))
+                compacted.append((partition, self._config_of(topic), topic.internal))
         present = {partition.key for partition, *_ in compacted}
         for key in self._past.keys() - present:
             del self._past[key]
         for key in self._waiting_since.keys() - (present - self._past.keys()):
             del self._waiting_since[key]
         return compacted
+
+    def _config_of(self, topic: TopicInfo) -> TopicConfig:
+        """Return the settings by which a topic is compacted now."""
+        config = topic.config
+        if topic.internal and self._limits.is_reserve_low():
+            return replace(config, min_compaction_lag_ms=0, min_dirty_ratio=config.min_dirty_ratio / EARLY_SHARE)
+        return config
 
     async def _candidate(
         self, partition: Partition, config: TopicConfig, *, internal: bool
@@ -384,7 +395,7 @@ class LogCompactor:
             self._tombstones_due_ms(partition, config),
             None if idle_s is None else int(idle_s * 1000),
             last_compaction is not None and last_compaction.was_vain,
-            self._limits.internal_bytes if internal else 0,
+            self._limits.internal_bytes // (EARLY_SHARE if self._limits.is_reserve_low() else 1) if internal else 0,
             last_compaction is not None and last_compaction.was_partial,
         )
 

@@ -59,6 +59,8 @@ class LeaderAndIsr(NamedTuple):
     min_insync_replicas: int
     """The topic's setting, plus the members of `isr` that do not count as copies: see `PartitionInfo.copies`."""
     elr: frozenset[int] = frozenset()
+    full: frozenset[int] = frozenset()
+    """The replicas whose store is full but has a reserve (rule 124). It changes without a new `partition_epoch`."""
 
 
 class ReplicaSessionRefusal(Enum):

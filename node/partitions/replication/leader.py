@@ -732,7 +732,8 @@ class LeaderCore:
         for node, progress in self._progress.items():
             if node in self._view.isr or not self._may_join(progress):
                 continue
-            if (self._is_frozen or node not in self.unfit) and (proposed := self._propose_to_add(node, progress)):
+            is_wanted = self._is_frozen or (node not in self.unfit and node not in self._view.full)  # rules 72, 124
+            if is_wanted and (proposed := self._propose_to_add(node, progress)):
                 return proposed
         return []
 

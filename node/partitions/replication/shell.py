@@ -175,6 +175,10 @@ class ReplicaDependencies(Protocol[ReplicaT_contra]):
         """Whether this node's store refuses appends because it is full."""
         ...
 
+    def store_has_reserve(self) -> bool:
+        """Whether this node's store is full, but takes markers and the appends of internal topics."""
+        ...
+
     def durability_of(self, nodes: frozenset[int]) -> int:
         """Return the weakest v1.Durability of these nodes."""
         ...

@@ -166,9 +166,7 @@ CONDITIONS: Mapping[str, ConditionText] = {
     ),
     "STORE_FULL": ConditionText(
         "writes to a partition go on while enough of its replicas are on nodes with space",
-        f"{_ROOM}, and `penstock topic trim TOPIC --before TIME` or `penstock topic delete TOPIC` frees them. "
-        "finished_retention_ms deletes nothing while queues cannot write, but with it `penstock topic describe TOPIC` "
-        "names the offset for a trim that spares their jobs",
+        f"{_ROOM}, and `penstock topic trim TOPIC --before TIME` or `penstock topic delete TOPIC` frees them",
         one=f"the store of broker {{node_id}} is full, refuses writes and leads only if no other broker can: {_SPACE}",
         many=f"the stores of {{nodes}} are full, refuse writes and lead only if no other broker can: {_SPACE}",
     ),
@@ -473,6 +471,14 @@ CONDITIONS: Mapping[str, ConditionText] = {
         one="broker {node_id} goes on with the certificate that it read before: {why}",
         many="new certificates of {nodes} cannot be used, so the former ones are",
         each="{why}",
+    ),
+    "STORE_RESERVE_USED_UP": ConditionText(
+        "where these nodes are needed, groups cannot commit, jobs are not taken or settled, and transactions stay open",
+        f"{_ROOM}, and `penstock topic trim TOPIC --before TIME` or `penstock topic delete TOPIC` frees them. "
+        "finished_retention_ms deletes nothing while queues cannot write, but with it `penstock topic describe TOPIC` "
+        "names the offset for a trim that spares their jobs",
+        one="the store of broker {node_id} is full, and its reserve for groups, queues and transactions is used up",
+        many="the stores of {nodes} are full, and their reserves for groups, queues and transactions are used up",
     ),
     "SEGMENTS_REFUSED": ConditionText(
         "no effect yet; records go to the state store, which grows and does not shrink by itself",

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from penstock.chaos.disks import DiskKind, Disks, missing
-from penstock.client import Admin, Producer, TopicPartition
+from penstock.client import Admin, Consumer, Producer, TopicPartition
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
@@ -105,7 +105,7 @@ async def refusal(bootstrap: str, topic: str, value: bytes, partition: int | Non
 
 
 async def test_all_disks_full_refuse_writes_and_serve_reads(nodes: DevCluster, disks: Disks) -> None:
-    """Of each partition the last member stays and leads; metadata still changes; room alone brings everything back."""
+    """The members that a partition needs stay; metadata still changes; room alone brings everything back."""
     cluster = nodes
     async with Admin(cluster.bootstrap) as admin:
         await create_topic(admin, TOPIC, partitions=3)
@@ -124,7 +124,11 @@ async def test_all_disks_full_refuse_writes_and_serve_reads(nodes: DevCluster, d
             return set((await stores(admin)).values()) == {"full"}
 
         await poll_until(is_full)
-        assert [len(isr) for isr in await isrs(admin)] == [1] * 3
+
+        async def has_minimum() -> bool:
+            return all(len(isr) >= 2 for isr in await isrs(admin))
+
+        await poll_until(has_minimum)
         reasons = set()
         while Reason.STORE_FULL not in reasons:  # another where time is up before the leader was heard
             reasons.add(await refusal(cluster.bootstrap, TOPIC, b"refused"))
@@ -142,6 +146,52 @@ async def test_all_disks_full_refuse_writes_and_serve_reads(nodes: DevCluster, d
     assert {partition: rows[: len(before[partition])] for partition, rows in after.items()} == before
     values = [value for rows in after.values() for _, value in rows]
     assert values.count(b"after 99") == 1
+
+
+async def take_all(consumer: Consumer, count: int) -> list:
+    found: dict = {}
+
+    async def has_all() -> bool:
+        found.update(((one.partition, one.offset), one) for one in await consumer.poll())
+        return len(found) >= count
+
+    await poll_until(has_all)
+    return list(found.values())
+
+
+async def test_programs_work_off_what_three_full_disks_hold(nodes: DevCluster, disks: Disks) -> None:
+    """Others fill the disks to the last byte, and a node restarts. No group and no queue has existed before."""
+    bootstrap = nodes.bootstrap
+    async with (
+        Admin(bootstrap) as admin,
+        Producer(bootstrap, transactional_id="open", transaction_timeout_ms=300_000) as producer,
+    ):
+        await create_topic(admin, TOPIC, partitions=3)
+        await admin.create_topic(FILLER_TOPIC, partitions=3, replication_factor=1)
+        await healthy(nodes)
+
+        async def is_full() -> bool:
+            for partition in range(len(NODES)):
+                await refusal(bootstrap, FILLER_TOPIC, bytes(50_000), partition)
+            return set((await stores(admin)).values()) == {"full"}
+
+        async with producer.transaction() as transaction:
+            await asyncio.gather(*[await transaction.send(TOPIC, b"%d" % n, partition=n % 3) for n in range(30)])
+            for node_id in NODES:
+                disks.fill(node_id)
+            await poll_until(is_full)
+            nodes.kill(2)
+            nodes.start([2])
+            await asyncio.to_thread(nodes.wait_serving)
+        async with Consumer(bootstrap, group="g", topics=TOPIC, start="earliest", isolation="read_committed") as member:
+            assert {record.value for record in await take_all(member, 30)} == {b"%d" % n for n in range(30)}
+            await member.commit()
+        await admin.create_queue("q", [TOPIC], start="earliest")
+        async with Consumer(bootstrap, queue="q", topics=TOPIC) as worker:
+            worker.done(await take_all(worker, 30))
+            await worker.commit()
+        await poll_until(is_full)
+        assert "STORE_RESERVE_USED_UP" not in {warning.reason for warning in (await admin.health()).warnings}
 
 
 HEAP_TOPIC, KEPT_TOPIC = "heap", "ledger"

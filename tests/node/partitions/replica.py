@@ -112,6 +112,9 @@ class Replica:
     def store_is_full(self) -> bool:
         return self.disk.full
 
+    def store_has_reserve(self) -> bool:
+        return self.store.room.has_reserve
+
     def durability_of(self, nodes: frozenset[int]) -> int:
         return common_pb2.DURABILITY_COMMIT
 

@@ -69,6 +69,7 @@ class Bench:
         self, store: Store, log: Log, config: TopicConfig, *, grows: bool = True, key_bytes: int = 1 << 20
     ) -> None:
         self.runs = 0
+        self.is_reserve_low = False
         self.when_planned: Callable[[], None] = lambda: None
         self.replica = Replica(log)
         self.others: list[Replica] = []
@@ -83,7 +84,7 @@ class Bench:
             self._submit,
             self,
             RetentionClock(lambda: NOW_MS, lambda: True),
-            CompactionLimits(1, key_bytes),
+            CompactionLimits(1, key_bytes, 1 << 20, lambda: self.is_reserve_low),
             on_damage=lambda _: None,
         )
 
@@ -386,3 +387,17 @@ async def test_tombstones_that_a_lease_has_saved_go_after_it(store, monkeypatch)
         leases.release(1)
         bench.long_after()
     assert removed == [0, 0, 1]
+
+
+@pytest.mark.parametrize("internal", [False, True])
+async def test_an_internal_topic_is_compacted_early_when_the_reserve_is_low(store, internal):
+    log = new_log(store)
+    append(store, log, *(batch(at, [NOW_MS], value=bytes(1_000)) for at in range(100)))
+    commit(store, CheckpointHighWatermark(log, 100))
+    config = TopicConfig(cleanup_policy=common_pb2.CLEANUP_POLICY_COMPACT, min_compaction_lag_ms=600_000)
+    bench = Bench(store, log, config, grows=False)
+    bench.topic.internal = internal
+    assert not await bench.compactor.compact_due()
+    bench.is_reserve_low = True
+    await bench.compactor.compact_due()
+    assert log.state.record_count == (1 if internal else 100)

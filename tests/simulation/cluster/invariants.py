@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from penstock.node.partitions.replication.replica import ReplicaRole
 from penstock.raft.metadata.image import MetadataImage, PartitionInfo
-from penstock.raft.metadata.isr import is_full
+from penstock.raft.metadata.isr import is_exhausted, is_full
 from penstock.raft.metadata.records import encode_image
 from penstock.storage import Append, DropLog, LogBatch, Outcome, PartitionKey, ResetLog, Truncate, Write
 from penstock.storage.producers import ProducerState, advance
@@ -315,11 +315,11 @@ class OnlyTheLiveAreInSync(Invariant):
 
 
 class FullStoresStepBack(Invariant):
-    """Whose store is full stays in an ISR only among others that are, and joins none but as the leader from the ELR."""
+    """Whose store takes nothing stays in an ISR only among the like, and joins none but as the leader from the ELR."""
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
-        full = {node_id for node_id in new.nodes if is_full(new.nodes, node_id)}
-        became = {node_id for node_id in full if not is_full(old.nodes, node_id)}
+        full = {node_id for node_id in new.nodes if is_exhausted(new.nodes, node_id)}
+        became = {node_id for node_id in full if not is_exhausted(old.nodes, node_id)}
         for _ in became:
             self.checks.count("stores noted as full")
         if not full or new.version != old.version + 1:

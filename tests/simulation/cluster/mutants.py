@@ -26,10 +26,10 @@ from penstock.client.consumer.fetcher import ConsumerFetcher
 from penstock.client.producer import sequencing
 from penstock.client.producer.sequencing import InFlightBatchWindow
 from penstock.node.cluster import node_admin
-from penstock.node.cluster.controller import election, reassignments, registrations
+from penstock.node.cluster.controller import election, heartbeats, reassignments, registrations
 from penstock.node.cluster.controller.core import ControllerCore
 from penstock.node.cluster.session.core import BrokerLifecycleCore
-from penstock.node.partitions import Partition
+from penstock.node.partitions import Partition, replicas
 from penstock.node.partitions.cleanup import cleaner
 from penstock.node.partitions.producer_state import ProducerStateManager
 from penstock.node.partitions.replicas import ReplicaManager
@@ -51,6 +51,7 @@ from tests.simulation.cluster.broken import cleanup, clients, metadata, nodes
 from tests.simulation.cluster.filling import with_full_nodes
 from tests.simulation.cluster.late_calls import has_late_calls
 from tests.simulation.cluster.plan import options_of
+from tests.simulation.cluster.working_off import with_reserves
 from tests.simulation.cluster.world import World
 from tests.simulation.store import group
 from tests.simulation.store.group import MemoryGroup
@@ -454,6 +455,30 @@ MUTANTS: tuple[Mutant, ...] = (
         FEW,
         ((election, "full_leader_for_move", nodes.nothing),),
         world_of=with_full_nodes,
+    ),
+    _mutant(
+        "124 needed full nodes leave",
+        "124",
+        "an ISR falls below its minimum, so that nothing is committed",
+        FEW,
+        (Edit(heartbeats.HeartbeatReports, "heard", "request.has_reserve and", "False and"),),
+        world_of=with_reserves,
+    ),
+    _mutant(
+        "124 new records use the reserve",
+        "124",
+        "a leader with room fills the reserves of its followers",
+        FEW,
+        (Edit(Partition, "_check_reserve", "view.full & view.isr", "frozenset()"),),
+        world_of=with_reserves,
+    ),
+    _mutant(
+        "124 full replicas do not catch up",
+        "124",
+        "a marker waits behind a batch that a full follower lacks",
+        FEW,
+        (Edit(replicas, "_reserve_use", "ReserveUse.REPLICATION", "ReserveUse.MARKERS"),),
+        world_of=with_reserves,
     ),
     _mutant(
         "28 a full node keeps what has moved",

@@ -50,6 +50,8 @@ class Disk(ABC, Generic[Copy]):
         """Level at which it is opened."""
         self.full = False
         """Appends are refused with StoreFullError meanwhile."""
+        self.has_reserve = False
+        """While it is full, it takes the appends for which a store has a reserve. Only a disk in memory does."""
         self._armed: tuple[int, Fault] | None = None
 
     @abstractmethod

@@ -77,7 +77,7 @@ class MemoryGroup:
     def __init__(self, store: MemoryStore, refused: StoreFullError | None) -> None:
         """`refused`: what appends fail with."""
         self._store = store
-        self._refused = refused
+        self._refused, self._reserve = refused, store.room.reserve_budget()
         self._failed: set[int] = set()
         self._rows: dict[int, Row] = {}  # what changed, by local id
         self._producers: dict[int, dict[int, ProducerState]] = {}  # by data id; this group's own
@@ -165,7 +165,7 @@ class MemoryGroup:
     def _append(self, write: Append) -> Log:
         row = self._continuing_row(write.log, write.leader_epoch)
         check_append(write, row.state)
-        if self._refused is not None:
+        if self._refused is not None and not self._reserve.take(write):
             raise self._refused
         self._rows[row.local] = self._appended(row, write.leader_epoch, write.batches)
         return write.log

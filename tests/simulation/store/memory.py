@@ -36,8 +36,10 @@ from penstock.storage.disk_space import DiskSpaceGuard, DiskSpaceState, DiskSpac
 from penstock.storage.layout import BATCH_ROW_BYTES, NO_MAXIMUM, NO_TIME, pack_marker_undo
 from penstock.storage.producers import ProducerState
 from penstock.storage.refusals import check_read, dropped
+from penstock.storage.reserve import ReserveBudget
 from penstock.storage.search import records_of
 from penstock.storage.transactions import ended_by, is_last_marker
+from penstock.storage.types import ReserveUse
 
 T = TypeVar("T")
 Undo = tuple[int, ProducerState | None, int]
@@ -113,6 +115,7 @@ class MemoryLog(Log):
         self.key = row.key
         self.local = row.local
         self.state = row.state
+        self.reserve_use = ReserveUse.NONE
         self.row: Row | None = row  # None: dropped, or the store is closed
 
     def put(self, row: Row) -> None:
@@ -309,6 +312,16 @@ class MemoryRoom(DiskSpaceGuard):
 
     def __init__(self, is_full: Callable[[], bool]) -> None:
         self._is_full = is_full
+        self.is_reserve_left: Callable[[], bool] = lambda: False
+
+    @property
+    def has_reserve(self) -> bool:  # type: ignore[override]
+        """See DiskSpaceGuard."""
+        return self._is_full() and self.is_reserve_left()
+
+    def reserve_budget(self) -> ReserveBudget:
+        """It has no end until the world says so."""
+        return ReserveBudget(1 << 30 if self.has_reserve else 0)
 
     @property
     def state(self) -> DiskSpaceState:  # type: ignore[override]

@@ -409,6 +409,7 @@ class HeartbeatRequest(_message.Message):
     STORE_STATE_FIELD_NUMBER: _builtins.int
     WALL_TIME_MS_FIELD_NUMBER: _builtins.int
     USAGE_FIELD_NUMBER: _builtins.int
+    HAS_RESERVE_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     node_epoch: _builtins.int
     draining: _builtins.bool
@@ -417,6 +418,8 @@ class HeartbeatRequest(_message.Message):
     """penstock.v1.StoreState"""
     wall_time_ms: _builtins.int
     """the node's clock, ms since the Unix epoch; 0: not told"""
+    has_reserve: _builtins.bool
+    """the store is FULL, but takes markers and the appends of internal topics"""
     @_builtins.property
     def usage(self) -> Global___UsageReport:
         """absent unless a prefix has a quota that nodes measure"""
@@ -430,10 +433,11 @@ class HeartbeatRequest(_message.Message):
         store_state: _builtins.int = ...,
         wall_time_ms: _builtins.int = ...,
         usage: Global___UsageReport | None = ...,
+        has_reserve: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["draining", b"draining", "node_epoch", b"node_epoch", "node_id", b"node_id", "store_state", b"store_state", "usage", b"usage", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["draining", b"draining", "has_reserve", b"has_reserve", "node_epoch", b"node_epoch", "node_id", b"node_id", "store_state", b"store_state", "usage", b"usage", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -637,20 +637,26 @@ class NoteStoreState(_message.Message):
     NODE_ID_FIELD_NUMBER: _builtins.int
     NODE_EPOCH_FIELD_NUMBER: _builtins.int
     STATE_FIELD_NUMBER: _builtins.int
+    HAS_RESERVE_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     node_epoch: _builtins.int
     state: _builtins.int
     """penstock.v1.StoreState"""
+    has_reserve: _builtins.bool
+    """Feature level 22. The FULL store takes markers and the appends of internal topics. Then the node stays in each ISR
+    that has too few members with room, and may join ISRs.
+    """
     def __init__(
         self,
         *,
         node_id: _builtins.int = ...,
         node_epoch: _builtins.int = ...,
         state: _builtins.int = ...,
+        has_reserve: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_epoch", b"node_epoch", "node_id", b"node_id", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_reserve", b"has_reserve", "node_epoch", b"node_epoch", "node_id", b"node_id", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3219,6 +3225,7 @@ class NodeRecord(_message.Message):
     OPEN_LISTENERS_FIELD_NUMBER: _builtins.int
     MACHINE_FIELD_NUMBER: _builtins.int
     LISTENERS_FIELD_NUMBER: _builtins.int
+    HAS_RESERVE_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     node_epoch: _builtins.int
     store_id: _builtins.bytes
@@ -3236,6 +3243,8 @@ class NodeRecord(_message.Message):
     """penstock.v1.StoreState; 0: not noted"""
     machine: _builtins.str
     """feature level 12"""
+    has_reserve: _builtins.bool
+    """feature level 22"""
     @_builtins.property
     def client_address(self) -> Global___NodeAddress: ...
     @_builtins.property
@@ -3275,10 +3284,11 @@ class NodeRecord(_message.Message):
         open_listeners: _abc.Iterable[_builtins.str] | None = ...,
         machine: _builtins.str = ...,
         listeners: _abc.Iterable[Global___NodeListener] | None = ...,
+        has_reserve: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["client_address", b"client_address", "kafka_address", b"kafka_address", "peer_address", b"peer_address"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_address", b"client_address", "draining", b"draining", "durability", b"durability", "fenced", b"fenced", "journal_id", b"journal_id", "kafka_address", b"kafka_address", "listeners", b"listeners", "machine", b"machine", "may_vote", b"may_vote", "node_epoch", b"node_epoch", "node_id", b"node_id", "open_listeners", b"open_listeners", "peer_address", b"peer_address", "rack", b"rack", "start_id", b"start_id", "store_id", b"store_id", "store_state", b"store_state", "supported_level", b"supported_level", "version", b"version", "voter", b"voter"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_address", b"client_address", "draining", b"draining", "durability", b"durability", "fenced", b"fenced", "has_reserve", b"has_reserve", "journal_id", b"journal_id", "kafka_address", b"kafka_address", "listeners", b"listeners", "machine", b"machine", "may_vote", b"may_vote", "node_epoch", b"node_epoch", "node_id", b"node_id", "open_listeners", b"open_listeners", "peer_address", b"peer_address", "rack", b"rack", "start_id", b"start_id", "store_id", b"store_id", "store_state", b"store_state", "supported_level", b"supported_level", "version", b"version", "voter", b"voter"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
