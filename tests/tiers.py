@@ -278,6 +278,7 @@ NIGHTLY = (
     "cluster/backups/test_kept_backups.py::test_a_location_with_little_change_stays_below_three_times_its_data[tiered]",
     "cluster/storage/test_full_disks.py::test_all_disks_full_refuse_writes_and_serve_reads[tmpfs]",
     "cluster/storage/test_full_disks.py::test_one_full_disk_costs_a_replica_and_nothing_else[tmpfs]",
+    "cluster/storage/test_full_disks.py::test_programs_work_off_what_three_full_disks_hold[tmpfs]",
     "cluster/storage/test_full_disks.py::test_retention_alone_brings_writing_back[tmpfs]",
     "cluster/topics/test_many_subscribers.py",
     "floods/test_grpc.py::test_callers_at_the_port_for_nodes_whose_certificate_is_not_a_nodes",

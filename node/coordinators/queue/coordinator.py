@@ -141,6 +141,8 @@ class QueueCoordinator(BaseCoordinator):
         if self._timer is not None:
             self._timer.cancel()
         self._refuse_callers(error)
+        for queue in self.core.queues.values():
+            queue.release()
 
     def _refuse_callers(self, error: PenstockError) -> None:
         """Answer all waiting callers now. The step in progress may still be committed."""

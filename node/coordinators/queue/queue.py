@@ -287,6 +287,12 @@ class Queue:
         # The first 16 bytes of each key are the id of a dead-letter topic. The rows of deleted topics are dropped.
         self.retried = {key: end for key, end in self.retried.items() if end and key[0][:16] in image.topics}
 
+    def release(self) -> None:
+        """End the cycles of references through the partitions, so that a closed coordinator is freed at once."""
+        context = self.context
+        for partitions in (context.dirty, context.offering, context.to_plan, context.to_sweep):
+            partitions.clear()
+
     def close(self, error: PenstockError) -> None:
         """The queue was deleted."""
         for call in self.waiting_calls():

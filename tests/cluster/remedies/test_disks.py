@@ -103,8 +103,8 @@ def stack() -> Iterator[ExitStack]:
 def begin(tmp_path: Path, stack: ExitStack) -> Begin:
     """Start three nodes, of which the `small` ones have a `store_bytes`. A fourth is planned."""
 
-    def start(small: tuple[int, ...] = OLD, disks: Disks | None = None) -> DiskOperator:
-        plan = make_plan(free_ports(2 * NEW), limits={**LIMITS, "store_bytes": 0})
+    def start(small: tuple[int, ...] = OLD, disks: Disks | None = None, **limits: int) -> DiskOperator:
+        plan = make_plan(free_ports(2 * NEW), limits={**LIMITS, "store_bytes": 0, **limits})
         if disks is not None:
             placed = (replace(node, data_dir=str(disks.data_dir(node.node_id))) for node in plan.nodes)
             plan = replace(plan, nodes=tuple(placed))
@@ -203,8 +203,8 @@ def test_deleting_makes_room(begin: Begin, command: str) -> None:
 
 @pytest.mark.parametrize("small", [OLD, (2, 3)], ids=["all", "most"])
 def test_finished_jobs_are_trimmed(begin: Begin, small: tuple[int, ...]) -> None:
-    """A worker has asked for jobs since the disks are full, so the queue has something to write."""
-    operator, finished = begin(small), 20
+    """A worker has asked for jobs since the disks are full, so the queue has something to write, and no reserve."""
+    operator, finished = begin(small, store_ballast_bytes=0), 20
     operator.admin.create_topic("mails", 1, 3)
     operator.run("penstock queue create mailing --topic mails")
     operator.write("mails", *(os.urandom(400_000) for _ in range(finished)))
@@ -215,6 +215,7 @@ def test_finished_jobs_are_trimmed(begin: Begin, small: tuple[int, ...]) -> None
     operator.fill("mails", partitions=1)
     with suppress(PenstockError), blocking.Consumer(bootstrap, topics=["mails"], queue="mailing") as worker:
         worker.poll_jobs(timeout=5.0)
+    wait_until(lambda: operator.run("penstock cluster health", code=None), lambda text: "STORE_RESERVE_USED_UP" in text)
     operator.type("penstock topic alter mails")
     said = f"No queue needs the records before offset {finished}"
     wait_until(lambda: operator.type("penstock topic describe mails"), lambda text: said in text, every_s=1.0)

@@ -6,6 +6,7 @@ and the session timers, and sends the groups' changes to the controller (see Gro
 
 import asyncio
 import logging
+import weakref
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 
 from penstock.internal.v1 import metadata_pb2
@@ -216,13 +217,14 @@ class GroupMembershipManager:
 
     def _new_core(self, group: ConsumerGroupMetadata) -> ConsumerGroupCore:
         coordinator = CoordinatorEpoch(self._dependencies.node_id, self._dependencies.leader_epoch)
+        manager = weakref.proxy(self)  # it owns the core
         return ConsumerGroupCore(
             group,
             coordinator,
             self._limits,
             self._catalog,
             self._dependencies.now_ms(),
-            lambda: self.client_assigned_members(group.group_id),
+            lambda: manager.client_assigned_members(group.group_id),
         )
 
     def _add_core(self, group: ConsumerGroupMetadata) -> ConsumerGroupCore:
