@@ -45,6 +45,8 @@ CALM_BELOW = 0.10
 RESUME_SHARE = 0.95
 """FULL ends when the share in use is below this."""
 EXHAUSTED_BYTES = 1024 * 1024
+LEAST_RESERVE_BYTES = 16 * 1024
+"""A smaller reserve counts as used up, however small the ballast is."""
 REFUSED_SECONDS = (3, 8)
 """Failed segment writes are reported if they have happened in 3 of the last 8 seconds."""
 
@@ -210,7 +212,7 @@ class DiskSpaceGuard:
         ballast.leaves_bytes = environment.reserve_bytes // 2 if draws and is_full else 0
         left = self._room_in_reserve(usage) if draws else 0
         was_used_up = self.state is DiskSpaceState.FULL and not self.has_reserve
-        is_left = left > ballast.kept_bytes // (4 if was_used_up else 8)
+        is_left = left > max(LEAST_RESERVE_BYTES, ballast.kept_bytes // (4 if was_used_up else 8))
         if is_full and is_left == was_used_up and (self.state is DiskSpaceState.FULL or not is_left):
             text = "has room again" if is_left else "is used up: groups, queues and transactions cannot write either"
             _log.warning("the reserve of the store at %s %s", environment.path, text)

@@ -90,7 +90,8 @@ class NodeLimits:
     """Space left free on the file system; at most an eighth of it."""
     store_ballast_bytes: int = 64 * 1024 * 1024
     """Space allocated in advance, so that deleting works on a full disk; at most an eighth of the file system or of
-    `store_bytes`. The [ballast](docs/operations/disks.md#full-disks) also has room for the journal's batches."""
+    `store_bytes`. The [ballast](docs/operations/disks.md#full-disks) also has room for the journal's batches, and for
+    the reserve from which groups, queues and transactions go on."""
     store_watermark_percent: int = 85
     """Percentage of its capacity at which a store counts as nearly full; 11 to 94."""
     store_map_bytes: int = 0

@@ -27,10 +27,14 @@ async def answer_of(call: Awaitable[Response]) -> Response:
     except grpc.RpcError as error:
         raise from_call(error) from error
     except asyncio.CancelledError:
-        task = asyncio.current_task()
-        if task is None or task.cancelling():
+        if _is_cancelling():  # the task in a variable would form a cycle with its error, and keep its caller in memory
             raise
         raise PenstockError(Reason.OUTCOME_UNKNOWN, "the connection was closed during the call") from None
+
+
+def _is_cancelling() -> bool:
+    task = asyncio.current_task()
+    return task is None or task.cancelling() > 0
 
 
 def status_of(call: Any) -> Status | None:

@@ -204,7 +204,7 @@ def test_deleting_makes_room(begin: Begin, command: str) -> None:
 @pytest.mark.parametrize("small", [OLD, (2, 3)], ids=["all", "most"])
 def test_finished_jobs_are_trimmed(begin: Begin, small: tuple[int, ...]) -> None:
     """A worker has asked for jobs since the disks are full, so the queue has something to write, and no reserve."""
-    operator, finished = begin(small, store_ballast_bytes=0), 20
+    operator, finished = begin(small, store_ballast_bytes=1), 20
     operator.admin.create_topic("mails", 1, 3)
     operator.run("penstock queue create mailing --topic mails")
     operator.write("mails", *(os.urandom(400_000) for _ in range(finished)))
