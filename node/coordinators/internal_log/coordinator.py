@@ -10,6 +10,7 @@ Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio
+import contextlib
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
@@ -100,8 +101,10 @@ class BaseCoordinator(ABC):
 
     def _ended(self, task: "asyncio.Task[None]") -> None:
         self._tasks.discard(task)
-        if not task.cancelled() and (fault := task.exception()) is not None:
-            self.fail(fault)
+        # A cancelled task keeps its error until that is asked for, and the error's frames may hold the task in turn.
+        with contextlib.suppress(asyncio.CancelledError):
+            if (fault := task.exception()) is not None:
+                self.fail(fault)
 
     async def _load_table(
         self, load: Callable[[Partition, int], Awaitable[Table]], logger: logging.Logger
