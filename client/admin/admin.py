@@ -97,6 +97,7 @@ from penstock.client.admin.quotas import Quota, QuotaUsage
 from penstock.client.admin.reassignments import ChangedPartition, DowntimeCheck, Reassignment
 from penstock.client.admin.schemas import Compatibility, SchemaCheck, SchemaReference, SchemaVersion, SubjectList
 from penstock.client.admin.topic_config import ConfigValue
+from penstock.client.admin.topic_sizes import stored_bytes
 from penstock.client.admin.transactions import TransactionDescription, TransactionList, TransactionState
 from penstock.client.admin.trimming import TrimPoint, points_of, trim
 from penstock.client.consumer import seen_notes
@@ -213,6 +214,13 @@ class Admin:
     async def list_topics(self, *, include_internal: bool = False) -> list[TopicDescription]:
         """Return all topics, sorted by name."""
         return await topic_requests.list_topics(self._caller, include_internal=include_internal)
+
+    async def stored_bytes(self, topics: Iterable[TopicDescription]) -> dict[str, int]:
+        """Return the bytes of all replicas of these topics by name, as they count for the quota `stored_bytes`.
+
+        It waits at most 2 s for the nodes. A topic is missing if no replica of one of its partitions has answered.
+        """
+        return await stored_bytes(self._caller, list(topics))
 
     async def describe_topic(self, name: str) -> TopicDescription:
         """Return one topic. Raises UnknownTopicError."""

@@ -130,6 +130,13 @@ class Admin(BlockingClient):
         """Return all topics, sorted by name."""
         return self._run(self._inner.list_topics(include_internal=include_internal))
 
+    def stored_bytes(self, topics: Iterable[TopicDescription]) -> dict[str, int]:
+        """Return the bytes of all replicas of these topics by name, as they count for the quota `stored_bytes`.
+
+        It waits at most 2 s for the nodes. A topic is missing if no replica of one of its partitions has answered.
+        """
+        return self._run(self._inner.stored_bytes(topics))
+
     def describe_topic(self, name: str) -> TopicDescription:
         """Return one topic. Raises UnknownTopicError."""
         return self._run(self._inner.describe_topic(name))

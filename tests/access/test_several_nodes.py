@@ -11,6 +11,8 @@ from typing import Any
 import grpc
 import pytest
 
+from penstock.client import Admin, blocking, cli
+from penstock.client.cli.settings import Settings
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
@@ -29,6 +31,7 @@ from penstock.v1.quota_service_pb2 import AlterPrefixQuotaRequest
 from penstock.v1.quota_service_pb2_grpc import QuotaServiceStub
 from tests.access import grpc_requests
 from tests.access.callers import Caller
+from tests.access.clients import as_user
 from tests.access.grpc_call import GrpcCall
 from tests.access.table import GRPC, Row, full_name, rows
 from tests.access.test_every_call import with_rights
@@ -208,6 +211,28 @@ def test_an_owner_sees_the_sizes_of_its_topics_and_of_no_others(root: Caller, te
     for topic_ids, sizes_only in (([own], False), ([], True), ([own, other], True), ([own, bytes(16)], True)):
         request = nodes.ListLogsRequest(topic_ids=topic_ids, sizes_only=sizes_only)
         assert team.refusal(team.cluster.ListLogs, request) is Reason.ACCESS_DENIED
+
+
+def test_a_team_lists_its_quota_and_the_bytes_of_its_topics(
+    root: Caller, team: Caller, cluster: DevCluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def listed(noun: str) -> Any:
+        options = ["--bootstrap-server", cluster.bootstrap, "--format", "json"]
+        code, said = cli.run([noun, "list", *options]), json.loads(capsys.readouterr().out)
+        return said if code == 0 else said["error"]["reason"]
+
+    monkeypatch.setattr(Settings, "admin", lambda _: as_user(Admin(cluster.bootstrap, timeout_ms=60_000), team.token))
+    root.persistently(root.topics.CreateTopic, topics.CreateTopicRequest(name="shop.weighed"))
+    root.publish("shop.weighed")
+    with as_user(blocking.Admin(cluster.bootstrap, timeout_ms=60_000), root.token) as admin:
+        admin.set_prefix_quota("others.", {"queues": 9})
+        assert listed("quota") == "ACCESS_DENIED"
+        admin.set_prefix_quota("shop.", {"queues": 5})
+        own = {"prefix": "shop.", "limits": {"queues": 5}, "used": {"queues": 0}}
+        wait_until(lambda: listed("quota") == {"quotas": [], "prefixes": [own]})
+        size = max(log.size_bytes for node in admin.list_logs(topics=["shop.weighed"]) for log in node.logs)
+    weighed = ("shop.weighed", 3 * size)
+    wait_until(lambda: weighed in [(one["name"], one["stored_bytes"]) for one in listed("topic")["topics"]])
 
 
 @pytest.mark.parametrize("mark", [{"restoring": "backup"}, {"mirror": setting("a")}])

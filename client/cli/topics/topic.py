@@ -216,13 +216,19 @@ def list_(
 ) -> int:
     """List the topics.
 
+    stored_bytes is the size of all replicas on the nodes' disks, as it counts for a quota. A dash means that no replica
+    of some partition answers.
+
     \b
     Example: penstock topic list --format tsv
     """
 
     async def once(admin: Admin) -> int:
         topics = await admin.list_topics(include_internal=include_internal)
-        show(settings, {"topics": [topic_document(topic) for topic in topics]}, _topics_table(topics))
+        sizes, table = await admin.stored_bytes(topics), _topics_table(topics)
+        documents = [{**topic_document(topic), "stored_bytes": sizes.get(topic.name)} for topic in topics]
+        rows = [(*row, sizes.get(topic.name)) for topic, row in zip(topics, table.rows, strict=True)]
+        show(settings, {"topics": documents}, OutputTable((*table.columns, "stored_bytes"), rows))
         return EXIT_OK
 
     return ask(settings, once)

@@ -160,11 +160,14 @@ async def list_logs(node_id: int, source: LocalLogLookup, request: pb.ListLogsRe
     """Answer a ListLogs call."""
     check_topic_ids(request.topic_ids)
     wanted = frozenset(request.topic_ids)
-    logs = {
-        _name(log.key): log
+    selected = [
+        log
         for log in source.logs()
         if (not wanted or log.key.topic_id in wanted) and not (request.strays_only and source.find(log.key))
-    }
+    ]
+    if request.by_topic:
+        return _sizes_by_topic(node_id, selected)
+    logs = {_name(log.key): log for log in selected}
     page_names, token = page(sorted(logs), request.page_size, request.page_token)
     chosen = [logs[name] for name in page_names]
     dirty = await in_thread_for_each(Work.LOG_SIZES, {log.key: partial(_dirty_bytes, log) for log in chosen})
@@ -176,6 +179,16 @@ async def list_logs(node_id: int, source: LocalLogLookup, request: pb.ListLogsRe
     for info in infos if request.sizes_only else ():
         info.ClearField("kept_for")  # it names queues, which may be those of others
     return pb.ListLogsResponse(node_id=node_id, logs=infos, next_page_token=token)
+
+
+def _sizes_by_topic(node_id: int, logs: Iterable[Log]) -> pb.ListLogsResponse:
+    response, by_topic = pb.ListLogsResponse(node_id=node_id), dict[bytes, pb.TopicLogSizes]()
+    for log in logs:
+        if (sizes := by_topic.get(log.key.topic_id)) is None:
+            sizes = by_topic[log.key.topic_id] = response.topics.add(topic_id=log.key.topic_id)
+        sizes.partitions.append(log.key.partition)
+        sizes.size_bytes.append(log.state.size_bytes)
+    return response
 
 
 def check_topic_ids(topic_ids: Iterable[bytes]) -> None:

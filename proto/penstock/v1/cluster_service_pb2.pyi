@@ -800,6 +800,7 @@ class ListLogsRequest(_message.Message):
     TOPIC_IDS_FIELD_NUMBER: _builtins.int
     STRAYS_ONLY_FIELD_NUMBER: _builtins.int
     SIZES_ONLY_FIELD_NUMBER: _builtins.int
+    BY_TOPIC_FIELD_NUMBER: _builtins.int
     page_size: _builtins.int
     """0: 100; at most 1000"""
     page_token: _builtins.str
@@ -807,6 +808,8 @@ class ListLogsRequest(_message.Message):
     """only logs that are not assigned to this node; they are kept for an operator"""
     sizes_only: _builtins.bool
     """Leaves out `kept_for`. With `topic_ids`, the call then needs DESCRIBE on these topics instead of the cluster."""
+    by_topic: _builtins.bool
+    """Answers with `topics` instead of `logs`, all in one page. That is much cheaper. Ignored before 0.21."""
     @_builtins.property
     def topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """none: all"""
@@ -819,10 +822,11 @@ class ListLogsRequest(_message.Message):
         topic_ids: _abc.Iterable[_builtins.bytes] | None = ...,
         strays_only: _builtins.bool = ...,
         sizes_only: _builtins.bool = ...,
+        by_topic: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "sizes_only", b"sizes_only", "strays_only", b"strays_only", "topic_ids", b"topic_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by_topic", b"by_topic", "page_size", b"page_size", "page_token", b"page_token", "sizes_only", b"sizes_only", "strays_only", b"strays_only", "topic_ids", b"topic_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -835,26 +839,61 @@ class ListLogsResponse(_message.Message):
     NODE_ID_FIELD_NUMBER: _builtins.int
     LOGS_FIELD_NUMBER: _builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    TOPICS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     next_page_token: _builtins.str
     @_builtins.property
     def logs(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogInfo]:
         """by topic id and partition"""
 
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicLogSizes]: ...
     def __init__(
         self,
         *,
         node_id: _builtins.int = ...,
         logs: _abc.Iterable[Global___LogInfo] | None = ...,
         next_page_token: _builtins.str = ...,
+        topics: _abc.Iterable[Global___TopicLogSizes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["logs", b"logs", "next_page_token", b"next_page_token", "node_id", b"node_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["logs", b"logs", "next_page_token", b"next_page_token", "node_id", b"node_id", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ListLogsResponse: _TypeAlias = ListLogsResponse  # noqa: Y015
+
+@_typing.final
+class TopicLogSizes(_message.Message):
+    """The sizes of one topic's logs on the node."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.bytes
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def size_bytes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """for each of `partitions`, as in LogInfo"""
+
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.bytes = ...,
+        partitions: _abc.Iterable[_builtins.int] | None = ...,
+        size_bytes: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partitions", b"partitions", "size_bytes", b"size_bytes", "topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TopicLogSizes: _TypeAlias = TopicLogSizes  # noqa: Y015
 
 @_typing.final
 class LogInfo(_message.Message):
