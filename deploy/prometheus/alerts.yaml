@@ -318,3 +318,24 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses programs because a count is at its limit"
           description: "`penstock cluster health` says which one, and what helps."
+      # A limit of 0 that nothing uses is deliberate.
+      - alert: PenstockQuotaNear
+        expr: max by (job, prefix, key) (penstock_quota_used > 0 and penstock_quota_used / penstock_quota_limit >= 0.8)
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The prefix {{ $labels.prefix }} uses 80 % or more of its quota {{ $labels.key }}"
+          description: "At the quota, it is refused more. `penstock quota list` shows the usage, and `penstock cluster health` what helps."
+      - alert: PenstockQuotaReached
+        expr: max by (job, prefix, key) (penstock_quota_used > 0 and penstock_quota_used >= penstock_quota_limit)
+        labels: {severity: warning}
+        annotations:
+          summary: "The prefix {{ $labels.prefix }} has reached its quota {{ $labels.key }}"
+          description: "It is refused more, and other prefixes go on. `penstock cluster health` says what helps."
+      - alert: PenstockMetricsLeftOut
+        expr: sum by (job, kind) (penstock_metrics_left_out) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} {{ $labels.kind }} of {{ $labels.job }} have no metrics"
+          description: "No alert fires for them. Those with members or a growing lag are shown first. `penstock cluster health` says what helps."

@@ -18,6 +18,7 @@ from penstock.node.listeners.grpc_servers import GrpcServers
 from penstock.node.parts.context import NodeContext
 from penstock.node.parts.subsystems import Subsystems
 from penstock.node.process.clock import agreed_ms
+from penstock.node.services.admin.quota_service import QuotaService
 from penstock.node.services.admin.schema_service import SchemaService
 from penstock.node.services.admin.topic_service import TopicService
 from penstock.node.services.rpc.metadata_reader import MetadataReader
@@ -56,6 +57,7 @@ def _methods(node: NodeContext, parts: Subsystems, servers: GrpcServers) -> Mapp
         "TopicService": TopicService(parts.records.locator, reader, parts.membership.client),
         "GroupService": parts.groups.service(reader),
         "QueueService": parts.queues.service(reader),
+        "QuotaService": QuotaService(reader, parts.access.changes),
         "SchemaService": SchemaService(servers.schemas),
     }
     handlers = {

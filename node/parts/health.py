@@ -33,6 +33,7 @@ from penstock.node.services.health.cluster_health import (
 )
 from penstock.node.services.health.group_lags import GroupLagMonitor
 from penstock.node.services.health.progress import ProgressMonitor, ProgressSources
+from penstock.node.services.health.quota_health import QuotaHealthMonitor
 from penstock.node.services.rpc.server import MAX_CONNECTIONS, GrpcHealthStatus
 from penstock.protocol.count_limits import Count, CountLimit
 
@@ -62,6 +63,9 @@ class HealthSubsystem(Subsystem):
         """The standard gRPC health service."""
         self.certificates = [security.files for security in (node.tls, node.peer_tls) if security is not None]
         self._counted = [self._grpc_counts, *(one.counts for one in watched)]
+        self.quotas = QuotaHealthMonitor(lambda: view.image, cluster.reports_for_all)
+        self._costly: list[Callable[[], Iterable[HealthCondition]]] = [one.costly_conditions for one in watched]
+        self._costly.append(self.quotas.conditions)
         self._grpc = _grpc_connections(node)
         self._raft, self._writer = cluster.raft, storage.writer
         self._loop = EventLoopLagDetector(TICK_MS, node.config.limits.slow_loop_ms)
@@ -112,7 +116,7 @@ class HealthSubsystem(Subsystem):
             node.platform.open_files,
             self.highest_counts,
             lambda: [condition for one in (self, *self._watched) for condition in one.conditions()],
-            lambda: [condition for one in self._watched for condition in one.costly_conditions()],
+            lambda: [condition for check in self._costly for condition in check()],
         )
         return NodeHealthMonitor(dependencies, self._loop)
 
@@ -138,6 +142,10 @@ class HealthSubsystem(Subsystem):
     def watch(self, counts: Callable[[], Iterable[Count]]) -> None:
         """Watch the counts of a listener."""
         self._counted.append(counts)
+
+    def watch_conditions(self, conditions: Callable[[], Iterable[HealthCondition]]) -> None:
+        """Watch the conditions of a listener, as often as the costly ones of subsystems."""
+        self._costly.append(conditions)
 
     def highest_counts(self) -> list[Count]:
         """Return the highest count of each limit on this node. Only the controller reports those of the metadata."""

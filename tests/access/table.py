@@ -212,6 +212,7 @@ ListQueues                                | DESCRIBE group            | refused 
 DescribeQueue                             | DESCRIBE group            | refused | refused | denied  | shows
 ListLeases                                | DESCRIBE group            | refused | refused | denied  | answers
 RetryJobs                                 | DELETE group              | refused | refused | denied  | changes
+ListPrefixQuotas                          | DESCRIBE topic            | refused | refused | nothing | shows
 ListMirrors                               | DESCRIBE new topic        | refused | refused | nothing | shows
 PurgeQueue                                | DELETE group              | refused | refused | denied  | changes
 DeleteQueue                               | DELETE group              | refused | refused | denied  | changes

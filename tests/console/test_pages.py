@@ -16,6 +16,8 @@ from penstock.v1 import producer_service_pb2 as producer
 from penstock.v1 import topic_service_pb2 as topics
 from penstock.v1.queue_service_pb2 import CreateQueueRequest, QueueSettings
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
+from penstock.v1.quota_service_pb2 import AlterPrefixQuotaRequest
+from penstock.v1.quota_service_pb2_grpc import QuotaServiceStub
 from tests.access.console_caller import ConsoleCaller
 from tests.console.conftest import PASSWORD, WAIT_MS, Site, log_in
 from tests.waiting import wait_until
@@ -245,6 +247,23 @@ def test_users_and_acls_are_text_and_have_no_secret(keeper: Page, site: Site) ->
     expect(row(keeper, "ACLs", f"User:{name}")).to_contain_text("allowwritetopicshop- prefix")
     expect(row(keeper, "Users", "operator")).to_contain_text("administrator by configuration")
     assert user.token[-20:] not in keeper.content()
+
+
+def test_quotas_have_their_usage_and_prefixes_are_text(keeper: Page, site: Site) -> None:
+    markup, root = "<img src=x onerror=alert(1)>", site.root
+    publish(site, "ads.clicks", {})
+    for prefix, put in {"ads.": {"partitions": PARTITIONS + 1}, markup: {"queues": 0}}.items():
+        root.call(QuotaServiceStub(root.channel).AlterPrefixQuota, AlterPrefixQuotaRequest(prefix=prefix, put=put))
+    keeper.goto("/#/topics")
+    keeper.get_by_role("link", name="Quotas").click()
+    expect(row(keeper, "Quotas", "ads.").get_by_role("cell")).to_have_text(
+        ["ads.", "partitions", "near", "4", "5", "80 %"]
+    )
+    expect(row(keeper, "Quotas", markup)).to_contain_text("none allowed")
+    for prefix, key in (("ads.", "partitions"), (markup, "queues")):  # other tests expect no warning
+        root.call(
+            QuotaServiceStub(root.channel).AlterPrefixQuota, AlterPrefixQuotaRequest(prefix=prefix, removed=[key])
+        )
 
 
 def test_somebody_with_few_rights_sees_no_figures_of_the_cluster(page: Page, site: Site) -> None:

@@ -26,6 +26,7 @@ from penstock.node.listeners.metrics import families
 from penstock.node.network.tls.credentials import CertificateFiles, CertificatePaths
 from penstock.node.process.counters import GRPC, KAFKA, NodeCounters
 from penstock.protocol.health_advice import ADVICE
+from penstock.protocol.prefix_quotas import QuotaUsage
 from penstock.storage.durations import DurationHistogram
 from penstock.v1 import mirror_service_pb2 as mirror
 from penstock.v1.cluster_service_pb2 import HealthProblem
@@ -137,6 +138,10 @@ def latencies(count: int, seconds: float) -> Page:
 
 def mirrored(status: "mirror.MirrorStatus") -> Page:
     return page_of(families.mirror_metrics([mirror.MirroredTopic(name="orders", status=status, behind_ms=301_000)]))
+
+
+def quota(used: int | None, limit: int) -> Page:
+    return page_of(families.quota_metrics([QuotaUsage("ads.", "stored_bytes", limit, used)]))
 
 
 def certificate(home: Path) -> Page:
@@ -281,13 +286,28 @@ def gauges(well: Page, certificate: Page) -> dict[str, Case]:
         "PenstockRetentionPaused": (20, changed(well, penstock_retention_paused=1)),
         "PenstockFilesRunOut": (10, changed(well, process_open_fds=81, process_max_fds=100)),
         "PenstockLimitNear": (10, changed(well, penstock_limit_used=80, penstock_limit_max=100)),
+        "PenstockQuotaNear": (6, well | quota(80, 100)),
+        "PenstockMetricsLeftOut": (10, with_series(well, 'penstock_metrics_left_out{kind="groups"}', 1)),
     }
     quiet = {
         "all jobs are delayed": changed(old_jobs, penstock_queue_delayed_jobs=2),
         "a mirror's first copy": well | mirrored(mirror.MIRROR_STATUS_FIRST_COPY),
+        "a quota has room": well | quota(79, 100),
+        "a quota is not measured yet": well | quota(None, 100),
+        "a quota of 0 that nothing uses": well | quota(0, 0),
     }
     return {name: Case([{0: well, 5: page}], {name: since(first)}) for name, (first, page) in firing.items()} | {
         name: Case([{0: well, 5: page}], {}) for name, page in quiet.items()
+    }
+
+
+def quotas(well: Page) -> dict[str, Case]:
+    follower, near, full = changed(well, penstock_controller=0), well | quota(90, 100), well | quota(100, 100)
+    return {
+        "a quota fills while the controller changes": Case(
+            [{0: well, 5: near, 10: follower}, {0: follower, 10: near, 20: full}],
+            {"PenstockQuotaNear": since(6), "PenstockQuotaReached": since(20)},
+        )
     }
 
 
@@ -353,7 +373,8 @@ def problems() -> dict[str, Case]:
 
 @pytest.fixture(scope="module")
 def cases(well: Page, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Case]:
-    return outages(well) | counters(well) | gauges(well, certificate(tmp_path_factory.mktemp("tls"))) | problems()
+    of_gauges = gauges(well, certificate(tmp_path_factory.mktemp("tls")))
+    return outages(well) | counters(well) | of_gauges | quotas(well) | problems()
 
 
 def test_each_alert_has_a_case(cases: Mapping[str, Case]) -> None:

@@ -195,6 +195,12 @@ def of_web_tokens(node_id: int, *, may_make_tokens: bool) -> Iterator[HealthCond
         yield condition("JWT_MAKES_TOKENS", node_id=node_id)
 
 
+def of_metrics(node_id: int, left_out: Mapping[str, int]) -> Iterator[HealthCondition]:
+    """Yield a condition if things have no metrics. `left_out` has their numbers by kind, such as groups."""
+    if things := " and ".join(f"{count} of its {kind}" for kind, count in left_out.items() if count):
+        yield condition("METRICS_LEFT_OUT", node_id=node_id, things=things)
+
+
 def of_count(count: Count, former: str) -> Iterator[HealthCondition]:
     """Yield a condition if a count is near or at its limit. `former` is the reason that it had last, if any.
 

@@ -33,6 +33,7 @@ PUBLIC = (
     "QueueService/PurgeQueue",
     "QueueService/DeleteQueue",
     "MirrorService/ListMirrors",
+    "QuotaService/ListPrefixQuotas",
     "SchemaService/ListSubjects",
     "SchemaService/GetSchema",
 )

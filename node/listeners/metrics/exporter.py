@@ -11,9 +11,11 @@ from prometheus_client import Metric
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
+from penstock.node.cluster.vitals.conditions import HealthCondition, of_metrics
 from penstock.node.guard.access.call_rules import CLUSTER, CLUSTER_NAME, DESCRIBE
 from penstock.node.guard.access.guard import AccessGuard, CallerCredentials
 from penstock.node.listeners.metrics.families import (
+    MAX_MIRRORS,
     ClusterMetrics,
     ClusterMetricsSource,
     EventLoopLagMonitor,
@@ -23,14 +25,17 @@ from penstock.node.listeners.metrics.families import (
     damage_metrics,
     group_metrics,
     health_metrics,
+    left_out_metrics,
     limit_metrics,
     location_metrics,
     mirror_metrics,
     process_metrics,
     queue_metrics,
+    quota_metrics,
     store_metrics,
     tier_metrics,
     token_metrics,
+    topic_size_metrics,
     traffic_metrics,
     transaction_metrics,
 )
@@ -48,6 +53,7 @@ from penstock.node.parts.transactions import TransactionSubsystem
 from penstock.node.process.clock import loop_s, wall_ms
 from penstock.node.process.threads import Work, in_thread
 from penstock.node.process.usage import StoreUsage
+from penstock.node.services.health.group_lags import MAX_GROUPS
 from penstock.node.services.health.mirror_health import MirrorHealthMonitor
 from penstock.node.services.health.tier_health import TierHealthMonitor
 from penstock.node.settings.config import Endpoint, NodeConfig
@@ -198,6 +204,7 @@ class MetricsListener:
 
     def __init__(self, parts: MetricsDependencies, address: Endpoint, budget: NodeBudget) -> None:
         config, view = parts.config, parts.view
+        self._parts = parts
         self._lag = EventLoopLagMonitor()
         self._group_lags = parts.health.group_lags
         self._queue_counts = QueueCountMonitor(lambda: view.image, parts.queues.coordinators)
@@ -218,7 +225,9 @@ class MetricsListener:
             (
                 self._cluster.metrics,
                 partial(traffic_metrics, parts.replicas.counters, parts.commits),
+                lambda: topic_size_metrics(parts.replicas.logs(), view.image),
                 lambda: group_metrics(self._group_lags),
+                lambda: left_out_metrics(self._left_out()),
                 lambda: transaction_metrics(
                     [state for one in coordinators.all() for state in one.unfinished().values()], wall_ms()
                 ),
@@ -230,6 +239,7 @@ class MetricsListener:
                 self._lag.metrics,
                 lambda: health_metrics(parts.health.cluster.counted_here(is_serving=parts.is_serving())),
                 lambda: limit_metrics(parts.health.highest_counts()),
+                lambda: quota_metrics(parts.health.quotas.usages()),
                 partial(certificate_metrics, parts.health.certificates),
                 lambda: token_metrics(parts.health.cluster.tokens_here(is_serving=parts.is_serving())),
             ),
@@ -245,6 +255,20 @@ class MetricsListener:
         guard = None if parts.guard is None else partial(_refusal, parts.guard)
         self._listener = page_listener(pages, address, parts.tls, budget, guard)
         self._measuring: asyncio.Task[None] | None = None
+        parts.health.watch_conditions(self._conditions)
+
+    def _left_out(self) -> dict[str, int]:
+        """Return how many groups, queues and mirrored topics have no metrics."""
+        parts, image = self._parts, self._parts.view.image
+        groups = image.groups_led_by(parts.config.node_id) if len(image.groups) > MAX_GROUPS else ()
+        return {
+            "groups": max(0, len(groups) - MAX_GROUPS),
+            "queues": self._queue_counts.left_out(),
+            "mirrors": max(0, len(parts.mirror_health.topics) - MAX_MIRRORS),
+        }
+
+    def _conditions(self) -> Iterator[HealthCondition]:
+        return of_metrics(self._parts.config.node_id, self._left_out())
 
     async def _refresh(self) -> None:
         await self._group_lags.refresh()

@@ -26,13 +26,16 @@ from penstock.node.partitions import Partition
 from penstock.node.partitions.scrub.scrubber import Scrubber
 from penstock.node.partitions.tier.cache import TierCache
 from penstock.node.process.clock import loop_s
-from penstock.node.process.counters import NodeCounters
+from penstock.node.process.counters import MAX_TOPICS, OTHER_TOPICS, NodeCounters
 from penstock.node.process.usage import StoreUsage, open_files
-from penstock.node.services.health.group_lags import MAX_GROUPS, GroupLagMonitor
+from penstock.node.services.health.group_lags import GroupLagMonitor
+from penstock.node.services.health.selection import LATE_S, Urgency, choose
 from penstock.node.services.health.tier_health import TierHealthMonitor
 from penstock.protocol.count_limits import Count
+from penstock.protocol.prefix_quotas import QuotaUsage
 from penstock.raft.metadata.image import EMPTY_IMAGE, MetadataImage
 from penstock.raft.metadata.view import MetadataCache
+from penstock.storage import Log
 from penstock.storage.durations import BOUNDS_S, DurationHistogram
 from penstock.v1 import common_pb2
 from penstock.v1 import group_service_pb2 as pb
@@ -219,6 +222,21 @@ def _topics(counters: NodeCounters) -> Iterator[Metric]:
     )
 
 
+def topic_size_metrics(logs: Iterable[Log], image: MetadataImage) -> Iterator[Metric]:
+    """Return the bytes of each topic on this node: the largest by name, and the others together."""
+    sizes: Counter[str] = Counter()
+    for log in logs:
+        if (topic := image.topics.get(log.key.topic_id)) is not None:
+            sizes[topic.name] += log.state.size_bytes
+    rows = [((name,), size) for name, size in sizes.most_common(MAX_TOPICS)]
+    if left_out := len(sizes) - len(rows):
+        rows.append(((OTHER_TOPICS,), sizes.total() - sum(size for _, size in rows)))
+    yield gauge("penstock_topic_stored_bytes", "Bytes of a topic's replicas on this node's disk", _TOPIC, rows)
+    yield GaugeMetricFamily(
+        "penstock_topic_sizes_left_out", f"Topics whose bytes are summed as {OTHER_TOPICS}", left_out
+    )
+
+
 def _requests(counters: NodeCounters) -> Iterator[Metric]:
     yield counter(
         "penstock_requests", "Requests and streams of clients that have begun", _CALL, counters.requests.items()
@@ -259,7 +277,7 @@ def group_metrics(lags: GroupLagMonitor) -> Iterator[Metric]:
     states = Counter(map(group_state, coordinated))
     rows = [((name,), states[state]) for name, state in _GROUP_STATES.items()]
     yield gauge("penstock_groups", "Consumer groups that this node coordinates", ("state",), rows)
-    groups = coordinated[:MAX_GROUPS]
+    groups = lags.chosen(coordinated)
     members = [((one.group_id,), len(one.members)) for one in groups]
     yield gauge("penstock_group_members", "Members of a consumer group", ("group",), members)
     topic_lags = lags.shown(groups)
@@ -381,13 +399,19 @@ def backup_metrics(reports: Sequence[BackupReport]) -> Iterator[Metric]:
 # ---- mirrored topics, at the coordinator of their states
 
 MAX_MIRRORS = 1_000
-"""How many mirrored topics are shown, in the order of their names."""
+"""How many mirrored topics are shown."""
+
+
+def _mirror_urgency(topic: MirroredTopic) -> Urgency:
+    is_well = topic.status == MirrorStatus.MIRROR_STATUS_FOLLOWING and topic.behind_ms < 1000 * LATE_S
+    return Urgency.IDLE if is_well else Urgency.BEHIND
 
 
 def mirror_metrics(topics: Sequence[MirroredTopic]) -> Iterator[Metric]:
     """Return the mirrors' last known status and lag. There may be many series, so call it in a thread."""
     yield GaugeMetricFamily("penstock_mirrors", "Mirrored topics, at the one node that reports them", len(topics))
-    mirrors, labels = [((one.name,), one) for one in topics[:MAX_MIRRORS]], ("topic",)
+    chosen = choose({one.name: _mirror_urgency(one) for one in topics}, MAX_MIRRORS)
+    mirrors, labels = [((one.name,), one) for one in topics if one.name in chosen], ("topic",)
     rows = [((*key, MirrorStatus.Name(one.status).removeprefix("MIRROR_STATUS_").lower()), 1) for key, one in mirrors]
     yield gauge("penstock_mirror_status", "1 for the present status of a mirrored topic", (*labels, "status"), rows)
     text = "Offsets of the source that are not copied yet, as the mirror last reported"
@@ -424,6 +448,21 @@ def limit_metrics(counts: Sequence[Count]) -> Iterator[Metric]:
     )
     limits = [((count.limit.label,), count.most) for count in counts]
     yield gauge("penstock_limit_max", "The value of a limit", ("limit",), limits)
+
+
+def quota_metrics(usages: Sequence[QuotaUsage]) -> Iterator[Metric]:
+    """Return the quotas of prefixes, and their usage as far as it is measured."""
+    labels = ("prefix", "key")
+    used = [((one.prefix, one.key), one.used) for one in usages if one.used is not None]
+    yield gauge("penstock_quota_used", "How much a prefix uses of a quota. Only the controller has it", labels, used)
+    limits = [((one.prefix, one.key), one.limit) for one in usages]
+    yield gauge("penstock_quota_limit", "The value of a prefix's quota. Only the controller has it", labels, limits)
+
+
+def left_out_metrics(counts: Mapping[str, int]) -> Iterator[Metric]:
+    """Return how many things of each kind have no series."""
+    text = "Groups, queues or mirrored topics that have no metrics, because this node has too many"
+    yield gauge("penstock_metrics_left_out", text, ("kind",), [((kind,), count) for kind, count in counts.items()])
 
 
 def certificate_metrics(files: Iterable[CertificateFiles]) -> Iterator[Metric]:

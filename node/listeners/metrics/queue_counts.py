@@ -1,11 +1,11 @@
 """Counts the jobs of the queues that this node coordinates, while somebody reads the metrics.
 
 A queue is Penstock's share group, and a job is one of its records. A round of counting is spread over turns of the
-event loop, and covers a limited number of partitions. The queues with the oldest counts come first.
+event loop, and covers a limited number of partitions. The queues with the oldest counts come first. Those that are
+left out of the metrics are counted in turns too, so that one comes in when it gets workers or jobs.
 """
 
-import heapq
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
@@ -13,11 +13,12 @@ from penstock.node.coordinators.queue import administration
 from penstock.node.coordinators.queue.coordinator import QueueCoordinator
 from penstock.node.coordinators.queue.local_coordinators import LocalQueueCoordinators
 from penstock.node.process.scheduling import LoopWorkBudget
+from penstock.node.services.health.selection import Backlog, Urgency, choose
 from penstock.raft.metadata.image import MetadataImage, queues_index
 from penstock.v1 import queue_service_pb2 as pb
 
 MAX_QUEUES = 1_000
-"""How many queues have their jobs shown, in the order of their names."""
+"""How many queues have their jobs shown. A round counts as many of the others."""
 ROUND_PARTITIONS = 20_000
 """A round counts no further queue once it has counted this many partitions."""
 QUEUE_ITEMS, PARTITION_ITEMS, JOBS_PER_ITEM = 20, 3, 50
@@ -34,24 +35,66 @@ class QueueFigures(NamedTuple):
     """The summaries of the queues that are shown, sorted by name. Their only setting is `max_open`."""
 
 
+class _Counted(NamedTuple):
+    """What was last found for a queue."""
+
+    summary: pb.QueueSummary
+    backlog: Backlog
+    urgency: Urgency
+
+
+def _counted(summary: pb.QueueSummary, former: _Counted | None) -> _Counted:
+    size, age_s = summary.counts.waiting - summary.counts.delayed, summary.counts.oldest_age.seconds
+    backlog = Backlog(size, age_s) if former is None else former.backlog.then(size, age_s)
+    return _Counted(summary, backlog, backlog.urgency(has_members=summary.workers > 0))
+
+
 class QueueCountMonitor:
     """The latest counts of the queues that this node coordinates. One `refresh` at a time, on the loop thread."""
 
     def __init__(self, image: Callable[[], MetadataImage], coordinators: LocalQueueCoordinators) -> None:
         self._image = image
         self._coordinators = coordinators
-        self._counted: dict[int, pb.QueueSummary] = {}
-        """The latest summary of each queue, by id, oldest first."""
+        self._counted: dict[int, _Counted] = {}
+        """The latest counts of each queue, by id, oldest first."""
+        self._chosen: set[str] = set()
         self.figures = QueueFigures()
 
     async def refresh(self) -> None:
         """Count again."""
         image, pace = self._image(), LoopWorkBudget()
         coordinators = await self._own(image, pace)
-        names_by_id = {image.queues[name].queue_id: name for name in heapq.nsmallest(MAX_QUEUES, coordinators)}
-        counted = self._counted = {queue_id: one for queue_id, one in self._counted.items() if queue_id in names_by_id}
+        ids = {name: image.queues[name].queue_id for name in coordinators}
+        present = set(ids.values())
+        counted = self._counted = {queue_id: one for queue_id, one in self._counted.items() if queue_id in present}
+        if len(ids) > MAX_QUEUES:
+            await self._count(
+                image, {name: one for name, one in coordinators.items() if name not in self._chosen}, pace
+            )
+        urgencies = {name: counted[one].urgency if one in counted else Urgency.IDLE for name, one in ids.items()}
+        self._chosen = choose(urgencies, MAX_QUEUES, image.prefix_quotas)
+        chosen = sorted(self._chosen)
+        await self._count(image, {name: coordinators[name] for name in chosen}, pace)
+        cached_bytes = sum(one.core.context.cached_bytes for one in self._coordinators.all())
+        shown = [counted[ids[name]].summary for name in chosen if ids[name] in counted]
+        self.figures = QueueFigures(len(coordinators), cached_bytes, shown)
+
+    def left_out(self) -> int:
+        """Return how many of this node's queues have no metrics, also while nobody reads them."""
+        names, topic = self._image().queues, self._coordinators.topic
+        if topic is None or len(names) <= MAX_QUEUES:
+            return 0
+        own = {one.partition.key.partition for one in self._coordinators.all()}
+        return max(0, sum(queues_index(name, len(topic.partitions)) in own for name in names) - MAX_QUEUES)
+
+    async def _count(
+        self, image: MetadataImage, coordinators: Mapping[str, QueueCoordinator], pace: LoopWorkBudget
+    ) -> None:
+        """Count some of these queues: the new ones, and then those with the oldest counts."""
+        names_by_id, counted = {image.queues[name].queue_id: name for name in coordinators}, self._counted
+        in_turn = [*(one for one in names_by_id if one not in counted), *(one for one in counted if one in names_by_id)]
         partitions_left = ROUND_PARTITIONS
-        for queue_id in [*(queue_id for queue_id in names_by_id if queue_id not in counted), *counted]:
+        for queue_id in in_turn[:MAX_QUEUES]:
             if partitions_left <= 0:
                 break
             coordinator = coordinators[names_by_id[queue_id]]
@@ -59,13 +102,9 @@ class QueueCountMonitor:
             partitions = sum(map(len, queue.partitions.values()))
             partitions_left -= partitions
             await pace.admit(QUEUE_ITEMS + PARTITION_ITEMS * partitions + queue.context.open_jobs // JOBS_PER_ITEM)
-            counted.pop(queue_id, None)
+            former = counted.pop(queue_id, None)
             if (summary := self._summary(coordinator, names_by_id[queue_id])) is not None:
-                counted[queue_id] = summary
-        cached_bytes = sum(one.core.context.cached_bytes for one in self._coordinators.all())
-        self.figures = QueueFigures(
-            len(coordinators), cached_bytes, [counted[one] for one in names_by_id if one in counted]
-        )
+                counted[queue_id] = _counted(summary, former)
 
     async def _own(self, image: MetadataImage, pace: LoopWorkBudget) -> dict[str, QueueCoordinator]:
         """Return the coordinators that serve on this node, by the names of their queues."""

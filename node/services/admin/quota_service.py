@@ -5,10 +5,10 @@ from penstock.node.cluster.access_changes import AccessChangeSubmitter
 from penstock.node.guard.access.authorizer import PERMISSIONS
 from penstock.node.guard.access.call_rules import CLUSTER, CLUSTER_NAME, DESCRIBE, DESCRIBE_CONFIGS, TOPIC
 from penstock.node.guard.quotas.rules import QuotaAlteration, command_of
+from penstock.node.services.health.quota_health import QuotaUsageCache
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.services.rpc.paging import MAX_PAGE, page
 from penstock.node.services.rpc.status import Context
-from penstock.raft.metadata.prefix_usage import usages
 from penstock.raft.metadata.quotas import QuotaEntity, order_of
 from penstock.v1 import quota_service_pb2 as pb
 from penstock.v1 import quota_service_pb2_grpc as services
@@ -22,6 +22,7 @@ class QuotaService(services.QuotaServiceServicer):
     def __init__(self, reader: MetadataReader, changes: AccessChangeSubmitter) -> None:
         self._reader = reader
         self._changes = changes
+        self._usages = QuotaUsageCache()
 
     async def ListQuotas(self, request: pb.ListQuotasRequest, context: Context) -> pb.ListQuotasResponse:  # noqa: N802
         """List all quotas by entity."""
@@ -63,7 +64,7 @@ class QuotaService(services.QuotaServiceServicer):
         shown = {one: quota for one, quota in image.prefix_quotas.items() if sees_all or may(DESCRIBE, TOPIC, one)}
         quotas = [
             pb.PrefixQuota(**usage._asdict(), mirror_origin=shown[usage.prefix].mirror_origin)
-            for usage in usages(image)
+            for usage in self._usages.of(image)
             if usage.prefix in shown
         ]
         return pb.ListPrefixQuotasResponse(quotas=quotas, is_partial=len(shown) < len(image.prefix_quotas))

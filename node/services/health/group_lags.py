@@ -2,11 +2,12 @@
 
 The leaders of their partitions must be asked for that, so the work has a limit: one round at a time, each for a limited
 number of partitions, and rarely unless somebody reads the metrics. The groups measured longest ago come first.
+Groups that are left out of the metrics are measured too, so that one comes in when its lag grows.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -16,8 +17,9 @@ from penstock.node.process.scheduling import LoopWorkBudget
 from penstock.node.requests.offset_lookup import LeaderOffsetFetcher
 from penstock.node.services.coordination.group_lag import TierTimeCache, add_lag
 from penstock.node.services.coordination.group_messages import partition_rows
+from penstock.node.services.health.selection import Backlog, choose
 from penstock.protocol.errors import PenstockError
-from penstock.raft.metadata.image import ConsumerGroupMetadata, MetadataImage
+from penstock.raft.metadata.image import NO_LEADER, ConsumerGroupMetadata, MetadataImage
 from penstock.v1 import group_service_pb2 as pb
 
 _log = logging.getLogger("penstock.node.listeners.metrics.group_lags")
@@ -29,9 +31,9 @@ WATCH_S = 30.0
 UNCOMMITTED_S = 55.0
 """A group counts as stuck in a partition if its lag has grown for this long without a commit."""
 ROUND_PARTITIONS = 1_000
-"""A round measures no further group after this many partitions."""
+"""A round measures no further group after this many partitions. Those that are left out get as many again."""
 MAX_GROUPS = 1_000
-"""The maximum number of groups whose members and lag are shown: the first ones by name."""
+"""The maximum number of groups whose members and lag are shown."""
 GROUP_ITEMS = 20
 """The work that a group, and each of its partitions, costs in the units of LoopWorkBudget."""
 TIMEOUT_S = 3.0
@@ -47,6 +49,35 @@ class TopicLag(NamedTuple):
     """The lag in records, summed over all partitions."""
     seconds: float | None
     """Age of the oldest record that the group has not read, or None if a tier has not told the time of one."""
+
+
+class _Position(NamedTuple):
+    """Where a group has committed in a partition."""
+
+    topic: str
+    partition: int
+    offset: int
+
+
+class _Standstill(NamedTuple):
+    """A lag behind a position that has not moved."""
+
+    since_s: float
+    first_lag: int
+    has_grown: bool
+
+
+class _Measurement(NamedTuple):
+    """What was last found for a group."""
+
+    at_s: float
+    lags: Sequence[TopicLag]
+    backlog: Backlog
+    """The lag in all topics together."""
+    standstills: Mapping[_Position, _Standstill]
+
+
+_UNMEASURED = _Measurement(float("-inf"), (), Backlog(), {})
 
 
 class GroupLagMonitor:
@@ -66,16 +97,18 @@ class GroupLagMonitor:
         self._leaders = leaders
         self._times = times
         self._began_s = float("-inf")
-        self._measured: dict[str, tuple[float, list[TopicLag]]] = {}
-        """For each group when it was measured, and the result."""
-        self._behind: dict[str, dict[tuple[str, int, int], tuple[float, int, bool]]] = {}
-        """By group, topic, partition and committed offset: when a lag was first seen, its size, and whether it has
-        grown."""
+        self._measured: dict[str, _Measurement] = {}
+        self._chosen: set[str] = set()
+        """The groups that are shown if there are too many for all."""
         self._round: asyncio.Task[None] | None = None
 
     def groups(self) -> list[ConsumerGroupMetadata]:
         """Return the groups that this node coordinates."""
         return sorted(self._image().groups_led_by(self._node_id), key=attrgetter("group_id"))
+
+    def chosen(self, groups: Sequence[ConsumerGroupMetadata]) -> Sequence[ConsumerGroupMetadata]:
+        """Return those of this node's groups that have metrics."""
+        return groups if len(groups) <= MAX_GROUPS else [one for one in groups if one.group_id in self._chosen]
 
     def begin(self, *, is_read: bool = False) -> None:
         """Begin to measure again if it is time."""
@@ -86,9 +119,10 @@ class GroupLagMonitor:
 
     def uncommitted(self, group_id: str) -> tuple[str, int] | None:
         """Describe a partition in which the group is stuck, and return for how many ms it has been."""
-        for (topic, index, _), (since_s, _, has_grown) in self._behind.get(group_id, {}).items():
-            if has_grown and (age_s := self._measured[group_id][0] - since_s) >= UNCOMMITTED_S:
-                return f"partition {index} of {topic!r}", round(1000 * age_s)
+        measured = self._measured.get(group_id, _UNMEASURED)
+        for position, standstill in measured.standstills.items():
+            if standstill.has_grown and (age_s := measured.at_s - standstill.since_s) >= UNCOMMITTED_S:
+                return f"partition {position.partition} of {position.topic!r}", round(1000 * age_s)
         return None
 
     async def refresh(self) -> None:
@@ -100,7 +134,7 @@ class GroupLagMonitor:
     def shown(self, groups: Iterable[ConsumerGroupMetadata]) -> list[tuple[str, TopicLag]]:
         """Return the latest figures of these groups, for topics that are still there."""
         topics = {topic.name for topic in self._image().topics.values()}
-        measured = ((one.group_id, self._measured.get(one.group_id, (0.0, []))[1]) for one in groups)
+        measured = ((one.group_id, self._measured.get(one.group_id, _UNMEASURED).lags) for one in groups)
         return [(group_id, lag) for group_id, lags in measured for lag in lags if lag.topic in topics]
 
     def close(self) -> None:
@@ -109,12 +143,29 @@ class GroupLagMonitor:
             self._round.cancel()
 
     async def _measure(self) -> None:
-        group_ids = [group.group_id for group in self.groups()[:MAX_GROUPS]]
-        old_measured, self._measured = self._measured, {}
-        self._measured = {group_id: old_measured[group_id] for group_id in group_ids if group_id in old_measured}
-        self._behind = {group_id: self._behind.get(group_id, {}) for group_id in self._measured}
+        group_ids = [group.group_id for group in self.groups()]
+        self._measured = {group_id: self._measured[group_id] for group_id in group_ids if group_id in self._measured}
+        self._choose()
+        await self._measure_some([group_id for group_id in group_ids if group_id in self._chosen])
+        if left_out := [group_id for group_id in group_ids if group_id not in self._chosen]:
+            await self._measure_some(left_out)
+            self._choose()
+
+    def _choose(self) -> None:
+        groups = self.groups()
+        if len(groups) <= MAX_GROUPS:
+            self._chosen = {group.group_id for group in groups}
+            return
+        with_members = {one.group_id for one in groups if one.members} | set(
+            self._coordinators.client_assigned_groups()
+        )
+        backlogs = {one.group_id: self._measured.get(one.group_id, _UNMEASURED).backlog for one in groups}
+        urgencies = {name: backlog.urgency(has_members=name in with_members) for name, backlog in backlogs.items()}
+        self._chosen = choose(urgencies, MAX_GROUPS, self._image().prefix_quotas)
+
+    async def _measure_some(self, group_ids: Iterable[str]) -> None:
         partitions_left, pace = ROUND_PARTITIONS, LoopWorkBudget()
-        for group_id in sorted(group_ids, key=lambda group_id: self._measured.get(group_id, (0.0, []))[0]):
+        for group_id in sorted(group_ids, key=lambda group_id: self._measured.get(group_id, _UNMEASURED).at_s):
             if partitions_left <= 0:
                 return
             try:
@@ -122,27 +173,39 @@ class GroupLagMonitor:
             except PenstockError as error:  # the coordinator moves or loads
                 _log.debug("the lag of group %r cannot be measured now: %s", group_id, error)
                 continue
-            partitions_left -= len(rows)
+            partitions_left -= max(1, len(rows))
             await pace.admit(GROUP_ITEMS * (1 + len(rows)))
-            self._measured[group_id] = (loop_s(), _by_topic(rows))
-            self._note_behind(group_id, rows)
+            self._note(group_id, rows)
 
-    def _note_behind(self, group_id: str, rows: list[pb.GroupPartition]) -> None:
+    def _note(self, group_id: str, rows: list[pb.GroupPartition]) -> None:
+        former, lags = self._measured.get(group_id, _UNMEASURED), _by_topic(rows)
+        size, age_s = sum(lag.records for lag in lags), max((lag.seconds or 0.0 for lag in lags), default=0.0)
+        backlog = Backlog(size, age_s) if former is _UNMEASURED else former.backlog.then(size, age_s)
+        self._measured[group_id] = _Measurement(loop_s(), lags, backlog, self._standstills(former, rows))
+
+    def _standstills(self, former: _Measurement, rows: list[pb.GroupPartition]) -> dict[_Position, _Standstill]:
         """Track where a group lags. Only owned partitions count, except in classic groups, which record no owners."""
-        old_behind, self._behind[group_id] = self._behind.get(group_id, {}), {}
-        has_owners = any(row.member_id for row in rows)
+        standstills, has_owners = {}, any(row.member_id for row in rows)
         for row in rows:
             if row.lag and (row.member_id or not has_owners):
-                key = row.topic, row.partition, row.committed.offset
-                since_s, lag, _ = old_behind.get(key, (loop_s(), row.lag, False))
-                self._behind[group_id][key] = since_s, lag, row.lag > lag
+                position = _Position(row.topic, row.partition, row.committed.offset)
+                first = former.standstills.get(position, _Standstill(loop_s(), row.lag, has_grown=False))
+                standstills[position] = first._replace(has_grown=row.lag > first.first_lag)
+        return standstills
 
     async def _rows(self, group_id: str) -> list[pb.GroupPartition]:
+        """Partitions without a leader are not asked for: each group's wait for one would hold up all other groups."""
         image = self._image()
         coordinator, group = self._coordinators.find(group_id), image.groups.get(group_id)
         rows = [] if group is None else partition_rows(group, coordinator.offsets(group_id), image.topics)
-        await add_lag(group_id, rows, self._leaders, self._times, wall_ms(), TIMEOUT_S)
+        led = [row for row in rows if _has_leader(image, row)]
+        await add_lag(group_id, led, self._leaders, self._times, wall_ms(), TIMEOUT_S)
         return rows
+
+
+def _has_leader(image: MetadataImage, row: pb.GroupPartition) -> bool:
+    partitions = image.topics[row.topic_id].partitions
+    return row.partition < len(partitions) and partitions[row.partition].leader != NO_LEADER
 
 
 def _by_topic(rows: Iterable[pb.GroupPartition]) -> list[TopicLag]:

@@ -5,6 +5,7 @@ There is no cost per batch: each round compares its observations with those of t
 A round is a generator. It yields the cost of each piece of work, so that RoundRunner can spread it over several ticks.
 """
 
+from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass
 
@@ -25,7 +26,7 @@ WAIT_MS = 25_000
 """A wait that an application causes is reported after this time."""
 ROUND_MS = 2_000
 NAMED = 10
-"""The maximum number of problems per reason that a node reports."""
+"""The maximum number of problems per reason that a node names. One more counts the rest."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +54,8 @@ class ProgressMonitor:
         """The previous round's waits: when each began, and for a partition the offset that its HW must reach."""
         self._present = self._former  # the same for the round in progress
         self._next = self._found = ListConditionsResponse()  # the findings of this round, and of the last one
+        self._unnamed = Counter[tuple[str, bool]]()
+        """How many findings of this round are beyond NAMED, by reason and whether they are problems."""
         self._served_ms: int | None = None
         self.has_members = False
         """Whether any group of this node has members."""
@@ -82,6 +85,7 @@ class ProgressMonitor:
             for coordinator in self._node.coordinators():
                 yield from self._of_coordinator(coordinator)
             self._of_subscribers()
+        self._report_unnamed()
         self._former, self._found = self._present, self._next
 
     def _waited_ms(self, key: Hashable, end_offset: int = 0) -> int:
@@ -95,6 +99,16 @@ class ProgressMonitor:
             section.add(
                 reason=reason, message=text, metadata={"node_id": str(self._node.node_id)} | names, age_ms=age_ms
             )
+        else:
+            self._unnamed[reason, is_problem] += 1
+
+    def _report_unnamed(self) -> None:
+        node_id = self._node.node_id
+        for (reason, is_problem), count in self._unnamed.items():
+            text = f"broker {node_id} has {count} more of this kind than the {NAMED} that it names"
+            section = self._next.problems if is_problem else self._next.warnings
+            section.add(reason=reason, message=text, metadata={"node_id": str(node_id)})
+        self._unnamed.clear()
 
     # ---- partitions
 

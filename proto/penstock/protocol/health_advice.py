@@ -70,6 +70,10 @@ _ROOM = (
     "`penstock broker logs {node_id}` shows the sizes"
 )
 _LIMIT = "do what the message says. docs/operations/limits.md explains each limit"
+_QUOTA = (
+    "let the team do what the message says, or raise the quota with `penstock quota set LIMIT=VALUE --prefix PREFIX`. "
+    "`penstock quota list` shows the usage"
+)
 _MISSING = "first fix the problems of nodes and links that health also lists"
 _RESTART = "restart node {node_id} when `penstock cluster restart-check {node_id}` allows it"
 _NETWORK = "the firewall, the routes, advertise.peer and the certificates"
@@ -509,6 +513,25 @@ CONDITIONS: Mapping[str, ConditionText] = {
     ),
     "LIMIT_NEAR": ConditionText("no effect yet; at the limit, requests for more are refused", _LIMIT),
     "LIMIT_REACHED": ConditionText("programs that would exceed the limit are refused; the others go on", _LIMIT),
+    "QUOTA_NEAR": ConditionText(
+        "no effect yet; at the quota, only this prefix is refused more",
+        _QUOTA,
+        one="the prefix {named} uses {used} of its quota {key}={most}: {remedy}, or have the quota raised",
+    ),
+    "QUOTA_REACHED": ConditionText(
+        "this prefix is refused more; nothing is deleted, and other prefixes go on",
+        _QUOTA,
+        one="the prefix {named} cannot grow, since it uses {used} of its quota {key}={most}: {remedy}, or have the "
+        "quota raised",
+    ),
+    "METRICS_LEFT_OUT": ConditionText(
+        "no effect, but no alert fires for what is left out. What has members or falls behind is shown first",
+        "delete groups and queues that are not used (`penstock group list --state empty`), or add nodes. "
+        "`penstock quota set groups=N queues=N --prefix PREFIX` limits those of a team",
+        one="broker {node_id} has no metrics for {things}, because it has too many",
+        many="{nodes} leave things out of their metrics, because they have too many",
+        each="{things}",
+    ),
     "TRANSACTION_STUCK": ConditionText(
         "readers of committed records wait at this transaction",
         "`penstock transaction describe {transactional_id}` shows what it waits for: start that node",

@@ -14,6 +14,7 @@ from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.docs.repository import ROOT
 from tests.nodes import formatted, running
+from tests.waiting import wait_until
 
 
 @pytest.fixture(scope="module")
@@ -56,6 +57,7 @@ def used(cluster: DevCluster) -> dict[str, Metric]:
     boot = cluster.bootstrap
     with blocking.Admin(boot) as admin:
         admin.create_topic("orders", partitions=2)
+        admin.set_prefix_quota("ord", {"partitions": 2})
         with pytest.raises(PenstockError):
             admin.create_topic("orders")
     with blocking.Producer(boot) as producer:
@@ -91,6 +93,17 @@ def test_they_count_what_clients_do(used: dict[str, Metric]) -> None:
     assert count >= values(used, "penstock_topic_received_batches_total")["orders",] >= 1
     assert values(used, "penstock_controller") == {(): 1}
     assert values(used, "penstock_connections")["metrics",] >= 1
+
+
+def test_a_quota_and_a_topics_bytes_are_shown(used: dict[str, Metric], cluster: DevCluster) -> None:
+    for name in ("penstock_quota_used", "penstock_quota_limit"):
+        assert [(one.labels, one.value) for one in used[name].samples] == [({"prefix": "ord", "key": "partitions"}, 2)]
+    with blocking.Admin(cluster.bootstrap) as admin:
+        size = sum(log.size_bytes for log in admin.list_logs(topics=["orders"])[0].logs)
+        assert wait_until(lambda: admin.stored_bytes([admin.describe_topic("orders")])) == {"orders": size}
+        assert "QUOTA_REACHED" in [one.reason for one in admin.health().warnings]
+    sizes = {one.labels["topic"]: one.value for one in used["penstock_topic_stored_bytes"].samples}
+    assert sizes["orders"] == size > 0
 
 
 @pytest.mark.parametrize(("path", "answer"), [("live", b"live\n"), ("ready", b"ready\n")])

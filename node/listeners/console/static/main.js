@@ -14,6 +14,7 @@ import { showNode } from "./views/node.js";
 import { showOverview } from "./views/overview.js";
 import { showQueue } from "./views/queue.js";
 import { showQueues } from "./views/queues.js";
+import { showQuotas } from "./views/quotas.js";
 import { showSchema } from "./views/schema.js";
 import { showSchemas } from "./views/schemas.js";
 import { showTopic } from "./views/topic.js";
@@ -28,9 +29,10 @@ const PAGES = {
   queues: (main, state) => (state.path.length > 1 ? showQueue : showQueues)(main, state),
   mirrors: (main, state) => (state.path.length > 1 ? showMirror : showMirrors)(main, state),
   schemas: (main, state) => (state.path.length > 1 ? showSchema : showSchemas)(main, state),
+  quotas: showQuotas,
   users: showUsers,
 };
-const LINKS = [["", "Overview"], ["topics", "Topics"], ["groups", "Groups"], ["queues", "Queues"], ["mirrors", "Mirrors"], ["schemas", "Schemas"], ["users", "Users"]];
+const LINKS = [["", "Overview"], ["topics", "Topics"], ["groups", "Groups"], ["queues", "Queues"], ["mirrors", "Mirrors"], ["schemas", "Schemas"], ["quotas", "Quotas"], ["users", "Users"]];
 
 const main = document.getElementById("main");
 const header = document.getElementById("header");

@@ -25,6 +25,7 @@ SERVICES = (
     "health/flapping.py",
     "health/links.py",
     "health/access_health.py",
+    "health/quota_health.py",
     "coordination/transaction_service.py",
 )
 SERVER = "".join(

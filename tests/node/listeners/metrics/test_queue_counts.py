@@ -37,14 +37,15 @@ class Coordinator:
         return {one.queue: one.counts.waiting for one in self.monitor.figures.shown}
 
 
-async def test_the_first_queues_are_shown_and_others_have_turns_meanwhile():
+async def test_a_limited_number_of_queues_is_shown_and_others_have_turns_meanwhile():
     names = [f"q{number:04}" for number in range(limits.MAX_QUEUES)]
     coordinator, turns = Coordinator(reversed(names)), 0
     counting = asyncio.create_task(coordinator.waiting())
     while not counting.done():
         turns += 1
         await asyncio.sleep(0)
-    assert list(counting.result()) == names[:MAX_QUEUES]
+    assert len(counting.result()) == MAX_QUEUES
+    assert coordinator.monitor.left_out() == len(names) - MAX_QUEUES
     assert turns > 8
     assert coordinator.monitor.figures.queues == len(names)
     assert sum(len(family.samples) for family in queue_metrics(coordinator.monitor.figures, 1)) == 3 + 14 * MAX_QUEUES
@@ -73,3 +74,12 @@ async def test_a_coordinator_that_does_not_serve_shows_nothing():
     assert await coordinator.waiting() == {"a": 0}
     coordinator.state = CoordinatorState.LOADING
     assert not await coordinator.waiting()
+
+
+async def test_a_queue_that_is_left_out_comes_in_when_jobs_wait(monkeypatch):
+    monkeypatch.setattr(queue_counts, "MAX_QUEUES", 2)
+    coordinator = Coordinator("abcdef")
+    assert await coordinator.waiting() == {"a": 0, "b": 0}
+    coordinator.core.queues[5].all_partitions()[0].end_offset = 3
+    await coordinator.waiting()  # the turn of two others
+    assert await coordinator.waiting() == {"a": 0, "f": 3}

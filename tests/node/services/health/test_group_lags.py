@@ -1,13 +1,15 @@
 """How old the figures of a group's lag may be when somebody reads them."""
 
 import asyncio
+from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from penstock.node.services.health import group_lags as module
 from penstock.node.services.health.group_lags import GroupLagMonitor, TopicLag
-from penstock.raft.metadata.image import ConsumerGroupMetadata
+from penstock.raft.metadata.image import NO_LEADER, ConsumerGroupMetadata, GroupPartition
 from penstock.v1 import group_service_pb2 as pb
 from tests.mutation import SourceMutant
 from tests.raft.metadata.metadata_world import World
@@ -63,7 +65,46 @@ def test_a_group_stands_still_if_its_lag_grows_for_a_minute_without_a_commit() -
     assert uncommitted((0, 1), (1, 2), (2, 3)) is None
 
 
-@pytest.mark.parametrize("change", [("row.lag > lag", "True"), ("row.committed.offset", "0"), ("row.lag and ", "")])
+@pytest.mark.parametrize(
+    "change", [("row.lag > first.first_lag", "True"), ("row.committed.offset", "0"), ("row.lag and ", "")]
+)
 def test_a_broken_rule_is_noticed(change: tuple[str, str]) -> None:
     test = test_a_group_stands_still_if_its_lag_grows_for_a_minute_without_a_commit
-    SourceMutant(test, GroupLagMonitor, "_note_behind", *change).check()
+    SourceMutant(test, GroupLagMonitor, "_standstills", *change).check()
+
+
+async def test_groups_with_members_or_a_growing_lag_displace_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "MAX_GROUPS", 4)
+    lag_of = dict.fromkeys(["a", "b", "c", "d", "x-classic", "y-members", "z-died"], 1)
+    member: Any = {"m": None}
+
+    class Crowded(GroupLagMonitor):
+        def groups(self) -> list[ConsumerGroupMetadata]:
+            return [ConsumerGroupMetadata(name, 1, members=member if name == "y-members" else {}) for name in lag_of]
+
+        async def _rows(self, group_id: str) -> list[pb.GroupPartition]:
+            return [pb.GroupPartition(topic="t", lag=lag_of[group_id], lag_time={})]
+
+    world, none = World.with_nodes(3), SimpleNamespace(client_assigned_groups=lambda: {"x-classic": None})
+    lags, shown = Crowded(1, lambda: world.image, none, none, none), []
+    for lag_of["z-died"] in (1, 2, 2):
+        await lags._measure()
+        shown.append([one.group_id for one in lags.chosen(lags.groups())])
+    assert shown == [["a", "b", "x-classic", "y-members"], *2 * [["a", "x-classic", "y-members", "z-died"]]]
+
+
+async def test_a_partition_without_a_leader_holds_up_no_measurement() -> None:
+    world, asked = World.with_nodes(3), []
+    world.create("t")
+    topic = world.topic()
+    topic = replace(topic, partitions=(replace(topic.partitions[0], leader=NO_LEADER),))
+    image = replace(world.image, topics={topic.topic_id: topic}, groups={"g": ConsumerGroupMetadata("g", 1)})
+    coordinator = SimpleNamespace(offsets=lambda _: {GroupPartition(topic.topic_id, 0): pb.CommittedOffset()})
+
+    async def find(queries: list[Any], *_: object) -> list[Any]:
+        asked.extend(queries)
+        return []
+
+    parts: Any = SimpleNamespace(find=lambda _: coordinator), SimpleNamespace(find=find), None
+    (row,) = await GroupLagMonitor(1, lambda: image, *parts)._rows("g")
+    assert (row.HasField("lag"), asked) == (False, [])

@@ -8,6 +8,7 @@ from penstock.node.listeners.metrics.families import MAX_MIRRORS, mirror_metrics
 from penstock.node.process.scheduling import TURN_ITEMS
 from penstock.node.services.health.mirror_health import ROUND_MS, MirrorHealthMonitor
 from penstock.raft.metadata.image import MetadataImage
+from penstock.v1 import mirror_service_pb2 as pb
 from tests.cluster.mirrors.mirror_calls import setting
 from tests.node.coordinators.group.test_local_coordinators import TOPIC, WALL_MS
 from tests.node.coordinators.group.test_mirrors import FRESH, STOPPED, mirrored
@@ -72,3 +73,9 @@ def test_many_topics_take_several_ticks_and_a_limited_number_of_series() -> None
     count, *others = mirror_metrics(watched.monitor.topics)
     assert count.samples[0].value == TURN_ITEMS
     assert {len(family.samples) for family in others} == {MAX_MIRRORS}
+
+
+def test_a_mirror_in_trouble_keeps_its_series() -> None:
+    topics = [pb.MirroredTopic(name=f"t{number}", status=pb.MIRROR_STATUS_FOLLOWING) for number in range(MAX_MIRRORS)]
+    _, status, *_ = mirror_metrics([*topics, pb.MirroredTopic(name="t999x", status=pb.MIRROR_STATUS_STOPPED)])
+    assert {"topic": "t999x", "status": "stopped"} in [one.labels for one in status.samples]

@@ -16,7 +16,7 @@ from penstock.node.partitions.replication.events import LeaderAndIsr
 from penstock.node.services.health.flapping import CALM_MS, CHANGES, FlappingDetector
 from penstock.node.services.health.problem_log import LASTING_MS, PAUSE_MS, LastingProblemLog
 from penstock.node.services.health.problems import HealthProblemAgeTracker
-from penstock.node.services.health.progress import ROUND_MS, STALL_MS, WAIT_MS, ProgressMonitor, ProgressSources
+from penstock.node.services.health.progress import NAMED, ROUND_MS, STALL_MS, WAIT_MS, ProgressMonitor, ProgressSources
 from penstock.raft.metadata.image import EMPTY_IMAGE, ConsumerGroupMetadata, GroupMemberInfo
 from penstock.v1.cluster_service_pb2 import HealthProblem
 from tests.mutation import SourceMutant
@@ -389,3 +389,12 @@ MUTANTS = [
 @pytest.mark.parametrize("mutant", MUTANTS, ids=str)
 def test_a_broken_rule_is_noticed(mutant):
     mutant.check()
+
+
+def test_stalls_beyond_those_that_are_named_are_counted():
+    waiting = [(f"g{number}", 0) for number in range(NAMED + 3)]
+    monitor = ProgressMonitor(ProgressSources(1, lambda: EMPTY_IMAGE, lambda: True, None, list, None, lambda: waiting))
+    for now_ms in (WAIT_MS, WAIT_MS + ROUND_MS):
+        monitor.tick(now_ms)
+        rest = [(one.reason, one.message) for one in monitor.found().warnings[NAMED:]]
+        assert rest == [("SUBSCRIBER_STALLED", "broker 1 has 3 more of this kind than the 10 that it names")]
