@@ -79,9 +79,10 @@ def totals(topics: Sequence[TopicDescription], by_node: Mapping[int, LogSizes]) 
 
 
 def _of_partition(topic_id: bytes, partition: PartitionDescription, by_node: Mapping[int, LogSizes]) -> int | None:
-    """A silent replica counts as the first that has answered. One that a move adds does not count."""
+    """A replica that is silent or out of sync counts as the first other one. One that a move adds does not count."""
     key = topic_id, partition.partition
     told = {node: by_node[node].get(key, 0) for node in partition.replicas if node in by_node}
+    told = {node: size for node, size in told.items() if node in partition.isr} or told
     if (first := next(iter(told.values()), None)) is None:
         return None
     return sum(told.get(node, first) for node in partition.replicas if node not in partition.adding)

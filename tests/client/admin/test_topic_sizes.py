@@ -14,13 +14,14 @@ from tests.client.reference_server import Cluster
 
 
 def test_replicas_count_as_for_the_quota() -> None:
-    def topic(name: str, *replicas: int, adding: tuple[int, ...] = ()):
-        partition = PartitionDescription(0, None, 0, 0, replicas, (), (), adding=adding)
+    def topic(name: str, *replicas: int, adding: tuple[int, ...] = (), isr: tuple[int, ...] = (1, 2, 3)):
+        partition = PartitionDescription(0, None, 0, 0, replicas, isr, (), adding=adding)
         return SimpleNamespace(name=name, topic_id=b"t", partitions=(partition,))
 
     topics = [topic("all", 1, 2), topic("one silent", 3, 2, 1), topic("moving", 1, 2, adding=(2,)), topic("lost", 3)]
     by_node = {1: {(b"t", 0): 100}, 2: {(b"t", 0): 10}}
     assert topic_sizes.totals(topics, by_node) == {"all": 110, "one silent": 120, "moving": 100}
+    assert topic_sizes.totals([topic("behind", 2, 1, isr=(1,))], by_node) == {"behind": 200}
 
 
 async def test_pages_of_logs_are_added_up_beside_a_node_that_is_down(
