@@ -21,6 +21,7 @@ from penstock.protocol.limits import MAX_COMPACTED_RECORDS_SIZE
 from penstock.protocol.payload import kafka_data, record_batch_of, record_set_data
 from penstock.protocol.prefix_quotas import QuotaKey, QuotaUsage, prefix_of
 from penstock.protocol.reasons import Reason
+from penstock.protocol.tuples import new
 from penstock.raft.metadata.image import MetadataImage, PartitionInfo, TopicInfo
 from penstock.raft.metadata.prefix_usage import measured_usages
 from penstock.storage import Log, PartitionKey
@@ -66,10 +67,12 @@ class StoredBytesMeter:
             return known
         prefix = None if topic.internal else prefix_of(topic.name, self._basis[0])
         own = [info for info in topic.partitions if self._node_id in info.replicas] if prefix else []
-        logs = [(PartitionKey(topic.topic_id, info.partition), self._copies(info)) for info in own]
+        logs = [(new(PartitionKey, (topic.topic_id, info.partition)), self._copies(info)) for info in own]
         return _CountedTopic(topic, prefix, logs)
 
     def _copies(self, info: PartitionInfo) -> int:
+        if len(info.isr) == len(info.replicas) and not info.adding:  # the usual case, only faster
+            return 1
         measured, original = info.isr or self._basis[1], info.original
         if self._node_id not in measured:
             return 0

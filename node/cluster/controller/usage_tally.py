@@ -23,13 +23,15 @@ NOTE_INTERVAL_MS = 10_000
 AGREEMENT_MS = 1_000
 """How long a note waits for reports of one metadata version. Others count a replica twice or not at all, if it has
 just moved, or has joined or left the in-sync replicas."""
+REPEAT_MS = 1_000
+"""While reports and metadata stay the same, they are added up only this often."""
 
 _Quota = tuple[str, str]  # a prefix and a key
 _Partitions = frozenset[tuple[bytes, int]]
 
 
 class _Report(NamedTuple):
-    metadata_version: int
+    message: controller.UsageReport
     stored_bytes: dict[str, int]
     ids: dict[tuple[int, int], dict[str, int]]
     """By partition of __transactions and leader epoch, and then by prefix."""
@@ -66,6 +68,9 @@ class PrefixUsageTally:
         self._basis: tuple[dict[int, int], set[_Quota]] = ({}, set())
         """The live nodes with their epochs, and the quotas. They have been so since the version `_since`."""
         self._since = 0
+        self._image: MetadataImage | None = None
+        self._noted: list[QuotaUsage] = []  # of that image
+        self._again_ms = 0
         self._reports: dict[int, _Report] = {}
         self._granted: dict[int, dict[str, int]] = {}
         """The new ids that each node was granted after its last report. Its next one counts those that it has used."""
@@ -87,14 +92,17 @@ class PrefixUsageTally:
         self, image: MetadataImage, request: controller.HeartbeatRequest, now_ms: int
     ) -> list[controller.TransactionalIdGrant]:
         """Take a heartbeat of a node's current registration. Return the answers to its wishes for new ids."""
-        noted = measured_usages(image)
-        self._follow(image, noted)
-        if not noted:
+        if image is not self._image:
+            self._image, self._noted, self._again_ms = image, measured_usages(image), now_ms
+            self._follow(image, self._noted)
+        noted, report, former = self._noted, request.usage, self._reports.get(request.node_id)
+        is_repeat = former is not None and former.message == report and not report.wanted_ids
+        if not noted or (is_repeat and now_ms < self._again_ms and not self._due_ms):
             return []
-        report = request.usage
+        self._again_ms = now_ms + REPEAT_MS
         if self._since <= report.metadata_version <= image.version:
             ids = {(one.partition, one.leader_epoch): dict(one.ids) for one in report.coordinators}
-            self._reports[request.node_id] = _Report(report.metadata_version, dict(report.stored_bytes), ids)
+            self._reports[request.node_id] = _Report(report, dict(report.stored_bytes), ids)
             self._granted.pop(request.node_id, None)
         else:
             report = controller.UsageReport()
@@ -199,7 +207,7 @@ class PrefixUsageTally:
             if is_crossing or is_whole:
                 changed[quota] = new
         self._due_ms = due_ms
-        if len({report.metadata_version for report in self._reports.values()}) == 1:
+        if len({report.message.metadata_version for report in self._reports.values()}) == 1:
             self._note = list(changed.values()) if due_ms else []
         else:
             self._note = [changed[quota] for quota, at_ms in due_ms.items() if now_ms >= at_ms + AGREEMENT_MS]

@@ -106,6 +106,14 @@ def test_a_crossing_is_noted_at_once_another_change_seldom_and_none_never(cluste
     assert len(notes) == 3
 
 
+def test_usage_that_flaps_at_the_limit_is_noted_at_most_once_for_each_measurement(cluster):
+    notes = []
+    for turn in range(30):  # for 9 s
+        cluster.resize("t", 799 + turn % 2, node=1)
+        notes += cluster.run(HEARTBEAT_MS)
+    assert notes == [999, 1_000] * 5
+
+
 def test_a_lowered_limit_is_compared_with_the_present_usage(cluster):
     cluster.resize("t", 200)
     assert cluster.run() == []
