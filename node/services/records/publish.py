@@ -278,12 +278,12 @@ class PublishHandler:
         await limit.hold(size)
         try:
             try:
-                self.divide(call, request, size, self._limited(deadline))
+                self.divide(call, request, size, self._limited(deadline), loop_s())
             except PenstockError as error:
                 if error.reason is not Reason.SCHEMA_MISMATCH:
                     raise
                 await self._locator.late_schemas.catch_up()  # the schema may just not have arrived yet
-                self.divide(call, request, size, self._limited(deadline))
+                self.divide(call, request, size, self._limited(deadline), loop_s())
             for part in call.parts if is_dead_letters else ():
                 part.is_dead_letters = True
             if limit.stalled.is_active:
@@ -335,14 +335,14 @@ class PublishHandler:
         time_left_s(deadline)
         return min(deadline, loop_s() + self.limit_s)
 
-    def divide(self, call: PublishCall, request: pb.PublishRequest, size: int, deadline: float) -> None:
+    def divide(self, call: PublishCall, request: pb.PublishRequest, size: int, deadline: float, now_s: float) -> None:
         """Check a call, before any partition appends anything of it, and give it its parts. Raises PenstockError."""
         locator = self._locator
         topic, records = locator.topic_named(request.topic), records_of(request)
         check_records(topic, records, wall_ms, locator.schemas)
         if request.HasField("partition"):
             partition = partition_of_topic(topic, request.partition).partition
-        elif len(groups := self._group(request, records, size, topic)) == 1:
+        elif len(groups := self._group(request, records, size, topic, now_s)) == 1:
             (partition,) = groups
         else:
             call.groups, call.outcomes = groups, {}
@@ -371,7 +371,9 @@ class PublishHandler:
         self._routed.add(part)
         self._routed.begin_soon()
 
-    def _group(self, request: pb.PublishRequest, records: Records, size: int, topic: TopicInfo) -> dict[int, list[int]]:
+    def _group(
+        self, request: pb.PublishRequest, records: Records, size: int, topic: TopicInfo, now_s: float
+    ) -> dict[int, list[int]]:
         """Return the records' indexes by partition."""
         count = len(topic.partitions)
         keyless: int | None = None
@@ -381,16 +383,16 @@ class PublishHandler:
                 partition = partition_of(record.key, count)
             else:
                 if keyless is None:
-                    keyless = self._keyless(request, size, topic)
+                    keyless = self._keyless(request, size, topic, now_s)
                 partition = keyless
             groups.setdefault(partition, []).append(index)
         return groups
 
-    def _keyless(self, request: pb.PublishRequest, size: int, topic: TopicInfo) -> int:
+    def _keyless(self, request: pb.PublishRequest, size: int, topic: TopicInfo, now_s: float) -> int:
         """Return the partition of a request's records without keys."""
         if request.request_id:
             return partition_of(request.request_id.encode(), len(topic.partitions))
-        topic_id, now_s = topic.topic_id, loop_s()
+        topic_id = topic.topic_id
         if (turns := self._turns.get(topic_id)) is None:
             turns = self._turns[topic_id] = KeylessTurns(topic, self._locator.image, self._node_id + len(self._turns))
         elif turns.topic is not topic:

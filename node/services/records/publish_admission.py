@@ -155,13 +155,13 @@ class PublishAdmissions:
     def take(self, calls: list[ListedCall]) -> None:
         """Check and queue the calls of one turn of the event loop, and then send their batches together."""
         publisher, now_s = self._publisher, loop_s()
-        basis, latest_s = None if self._quotas.measures else self._current_basis(), now_s + publisher.limit_s
+        basis = None if self._quotas.measures else self._current_basis()
         alone: list[ListedCall] = []
         behind: set[_Admission] = set()  # their later calls must not overtake one that is served alone
         for listed in calls:
             admission = listed.admission
             is_admitted = admission.basis is basis and now_s < admission.until_s and now_s < listed.deadline_s
-            if is_admitted and admission not in behind and (call := self._checked(listed, latest_s)) is not None:
+            if is_admitted and admission not in behind and (call := self._checked(listed, now_s)) is not None:
                 publisher.enter(call)
             else:
                 alone.append(listed)
@@ -170,7 +170,7 @@ class PublishAdmissions:
         for listed in alone:
             listed.serve_alone()
 
-    def _checked(self, listed: ListedCall, latest_s: float) -> _AdmittedCall | None:
+    def _checked(self, listed: ListedCall, now_s: float) -> _AdmittedCall | None:
         """Return a call that counts as in progress, or None if it must be served alone."""
         size = len(listed.message)
         try:
@@ -179,7 +179,7 @@ class PublishAdmissions:
             if grant is not None and self._guard is not None and self._guard.leases.void_credentials(grant.permissions):
                 return None
             call = _AdmittedCall(self, listed, grant, size)
-            self._publisher.divide(call, request, size, min(listed.deadline_s, latest_s))
+            self._publisher.divide(call, request, size, min(listed.deadline_s, now_s + self._publisher.limit_s), now_s)
         except Exception:  # noqa: BLE001  its handler meets the same error, and reports it
             return None
         if (self._stalled.is_active and self._publisher.would_wait(call)) or not self.limit.enter(size, is_small=True):
