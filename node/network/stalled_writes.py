@@ -108,7 +108,8 @@ class StalledWrites:
     """The room for writes that have stepped aside, and the line of calls that wait for it.
 
     New writes get in up to `limit`, those that are under way already up to half as much again, and those of owners with
-    less than their own share up to twice the limit. The line holds `limit` more.
+    less than their own share up to twice the limit. The line holds 1.5 times the limit: all large calls that
+    gRPC may be reading when the room gets full.
     """
 
     def __init__(self, limit: int, look_up: Callable[[Key], PartitionState | None] = lambda _: None) -> None:
@@ -211,7 +212,7 @@ class StalledWrites:
 
     async def turn(self, holder: object, owner: str, key: Key, size: int, patience_s: float) -> None:
         """Wait until a call is in `held`, or its partition is not stalled any more. Raises OVERLOADED."""
-        if self._line_bytes >= self.limit:
+        if self._line_bytes >= 1.5 * self.limit:
             raise self.refusal(key)
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._line[turn] = _Waiter(holder, owner, key, size)

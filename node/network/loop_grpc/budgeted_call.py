@@ -30,6 +30,7 @@ from penstock.node.network.loop_grpc.options import GrpcLimits
 from penstock.node.network.loop_grpc.served_call import Caller, ServedCall
 from penstock.node.network.loop_grpc.stream import LOOP_DECOMPRESS_BYTES
 from penstock.node.network.loop_grpc.whole_calls import CallAdmission
+from penstock.node.process.clock import loop_s
 from penstock.protocol.errors import PenstockError, to_status
 from penstock.protocol.keepalive import WINDOW_BYTES
 from penstock.protocol.reasons import Reason
@@ -242,19 +243,24 @@ class BudgetedCall(ServedCall):
     async def _reserve_arriving(self, pool: ReservationPool) -> None:
         self._unwatch()
         await self._reserve(pool, self._inbox.size)
-        if self._memory.held_back and (end := self._memory.hold_on(self._request.method, self._inbox.head)):
-            await self._stay_unread(end)
-            await self._reserve(pool, self._inbox.size)
+        if self._memory.held_back:
+            await self._stay_unread(pool)
         if not self._has_all:
             self._watch()
 
-    async def _stay_unread(self, end: asyncio.Event) -> None:
-        """Wait without a reservation, but leave the handler the time to say why the call fails."""
-        self.set_aside()
+    async def _stay_unread(self, pool: ReservationPool) -> None:
+        """Wait without the reservation while requests like this one are held back, but not until the deadline.
+
+        A hold may begin again while the call waits for its reservation, so each grant is followed by another look.
+        """
         left_s = self.time_remaining()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(HELD_BACK_S if left_s is None else min(HELD_BACK_S, left_s / 2)):
-                await end.wait()
+        until_s = loop_s() + (HELD_BACK_S if left_s is None else min(HELD_BACK_S, left_s / 2))
+        while loop_s() < until_s and (end := self._memory.hold_on(self._request.method, self._inbox.head)):
+            self.set_aside()
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(until_s):
+                    await end.wait()
+            await self._reserve(pool, self._inbox.size)
 
     def _watch(self) -> None:
         patience = SLOW_CHECKS if self._account.is_authenticated else UNAUTHENTICATED_SLOW_CHECKS

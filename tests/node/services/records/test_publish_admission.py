@@ -434,7 +434,11 @@ async def test_calls_without_a_leader_leave_grpcs_memory_and_large_ones_stay_unr
     await until(lambda: len(node.server.handlers) == 12 and node.memory.held_back, what="the room is full")
     await node.call(value, "a")
     assert (len(node.memory.aside), len(stalled.held), node.publisher.unanswered.used) == (4, 3, 0)
+    stalled.limit += 100_000  # the one that waits gets in, the next one waits, and the others stay unread
+    await until(lambda: len(node.memory.aside) >= 5, what="one more call is read")
+    await node.call(value, "a")
+    assert (len(node.memory.aside), len(stalled.held), any(call.done() for call in calls)) == (5, 4, False)
     node.image = IMAGE
     await asyncio.gather(*calls)
     await until(lambda: not node.memory.aside, what="the calls have ended")
-    assert (len(node.log), stalled.used, node.memory.held_back) == (14, 0, {})
+    assert (len(node.log), stalled.used, node.memory.held_back) == (15, 0, {})
