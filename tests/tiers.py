@@ -378,6 +378,7 @@ COMPUTING = (
     "simulation/test_regressions.py",
     "simulation/test_silence.py",
     "simulation/test_store.py",
+    "simulation/test_teams.py",
     "simulation/test_tiering.py",
     "simulation/test_tolerances.py",
     "simulation/test_transactions.py",
