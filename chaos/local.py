@@ -55,6 +55,8 @@ class LocalOptions:
     racks: tuple[str, ...] = ()
     """The racks, which the nodes take in turn. Followers serve the consumers in their rack."""
     tier_location: str = ""
+    secure: bool = False
+    """Whether the nodes have TLS and access control, and require a login."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +92,7 @@ class LocalCluster:
         plan = make_plan(
             ports[: 2 * nodes], durability=options.durability, log_level=options.log_level, limits=options.limits,
             read_from_followers=bool(options.racks), tier_location=options.tier_location,
+            secure=options.secure, security={"require_login": True} if options.secure else {},
         )  # fmt: skip
         if len(plan.voters) != options.nodes:
             raise ClusterError(f"{options.nodes} voters with {options.spare} spare nodes are not possible")
@@ -144,6 +147,11 @@ class LocalCluster:
     def advertised(self, links: Links) -> str:
         """Return the client addresses that the voters advertise, comma separated."""
         return ",".join(links.address(Link(ANY_HOST, node_id)) for node_id in self.voters)
+
+    @property
+    def administrator(self) -> Mapping[str, str]:
+        """The environment variables with which the administrator connects, once the nodes have been started."""
+        return self._cluster.client_environment
 
     # ---- chaos.cluster.Cluster
 

@@ -16,14 +16,22 @@ from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
 
 ASK_TIMEOUT_MS = 1_500
 """A node that does not answer within this time is skipped."""
-_CHANNEL = [("grpc.use_local_subchannel_pool", 1)]
+_CHANNEL = [("grpc.use_local_subchannel_pool", 1), ("grpc.max_reconnect_backoff_ms", 1_000)]
+
+
+def channel_to(address: str, credentials: grpc.ChannelCredentials | None) -> grpc.aio.Channel:
+    """Return a channel with a connection of its own."""
+    if credentials is None:
+        return grpc.aio.insecure_channel(address, _CHANNEL)
+    return grpc.aio.secure_channel(address, credentials, _CHANNEL)
 
 
 class Roles:
     """Looks up the nodes' roles. Answers may be outdated at once, so faults that need an exact one check again."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, credentials: grpc.ChannelCredentials | None = None) -> None:
         self._cluster = cluster
+        self._credentials = credentials
 
     async def describe(self, node_ids: Iterable[int] | None = None) -> ClusterDescription | None:
         """Return the newest metadata that any of these nodes (default: all) has; None if none answers."""
@@ -71,7 +79,7 @@ class Roles:
 
     async def _find(self, stub: Any, method: str, request: object) -> int | None:
         for node_id in self._cluster.node_ids:
-            async with grpc.aio.insecure_channel(self._cluster.client_address(node_id), _CHANNEL) as channel:
+            async with channel_to(self._cluster.client_address(node_id), self._credentials) as channel:
                 try:
                     return int((await getattr(stub(channel), method)(request, timeout=ASK_TIMEOUT_MS / 1000)).node_id)
                 except grpc.aio.AioRpcError:
@@ -79,8 +87,9 @@ class Roles:
         return None
 
     async def _ask(self, node_id: int) -> ClusterDescription | None:
+        address = self._cluster.client_address(node_id)
         try:
-            async with Admin(self._cluster.client_address(node_id), timeout_ms=ASK_TIMEOUT_MS) as admin:
+            async with Admin(address, timeout_ms=ASK_TIMEOUT_MS, credentials=self._credentials) as admin:
                 return await admin.describe_cluster()
         except PenstockError:
             return None

@@ -3,7 +3,8 @@
 Owns the sequence of these steps and the run's folder: `run.json` (options and plan, enough to repeat the run),
 `history.jsonl`, `verdict.json`, `report.html`, `logs/`, and `cluster/` with the nodes' data. `cluster/` is deleted at
 the end if the run is valid. A run with a mirror has `source/` and `target/` instead, and the steps of `mirror.steps`.
-So has one with backups, beside `backups/`, with the steps of `backups.steps`.
+So has one with backups, beside `backups/`, with the steps of `backups.steps`. A run with two teams has those of
+`teams.steps`.
 
 A `Testbed` is a cluster with its proxies and disks, and its `site` is what faults act on. The `Nemesis` injects them.
 With `machines`, each node has a network namespace of its own. A `Tier` is the tiered storage of a run.
@@ -48,10 +49,13 @@ from penstock.chaos.mounts import MountError
 from penstock.chaos.nemesis import Nemesis
 from penstock.chaos.programs import prepare
 from penstock.chaos.scenario import Scenario
+from penstock.chaos.team_options import TeamOptions
+from penstock.chaos.teams import checker as team_checker
 from penstock.chaos.testbed import Testbed
 from penstock.chaos.tier import TIER, Tier, location_in
 from penstock.chaos.toxiproxy_api import ToxiproxyError
 from penstock.chaos.workload import FinalReadError, Workload, WorkloadError, WorkloadOptions
+from penstock.chaos.workload.process import Common
 from penstock.client import Admin, PenstockError
 from penstock.client.local.cluster import PENSTOCKD
 
@@ -181,6 +185,8 @@ class Run:
             await self._on_two_testbeds()
         elif self._scenario.backup_every_s:
             await self._with_backups()
+        elif self._scenario.teams is not None:
+            await self._with_teams(self._scenario.teams)
         else:
             await self._on_the_testbed()
 
@@ -223,6 +229,19 @@ class Run:
                 await steps.back_up(testbed, plan)
             await steps.restore_all(lambda number: self._new_cluster(TARGET, f"{TARGET}-{number}-"))
 
+    async def _with_teams(self, teams: TeamOptions) -> None:
+        from penstock.chaos.teams.steps import TeamSteps  # noqa: PLC0415  it needs confluent-kafka
+
+        async with self._testbed() as testbed:
+            plan = self._plan(testbed)
+            self._write_run(testbed, plan)
+            try:
+                with Recorder(self._folder / HISTORY) as recorder:
+                    common = Common(recorder, self._scenario.workload, self._options.seed)
+                    await TeamSteps(common, teams, testbed, self._options.say).perform(plan, self._duration_s)
+            finally:
+                await asyncio.to_thread(_copy_logs, testbed, self._folder / LOGS)
+
     @asynccontextmanager
     async def _new_cluster(self, name: str, log_prefix: str) -> AsyncIterator[Testbed]:
         """Run a cluster in the subfolder `name`, in place of the one that was there."""
@@ -249,6 +268,7 @@ class Run:
                 scenario.nodes, scenario.spare, scenario.hosts, scenario.limits, program=self._options.program,
                 kafka=scenario.kafka, direct=scenario.direct, machines=scenario.machines, racks=scenario.workload.racks,
                 tier_location=str(location_in(self._folder)) if scenario.workload.tiered else "",
+                secure=scenario.teams is not None,
             )  # fmt: skip
             if scenario.machines:
                 context = testbeds.on_machines(self._folder, options)
@@ -383,8 +403,11 @@ def judge(folder: Path, trouble: Sequence[str] = ()) -> Document:
 
 def _check(history: Path) -> Verdict:
     """Check a history with the checker that its first line asks for."""
-    if next((entry["f"] for entry in entries(history)), None) == "backups":
+    first = next((entry["f"] for entry in entries(history)), None)
+    if first == "backups":
         return backup_checker.check(entries(history))
+    if first == "teams":
+        return team_checker.check(entries(history), check(history))
     return mirror_checker.check(history) if mirror_checker.has_mirror(history) else check(history)
 
 

@@ -16,6 +16,7 @@ from penstock.chaos.member.plan import WorkerClient
 from penstock.chaos.mirror_options import MirrorOptions
 from penstock.chaos.plan import Profile, Range
 from penstock.chaos.programs import prepare
+from penstock.chaos.team_options import SHOP, TEAM_LIMITS, TeamOptions
 from penstock.chaos.workload import (
     COMPACTED,
     DEAD_JOBS,
@@ -80,6 +81,8 @@ class Scenario:
     """Whether clients must make progress while each fault is still active."""
     backup_every_s: float = 0.0
     """If set, a backup is made for each such part of the duration. The cluster is lost, and each is restored."""
+    teams: TeamOptions | None = None
+    """If this is set, the cluster has logins, and the workload is that of one team beside a careless one."""
 
     @property
     def clients(self) -> list[str]:
@@ -525,6 +528,32 @@ _BACKUPS = Scenario(
     backup_every_s=12.0,
 )
 
+_SHOP = WorkloadOptions(
+    topics=(TopicPlan(ORDERS, 3), TopicPlan(TRANSFERS, 2)),
+    senders=(Senders(count=1, rate=10.0, keyed=True, delivery_timeout_ms=60_000),),
+    kafka_senders=KafkaSenders(count=1, rate=20.0),
+    transactors=Transactors(count=1, rate=2.0, crash_every_s=None, timeout_ms=120_000, delivery_timeout_ms=60_000),
+    prefix=f"{SHOP}.",
+).only("senders", "transactors")
+_TEAMS = Scenario(
+    "teams",
+    "a careless team with quotas takes all that it can while nodes are killed and frozen: another must not notice it",
+    Profile(
+        dict.fromkeys(("kill-leader", "kill-controller", "restart-node", "pause-leader"), 1.0),
+        (2.0, 6.0),
+        {"pause-leader": (4.0, 8.0)},
+        quiet_s=(10.0, 16.0),
+        warm_up_s=2.0,
+    ),
+    120.0,
+    _SHOP,
+    spare=1,
+    hosts=("c1",),
+    limits=TEAM_LIMITS,
+    kafka=True,
+    teams=TeamOptions(),
+)
+
 _ALL: tuple[Scenario, ...] = (
     Scenario("control", "no faults: everything must be acknowledged", Profile({}), 60.0, _PATIENT, tail_s=0.0),
     Scenario(
@@ -715,6 +744,15 @@ _ALL: tuple[Scenario, ...] = (
     ),
     _BACKUPS,
     replace(_BACKUPS, name="quick-backups", summary="the run of `backups` with four of them", duration_s=48.0),
+    _TEAMS,
+    replace(
+        _TEAMS,
+        name="quick-teams",
+        summary="the two teams of `teams` without faults: no call of the careful one may fail",
+        profile=Profile({}),
+        duration_s=5.0,
+        limits=TEAM_LIMITS | {"session_timeout_ms": 30_000, "replica_lag_max_ms": 30_000},  # no stall moves a leader
+    ),
     _quick("quick-kills", "kill -9", ["kill-leader", "kill-controller", "kill-all"], 22.0),
     _quick("quick-pauses", "frozen processes", ["pause-leader", "pause-controller"], 16.0),
     _quick("quick-restarts", "orderly restarts", ["rolling-restart"], 20.0),

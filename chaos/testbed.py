@@ -21,6 +21,8 @@ from penstock.chaos.roles import Roles
 from penstock.chaos.shims import preload
 from penstock.chaos.toxiproxy import ToxiproxyMissingError, ToxiproxyServer
 from penstock.chaos.workload import Access
+from penstock.client.security.credentials import credentials_from
+from penstock.client.security.settings import CredentialSettings, settings_from
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +34,8 @@ class Testbed:
     """How clients connect, by host."""
     notes: tuple[str, ...] = ()
     """Messages about what differs from the options."""
+    administrator: CredentialSettings | None = None
+    """The administrator's certificate, if the cluster has logins."""
 
     @property
     def cluster(self) -> Cluster:
@@ -58,13 +62,13 @@ async def local(
                 links = await asyncio.to_thread(link_plan.make, server)
                 cluster.route(links)
                 await cluster.start()
-                site = Site(cluster, Roles(cluster), links, disks, folder)
+                site = Site(cluster, Roles(cluster, credentials_from(cluster.administrator)), links, disks, folder)
                 access = {
                     host: Access(cluster.advertised(links), cluster.address_map(host, links)) for host in options.hosts
                 }
                 if options.kafka:
                     access[KAFKA_HOST] = Access(kafka=cluster.kafka)
-                yield Testbed(site, access, notes)
+                yield Testbed(site, access, notes, settings_from(cluster.administrator))
             finally:
                 await cluster.end()
         finally:

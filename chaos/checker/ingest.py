@@ -83,6 +83,7 @@ def _handlers(facts: Facts, reads: ReadsReader, groups: GroupsReader, queues: Qu
     extra_handlers: dict[str, Handler]
     extra_handlers = {"trim": TrimsReader(facts).trim, "poll": poll, "remade": remade, "remade_told": lambda _: None}
     extra_handlers |= {"send": send, "health": lambda _: None, **queues.handlers}
+    extra_handlers |= dict.fromkeys(("teams", "team_call", "team_got"), lambda _: None)  # for `teams.checker`
     return {
         **writes.handlers,
         **reads.handlers,

@@ -12,11 +12,13 @@ the checker must know whether everything was read from one leader, and how fast.
 import asyncio
 from typing import NamedTuple
 
+import grpc
+
 from penstock.chaos.workload.ends import ask_ends, ask_starts
 from penstock.chaos.workload.options import Access
 from penstock.chaos.workload.process import Common, FinalReadError, Process
 from penstock.chaos.workload.reading import Reading, is_anomaly
-from penstock.client import Admin, Consumer, PenstockError, TopicPartition
+from penstock.client import Consumer, PenstockError, TopicPartition
 from penstock.client.records import Isolation
 from penstock.protocol.reasons import Reason
 
@@ -77,7 +79,7 @@ class FinalReader(Process):
         positions = self.reading.positions
         topics = sorted({partition.topic for partition in positions} & self._droppers)
         try:
-            async with Admin(self.access.bootstrap, timeout_ms=ASK_TIMEOUT_MS) as admin:
+            async with self.access.admin(ASK_TIMEOUT_MS) as admin:
                 starts = {
                     TopicPartition(topic, index): start
                     for topic in topics
@@ -106,8 +108,8 @@ class FinalReader(Process):
 class FinalReading:
     """The final reading of all topics, in both isolation levels."""
 
-    def __init__(self, common: Common, bootstrap: str) -> None:
-        access = Access(bootstrap)
+    def __init__(self, common: Common, bootstrap: str, credentials: grpc.ChannelCredentials | None = None) -> None:
+        access = Access(bootstrap, credentials=credentials)
         self._common = common
         self._asker = Process(common, HOST, "ends", 1, access)
         self._last_error = "no answer"
@@ -134,7 +136,7 @@ class FinalReading:
     async def _find_ends(self, ends: dict[TopicPartition, int], short_patience_s: float) -> None:
         """Ask for all ends until none is below an acknowledged offset, or at least twice and for this long."""
         until_s, rounds = self._common.recorder.now() + short_patience_s, 0
-        async with Admin(self._asker.access.bootstrap, timeout_ms=ASK_TIMEOUT_MS) as admin:
+        async with self._asker.access.admin(ASK_TIMEOUT_MS) as admin:
             while True:
                 for topic in self._unknown_topics(ends, short=rounds < 2 or self._common.recorder.now() < until_s):
                     try:
@@ -151,7 +153,7 @@ class FinalReading:
     async def _find_starts(self, ends: dict[TopicPartition, int]) -> dict[TopicPartition, int]:
         """Ask for the starts of logs that delete records, until all are known."""
         starts: dict[TopicPartition, int] = {}
-        async with Admin(self._asker.access.bootstrap, timeout_ms=ASK_TIMEOUT_MS) as admin:
+        async with self._asker.access.admin(ASK_TIMEOUT_MS) as admin:
             for topic in sorted({partition.topic for partition in ends}):
                 while not any(partition.topic == topic for partition in starts):
                     try:

@@ -40,6 +40,7 @@ class KafkaSender(Process):
                 "linger.ms": self._group.linger_ms,
                 "message.timeout.ms": self._group.delivery_timeout_ms,
                 "log_level": 0,
+                **self.access.kafka_login,
             }
         )
         while await self.pause(TICK_S):

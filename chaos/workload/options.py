@@ -8,7 +8,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Literal, Self
 
+import grpc
+
 from penstock.chaos.member.plan import Commits, Stall, WorkerClient
+from penstock.client import Admin
 from penstock.client.records import Isolation
 
 Acks = Literal["none", "leader", "all"]
@@ -40,6 +43,14 @@ class Access:
     """This host's proxies, as "host:port", by the advertised addresses that they replace."""
     kafka: str = ""
     """The addresses for Kafka's clients, comma separated. Empty if this host has none."""
+    credentials: grpc.ChannelCredentials | None = None
+    """For a cluster with logins. Senders, transactors, readers and the final reading use them."""
+    kafka_login: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """The same for the senders of confluent-kafka, as its settings."""
+
+    def admin(self, timeout_ms: int) -> Admin:
+        """Return an admin client of this host, which is not open yet."""
+        return Admin(self.bootstrap, timeout_ms=timeout_ms, credentials=self.credentials, address_map=self.address_map)
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,10 +22,7 @@ class Preparer(Process):
     async def prepare(self, patience_s: float) -> None:
         """Create the topics. Raises WorkloadError after `patience_s`, or if a topic cannot be created."""
         try:
-            async with (
-                asyncio.timeout(patience_s),
-                Admin(self.access.bootstrap, timeout_ms=TIMEOUT_MS, address_map=self.access.address_map) as admin,
-            ):
+            async with asyncio.timeout(patience_s), self.access.admin(TIMEOUT_MS) as admin:
                 for plan in self.common.options.topics:
                     await self._make(admin, plan)
                     await self._await_leaders(admin, plan)

@@ -52,6 +52,7 @@ class Reading:
             access.bootstrap,
             isolation=self.isolation,
             request_timeout_ms=REQUEST_TIMEOUT_MS,
+            credentials=access.credentials,
             address_map=access.address_map,
             rack=rack,
         )

@@ -176,5 +176,6 @@ class Sender(Process):
             linger_ms=group.linger_ms,
             delivery_timeout_ms=group.delivery_timeout_ms,
             request_timeout_ms=group.request_timeout_ms,
+            credentials=self.access.credentials,
             address_map=self.access.address_map,
         )

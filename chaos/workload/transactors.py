@@ -84,6 +84,7 @@ class Transactor(Process):
                 linger_ms=0,
                 delivery_timeout_ms=self._options.delivery_timeout_ms,
                 request_timeout_ms=REQUEST_TIMEOUT_MS,
+                credentials=self.access.credentials,
                 address_map=self.access.address_map,
             )
             try:

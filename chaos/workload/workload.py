@@ -116,7 +116,8 @@ class Workload:
 
     async def final(self, bootstrap: str, patience_s: float) -> None:
         """Read everything that was written, without proxies. Raises FinalReadError after `patience_s`."""
-        await FinalReading(self._common, bootstrap).run(patience_s)
+        credentials = next(iter(self._access.values())).credentials
+        await FinalReading(self._common, bootstrap, credentials).run(patience_s)
 
     def _begin(self, process: Process) -> None:
         self._tasks[asyncio.create_task(process.run(), name=process.label)] = process

@@ -29,6 +29,8 @@ def test_without_the_libraries_they_are_not_possible(monkeypatch: pytest.MonkeyP
             "quick-queues",
             "backups",
             "quick-backups",
+            "teams",
+            "quick-teams",
         ),
         "it needs the Python package confluent-kafka",
     )
