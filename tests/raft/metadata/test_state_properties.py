@@ -290,7 +290,10 @@ def arbitrary(draw: st.DrawFn, kind: type[Message], depth: int = 0) -> Message:
     for field in kind.DESCRIPTOR.fields:
         if draw(st.booleans()):
             continue
-        if field.message_type is not None:
+        if field.message_type is not None and field.message_type.GetOptions().map_entry:
+            keys, values = map(_scalar, field.message_type.fields)
+            getattr(message, field.name).update(draw(st.dictionaries(keys, values, max_size=2)))
+        elif field.message_type is not None:
             part = class_of(field.message_type)
             if depth < 4:
                 target = getattr(message, field.name)
@@ -308,7 +311,7 @@ def _scalar(field: Any) -> st.SearchStrategy[object]:
     if field.type == field.TYPE_BYTES:
         return st.one_of(st.sampled_from([id16("topic-t"), id16("store-1"), id16("start-1")]), st.binary(max_size=16))
     if field.type == field.TYPE_STRING:
-        return st.one_of(st.sampled_from(["t", CLUSTER]), st.text(max_size=3))
+        return st.one_of(st.sampled_from(["t", CLUSTER, "stored_bytes"]), st.text(max_size=3))
     if field.type == field.TYPE_BOOL:
         return st.booleans()
     extremes: dict[int, list[float]] = {
