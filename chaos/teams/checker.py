@@ -20,7 +20,15 @@ from penstock.protocol.prefix_quotas import KEYS, MEASURED_KEYS
 LATE_S = 30.0
 """How long a usage that the nodes measure may go on growing beyond its quota. That is enough on a slow machine."""
 OF_FAULTS = frozenset(
-    {"OUTCOME_UNKNOWN", "NOT_SERVING", "NOT_COORDINATOR", "COORDINATOR_LOAD_IN_PROGRESS", "_WAIT_COORD", "_TRANSPORT"}
+    {
+        "OUTCOME_UNKNOWN",
+        "NOT_SERVING",
+        "NOT_ENOUGH_REPLICAS",
+        "NOT_COORDINATOR",
+        "COORDINATOR_LOAD_IN_PROGRESS",
+        "_WAIT_COORD",
+        "_TRANSPORT",
+    }
 )
 """The errors of a `team_call` that the loss of a node explains, in a run with faults. Other writes outlast a fault."""
 

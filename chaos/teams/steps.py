@@ -17,11 +17,11 @@ from penstock.chaos.faults import registry
 from penstock.chaos.local import KAFKA_HOST
 from penstock.chaos.mirror.clients import Clients
 from penstock.chaos.nemesis import Nemesis
-from penstock.chaos.plan import Plan
+from penstock.chaos.plan import Plan, waves
 from penstock.chaos.team_options import ADS, SHOP, TeamOptions
 from penstock.chaos.teams.ads import PREFIX, Ads
 from penstock.chaos.teams.calls import POLL_S
-from penstock.chaos.teams.shop import ERRANDS, READERS, Shop
+from penstock.chaos.teams.shop import ERRANDS, ORDERED, READERS, Shop
 from penstock.chaos.testbed import Testbed
 from penstock.chaos.workload import Access, Workload, WorkloadError
 from penstock.chaos.workload.process import Common
@@ -29,6 +29,7 @@ from penstock.client import Acl, Admin, PenstockError
 from penstock.client.security.credentials import FileCredentials
 
 RESOURCES = ("topic", "group", "transactional_id", "subject")
+RECOVERY_POLL_S = 1.0
 
 
 class TeamSteps:
@@ -127,8 +128,25 @@ class TeamSteps:
             await careful.cancel()
 
     async def _disturb(self, plan: Plan, duration_s: float) -> None:
-        nemesis = Nemesis(self._bed.site, plan, self._recorder, registry.FAULTS)
-        await asyncio.gather(nemesis.run(), asyncio.sleep(duration_s))
+        """Wait for all voters after each fault, or on a slow machine the faults would add up to an outage."""
+        until_s, healed_s = self._recorder.now() + duration_s, 0.0
+        for wave in waves(plan):
+            shifted = tuple(replace(one, at_s=one.at_s - healed_s) for one in wave)
+            await Nemesis(self._bed.site, shifted, self._recorder, registry.FAULTS).run()
+            healed_s = max(one.end_s for one in wave)
+            async with self._step("recovering from a fault"):
+                while not await self._are_voters_back():  # noqa: ASYNC110  the cluster must be polled
+                    await asyncio.sleep(RECOVERY_POLL_S)
+        await asyncio.sleep(max(0.0, until_s - self._recorder.now()))
+
+    async def _are_voters_back(self) -> bool:
+        """Whether each voter answers, and says that the orders are in sync. Health would name the spare node."""
+        for node_id in self._bed.cluster.voters:
+            view = await self._bed.site.roles.describe([node_id])
+            orders = [topic for topic in view.topics if topic.name == ORDERED] if view else []
+            if not orders or any(len(one.isr) < len(one.replicas) for one in orders[0].partitions):
+                return False
+        return True
 
     async def _until(self, what: str, condition: Callable[[], bool]) -> None:
         """Go on also if the condition does not come true: the checker sees that in the history."""
