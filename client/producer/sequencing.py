@@ -31,9 +31,11 @@ from collections import deque
 from collections.abc import Sized
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
-from penstock.client.errors import OutcomeUnknownError, RequestTimeoutError, is_retriable, is_unknown
+from penstock.client.errors import OutcomeUnknownError, RequestTimeoutError, is_retriable, is_unknown, make_error
+from penstock.client.producer.transaction_outcomes import ENDED_TRANSACTION
 from penstock.protocol.batch import NOT_STAMPED, ProducerStamp, advance_sequence
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.prefix_quotas import QUOTA
 from penstock.protocol.reasons import Reason
 
 MAX_IN_FLIGHT = 5
@@ -217,6 +219,11 @@ class InFlightBatchWindow(Generic[B, A]):
             self._refusal = error
             self._pause(now_ms)
             return self._mend()
+        if self._refusal is not None and QUOTA in self._refusal.metadata and error.reason in ENDED_TRANSACTION:
+            refusal = self._refusal  # the transaction has timed out while it waited for room
+            error = make_error(
+                error.reason, f"its records were refused: {refusal.message}", error.metadata | refusal.metadata
+            )
         return [self._given_up(flight, error), *self._mend()]
 
     def lost(self, error: PenstockError, now_ms: float, last_read: int | None = None) -> list[BatchSendResult[B, A]]:

@@ -16,11 +16,13 @@ from penstock.client.errors import (
     make_error,
 )
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.prefix_quotas import QUOTA
 from penstock.protocol.reasons import Reason
 
 NOT_TOLD_WHY = frozenset({Reason.TRANSACTION_OVER, Reason.PRODUCER_FENCED})
 """The reasons with which a partition or a group reports an ended transaction. Only the coordinator knows why."""
-_PASSES = NOT_TOLD_WHY | {Reason.TRANSACTION_ABORTED, Reason.OUT_OF_ORDER_SEQUENCE, Reason.UNKNOWN_PRODUCER}
+ENDED_TRANSACTION = NOT_TOLD_WHY | {Reason.TRANSACTION_ABORTED}
+_PASSES = ENDED_TRANSACTION | {Reason.OUT_OF_ORDER_SEQUENCE, Reason.UNKNOWN_PRODUCER}
 """The reasons after which the same transaction may succeed when it is repeated."""
 
 
@@ -35,7 +37,7 @@ def after_failure(failure: PenstockError, cause: str = "") -> PenstockError:
     """Return the error to raise for a transaction aborted after `failure`. `cause` is the coordinator's reason."""
     if isinstance(failure, TransactionAbortedError):
         return failure
-    why = cause or failure.message
+    why = f"{cause}, and {failure.message}" if cause and QUOTA in failure.metadata else cause or failure.message
     is_temporary = is_retriable(failure) or is_unknown(failure) or failure.reason in _PASSES
     if is_temporary or isinstance(failure, CommitFailedError):
         return aborted(why, failure)

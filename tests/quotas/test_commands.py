@@ -9,7 +9,8 @@ import typer
 from penstock.client import QuotaUsage
 from penstock.client.blocking import Admin
 from penstock.client.cli import run
-from penstock.client.cli.access.prefix_quota import limit_of, usage_table
+from penstock.client.cli.access.prefix_quota import limit_of, with_usages
+from penstock.client.cli.common.output import OutputTable
 from penstock.client.cli.settings import Format, Settings
 from penstock.client.local.cluster import DevCluster
 
@@ -64,8 +65,8 @@ def test_a_wrong_command_is_told_the_right_one(quota: Quota, line: str, code: in
 
 
 def test_amounts_are_exact() -> None:
-    texts = ["stored_bytes=200G", "stored_bytes=1.5Gi", "groups=1k", "groups=0", f"open_jobs={2**63 - 1}"]
-    assert [limit_of(text)[1] for text in texts] == [200 * 10**9, 3 * 2**29, 1000, 0, 2**63 - 1]
+    texts = ["stored_bytes=2T", "stored_bytes=1.5Gi", "groups=1k", "groups=0", f"open_jobs={2**63 - 1}"]
+    assert [limit_of(text)[1] for text in texts] == [2 * 10**12, 3 * 2**29, 1000, 0, 2**63 - 1]
 
 
 @pytest.mark.parametrize(
@@ -81,8 +82,17 @@ def test_sizes_are_shown_in_the_unit_of_their_limit() -> None:
         QuotaUsage("a", "stored_bytes", 200 * 10**9, 199_990_000_000),
         QuotaUsage("b", "stored_bytes", 2**30, None),
     ]
-    assert [row[2:] for row in usage_table(Settings(), usages).rows] == [
+    assert [row[2:] for row in with_usages(Settings(), OutputTable((), []), usages)[0].rows] == [
         ("200G", "199.9G", 99, "near"),
         ("1Gi", None, None, None),
     ]
-    assert usage_table(Settings(format=Format.TSV), usages).rows[0][2:4] == (200 * 10**9, 199_990_000_000)
+
+
+def test_programs_get_one_table_with_exact_sizes() -> None:
+    rates = OutputTable(("user", "limit", "value"), [("ann", "producer_byte_rate", 5)])
+    (table,) = with_usages(Settings(format=Format.TSV), rates, [QuotaUsage("a", "stored_bytes", 2_000, 1_999)])
+    assert table.columns == ("user", "limit", "value", "prefix", "used", "percent", "state")
+    assert table.rows == [
+        ("ann", "producer_byte_rate", 5, None, None, None, None),
+        (None, "stored_bytes", 2_000, "a", 1_999, 99, "near"),
+    ]

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import grpc
 import pytest
 
-from penstock.client import Admin, PenstockError, Producer
+from penstock.client import Admin, InvalidRequestError, PenstockError, Producer, TransactionAbortedError
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.node.listeners.kafka.errors import ErrorCode
@@ -177,3 +177,41 @@ async def test_a_burst_gets_exactly_the_quota_of_transactional_ids_and_those_kee
         assert [await init(f"{team}before"), await init(new_name("other"))] == [None, None]
         await admin.set_prefix_quota(team, {"transactional_ids": 5})
         await until(lambda: attempt(f"{team}more"), lambda error: error is None)
+
+
+async def test_a_transaction_that_times_out_at_the_quota_names_it(cluster, admin, team):
+    topic = f"{team}t"
+    await admin.create_topic(topic, 1, 1)
+    await admin.set_prefix_quota(team, {"stored_bytes": RECORD})
+    await until_usage(admin, team, lambda _: True)
+    async with Producer(cluster.bootstrap, transactional_id=team, transaction_timeout_ms=1_000) as producer:
+
+        async def outlast():
+            await admin.set_prefix_quota(team, {"stored_bytes": RECORD})
+            async with producer.transaction() as transaction:
+                await transaction.send_and_wait(topic, b"begins it")
+                await admin.set_prefix_quota(team, {"stored_bytes": 0})
+                await transaction.send(topic, b"waits for room")
+
+        async def attempt():
+            with pytest.raises(TransactionAbortedError) as caught:
+                await outlast()
+            return caught.value
+
+        # On a busy machine, a transaction may time out before its batch was ever refused.
+        error = await until(attempt, lambda one: "quota" in one.metadata)
+    assert "longer than its timeout" in error.message
+    assert f"the prefix {team!r} uses" in error.message
+
+
+async def test_partitions_beyond_the_quota_get_an_error_that_all_clients_know(cluster, admin, team):
+    await admin.set_prefix_quota(team, {"partitions": 2})
+    made = await asyncio.gather(*(admin.create_topic(f"{team}{n}", 2, 1) for n in range(3)), return_exceptions=True)
+    refusals = [(type(one), one.metadata["quota"]) for one in made if isinstance(one, PenstockError)]
+    assert refusals == [(InvalidRequestError, "partitions")] * 2
+    (topic,) = (one.name for one in made if not isinstance(one, PenstockError))
+    with RawClient(cluster.plan.nodes[0].kafka_port) as client:
+        (new,) = client.call("CreateTopics", topics=[(f"{team}new", 1, 1, [], [])], timeout_ms=60_000).topics
+        (more,) = client.call("CreatePartitions", topics=[(topic, 3, None)], timeout_ms=60_000).results
+    assert new.error_code == more.error_code == ErrorCode.POLICY_VIOLATION
+    assert "uses 2 of its quota partitions=2" in new.error_message

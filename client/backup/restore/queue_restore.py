@@ -27,6 +27,7 @@ from penstock.client.errors import QueueExistsError, TopicExistsError
 from penstock.protocol.dead_letter_rules import dead_letter_obstacles
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_QUEUES
+from penstock.protocol.prefix_quotas import QUOTA
 from penstock.protocol.printable import command_line, shell_word
 from penstock.protocol.reasons import Reason
 from penstock.v1.queue_service_pb2 import QueueOffset, QueueStatePage
@@ -206,7 +207,7 @@ class QueueRestore:
             try:
                 await self._cluster.create_topic(name, 1, validate_only=validate_only)
             except PenstockError as error:
-                if error.reason is not Reason.PARTITION_LIMIT:
+                if error.reason is not Reason.INVALID_ARGUMENT or QUOTA not in error.metadata:
                     raise
             else:
                 return

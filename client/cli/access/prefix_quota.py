@@ -24,6 +24,7 @@ _RATE_OPTIONS = {
     "connections": "--ip ADDRESS",
 }
 """The limits that no prefix can have, each with an option that it goes with."""
+_SIZE_UNITS = UNITS | {"T": 10**12, "Ti": 2**40}
 _COUNT_UNITS = {unit: factor for unit, factor in UNITS.items() if not unit.endswith("i")}
 _AMOUNT = re.compile(r"([0-9]{1,20}(?:\.[0-9]{1,20})?)([A-Za-z]*)")
 
@@ -88,7 +89,7 @@ def limit_of(text: str) -> tuple[str, int]:
     """Read a limit, as stored_bytes=200G or partitions=1k. A count takes no unit that is a power of 1024."""
     key, _, value = text.partition("=")
     is_size = key == QuotaKey.STORED_BYTES
-    units = {"": 1, **(UNITS if is_size else _COUNT_UNITS)}
+    units = {"": 1, **(_SIZE_UNITS if is_size else _COUNT_UNITS)}
     parts = _AMOUNT.fullmatch(value)
     amount = Fraction(parts[1]) * units[parts[2]] if parts and parts[2] in units else None
     if amount is None or amount > MAX_LIMIT or not (is_size or amount.denominator == 1):
@@ -116,9 +117,15 @@ def usage_document(usages: Iterable[QuotaUsage]) -> list[dict[str, Any]]:
     return list(prefixes.values())
 
 
-def usage_table(settings: Settings, usages: Iterable[QuotaUsage]) -> OutputTable:
-    """Return a row for each limit. Sizes have units, except for programs."""
-    return OutputTable(COLUMNS, [_row(usage, exact=settings.format is Format.TSV) for usage in usages])
+def with_usages(settings: Settings, rates: OutputTable, usages: Iterable[QuotaUsage]) -> list[OutputTable | str]:
+    """Return the rates, and a row for each limit of a prefix. Programs get one table, whose first columns stay."""
+    if settings.format is not Format.TSV:
+        table = OutputTable(COLUMNS, [_row(usage, exact=False) for usage in usages])
+        return [rates, "", table] if rates.rows else [table]
+    columns = (*rates.columns, *(name for name in COLUMNS if name not in rates.columns))
+    rows = [dict(zip(rates.columns, row, strict=True)) for row in rates.rows]
+    rows += [dict(zip(COLUMNS, _row(usage, exact=True), strict=True)) for usage in usages]
+    return [OutputTable(columns, [tuple(map(row.get, columns)) for row in rows])]
 
 
 def _row(usage: QuotaUsage, *, exact: bool) -> tuple[Cell, ...]:
@@ -130,9 +137,9 @@ def _row(usage: QuotaUsage, *, exact: bool) -> tuple[Cell, ...]:
 
 def _amount(key: str, number: int, limit: int) -> str:
     """Write a size in the largest unit that gives its limit exactly, rounded down to a tenth."""
-    fitting = [unit for unit, factor in UNITS.items() if limit and limit % factor == 0]
+    fitting = [unit for unit, factor in _SIZE_UNITS.items() if limit and limit % factor == 0]
     if key != QuotaKey.STORED_BYTES or not fitting:
         return str(number)
-    unit = max(fitting, key=UNITS.__getitem__)
-    whole, tenths = divmod(10 * number // UNITS[unit], 10)
-    return f"{whole}{unit}" if number % UNITS[unit] == 0 else f"{whole}.{tenths}{unit}"
+    unit = max(fitting, key=_SIZE_UNITS.__getitem__)
+    whole, tenths = divmod(10 * number // _SIZE_UNITS[unit], 10)
+    return f"{whole}{unit}" if number % _SIZE_UNITS[unit] == 0 else f"{whole}.{tenths}{unit}"

@@ -61,11 +61,10 @@ def list_(settings: Settings) -> int:
             for limit, value in limits.items()
         ]
         document = {"quotas": [{**_document(entity), "limits": dict(limits)} for entity, limits in quotas]}
-        parts: list[OutputTable | str] = [OutputTable(COLUMNS, rows)]
+        rates = OutputTable(COLUMNS, rows)
         if usages:
             document["prefixes"] = prefix_quota.usage_document(usages)
-            parts = [*([*parts, ""] if rows else []), prefix_quota.usage_table(settings, usages)]
-        show(settings, document, *parts)
+        show(settings, document, *(prefix_quota.with_usages(settings, rates, usages) if usages else [rates]))
         return EXIT_OK
 
     return ask(settings, once)
@@ -102,7 +101,7 @@ def set_(  # noqa: PLR0913  the options of the command
       open_jobs=1M                  the sum of its queues' --max-open
       schema_versions=1000          versions of its subjects
       transactional_ids=1000        transactional ids
-    The units k, M and G are powers of 1000. Bytes also take Ki, Mi and Gi.
+    The units k, M and G are powers of 1000. Bytes also take T, Ki, Mi, Gi and Ti.
 
     \b
     Examples:

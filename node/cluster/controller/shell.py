@@ -104,7 +104,7 @@ ATTEMPTS = 10
 """How often a request is planned before it fails as OVERLOADED."""
 TOPIC_ID_BYTES = 16
 Planned = TypeVar("Planned")
-_OVERTAKEN = {metadata.REFUSAL_STALE, metadata.REFUSAL_UNKNOWN_NODE}
+_OVERTAKEN = {metadata.REFUSAL_STALE, metadata.REFUSAL_UNKNOWN_NODE, metadata.REFUSAL_LIMIT}
 """The refusals which mean that another command came first, so the request is planned again."""
 _OVERTAKEN_CREATION = _OVERTAKEN | {metadata.REFUSAL_TOPIC_EXISTS}
 """The refusals after which an internal topic is planned again. If another request created it, that is returned."""
@@ -116,7 +116,6 @@ _REASONS = {
     metadata.REFUSAL_TOPIC_EXISTS: Reason.TOPIC_EXISTS,
     metadata.REFUSAL_REQUEST_REUSED: Reason.INVALID_ARGUMENT,
     metadata.REFUSAL_MALFORMED: Reason.INVALID_ARGUMENT,
-    metadata.REFUSAL_LIMIT: Reason.PARTITION_LIMIT,
 }
 
 

@@ -40,7 +40,7 @@ from penstock.raft.metadata.image import (
     TopicInfo,
 )
 from penstock.raft.metadata.isr import is_full, is_live
-from penstock.raft.metadata.prefix_usage import growth_problem
+from penstock.raft.metadata.prefix_usage import growth_problem, usage_of
 from penstock.raft.metadata.records import config_record
 from penstock.v1 import common_pb2 as common
 from penstock.v1 import topic_service_pb2 as v1
@@ -90,8 +90,9 @@ def plan_create(image: MetadataImage, request: v1.CreateTopicRequest, topic_id: 
 
 def _check_quota(image: MetadataImage, name: str, more: int) -> None:
     """Refuse partitions before they are placed, which takes long for many. The metadata checks the quota again."""
-    if problem := growth_problem(image, QuotaKey.PARTITIONS, name, more):
-        raise PenstockError(Reason.PARTITION_LIMIT, problem, {"topic": name})
+    usage = usage_of(image, QuotaKey.PARTITIONS, name)
+    if usage is not None and (problem := growth_problem(image, QuotaKey.PARTITIONS, name, more)):
+        raise PenstockError(Reason.INVALID_ARGUMENT, problem, {"topic": name, **usage.details()})
 
 
 def check_name(name: str) -> None:

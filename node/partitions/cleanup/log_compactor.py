@@ -30,7 +30,9 @@ from penstock.node.partitions.cleanup.cleaner import RetentionClock, retention_o
 from penstock.node.partitions.cleanup.policy import CompactionCandidate, due_logs
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.process.threads import Work, in_thread, in_thread_for_each, wait_for_exit
+from penstock.protocol.prefix_quotas import QuotaKey
 from penstock.raft.metadata.image import MetadataImage, TopicConfig, TopicInfo
+from penstock.raft.metadata.prefix_usage import usage_of
 from penstock.storage import (
     Compact,
     DamagedBlockError,
@@ -60,7 +62,8 @@ GROUP_OFFSETS = 1024
 """Limits of the steps in one write. The store rewrites the batches between them too, so their distance counts."""
 MAX_REST_S = 1.0
 EARLY_SHARE = 16
-"""While the reserve is low, an internal topic's log is compacted with a part in this many of the usual dirty bytes."""
+"""A log is compacted with a part in this many of the usual dirty bytes: that of an internal topic while the reserve is
+low, and a team's while it is near its quota."""
 
 
 class PlannedCompactionWrite(NamedTuple):
@@ -363,7 +366,11 @@ class LogCompactor:
         config = topic.config
         if topic.internal and self._limits.is_reserve_low():
             return replace(config, min_compaction_lag_ms=0, min_dirty_ratio=config.min_dirty_ratio / EARLY_SHARE)
-        return config
+        usage = None if topic.internal else usage_of(self._image(), QuotaKey.STORED_BYTES, topic.name)
+        if usage is None or not usage.is_near:
+            return config
+        # At the quota the log gets no dirtier, and a few bytes of tombstones may free all of it.
+        return replace(config, min_dirty_ratio=0 if usage.is_reached else config.min_dirty_ratio / EARLY_SHARE)
 
     async def _candidate(
         self, partition: Partition, config: TopicConfig, *, internal: bool

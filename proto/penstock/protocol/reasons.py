@@ -135,7 +135,6 @@ class Reason(Enum):
     ACCESS_DENIED = Meaning(_C.PERMISSION_DENIED, _D, "the user may not do this; metadata has operation and resource")
     UNKNOWN_USER = Meaning(_C.NOT_FOUND, _D, "no user has this name")
     ACCESS_LIMIT = Meaning(_C.RESOURCE_EXHAUSTED, _D, "a limit of users, tokens or ACLs is reached")
-    PARTITION_LIMIT = Meaning(_C.RESOURCE_EXHAUSTED, _D, "the quota of the topic's prefix allows no more partitions")
     REQUEST_TOO_LARGE = Meaning(_C.RESOURCE_EXHAUSTED, _D, "the request has too many bytes or items for its method")
     UNSUPPORTED = Meaning(_C.UNIMPLEMENTED, _D, "this node's version or feature level does not support it")
     NOT_LEADER = Meaning(_C.FAILED_PRECONDITION, _R, "this node is not the leader; metadata has leader and epoch")

@@ -16,6 +16,7 @@ from penstock.node.partitions.cleanup.log_compactor import CompactionLimits, Log
 from penstock.node.partitions.cleanup.policy import PAUSE_MS
 from penstock.node.partitions.compaction_bounds import CompactionBounds
 from penstock.protocol.batch import NewRecord, build, header_of
+from penstock.raft.metadata.prefix_quotas import PrefixQuotaInfo
 from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.storage import CheckpointHighWatermark, Compact, LogBatch, MoveStart, Store, Write, compaction
 from penstock.storage.batch_records import contents_of
@@ -77,10 +78,11 @@ class Bench:
         self._grows = grows
         self._store = store
         self.log = log
-        topic = self.topic = SimpleNamespace(config=config, internal=False)
+        topic = self.topic = SimpleNamespace(name="ads.t", config=config, internal=False)
+        self.quotas = {}
         self.compactor = LogCompactor(
             lambda: [self.replica, *self.others],  # type: ignore[list-item]  # all that is asked of it
-            lambda: SimpleNamespace(topics={log.key.topic_id: topic}),  # type: ignore[arg-type, return-value]
+            lambda: SimpleNamespace(topics={log.key.topic_id: topic}, prefix_quotas=self.quotas),  # type: ignore[arg-type, return-value]
             self._submit,
             self,
             RetentionClock(lambda: NOW_MS, lambda: True),
@@ -401,3 +403,18 @@ async def test_an_internal_topic_is_compacted_early_when_the_reserve_is_low(stor
     bench.is_reserve_low = True
     await bench.compactor.compact_due()
     assert log.state.record_count == (1 if internal else 100)
+
+
+@pytest.mark.parametrize(("used", "dirty", "is_due"), [(79, 10, False), (80, 10, True), (80, 1, False), (100, 1, True)])
+async def test_a_teams_topic_is_compacted_sooner_as_its_quota_fills(store, used, dirty, is_due):
+    """At the quota no write can raise the dirty ratio, so the team would stay there with all its keys deleted."""
+    log = new_log(store)
+    append(store, log, batch(0, [NOW_MS], value=bytes(100_000)))
+    commit(store, CheckpointHighWatermark(log, 1))
+    bench = Bench(store, log, replace(CONFIG, min_dirty_ratio=0.5), grows=False)
+    assert await bench.compactor.compact_due()
+    bench.long_after()
+    append(store, log, batch(1, [NOW_MS], value=bytes(1_000 * dirty)))
+    commit(store, CheckpointHighWatermark(log, 2))
+    bench.quotas["ads."] = PrefixQuotaInfo({"stored_bytes": 100}, {"stored_bytes": used})
+    assert await bench.compactor.compact_due() == is_due

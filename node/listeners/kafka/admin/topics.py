@@ -63,6 +63,7 @@ from penstock.node.requests.trims import log_trimmed
 from penstock.node.requests.validation import refuse_internal
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import topic_name_problem
+from penstock.protocol.prefix_quotas import QUOTA
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.command import ASSIGNMENT_LEVEL, check_level
 from penstock.raft.metadata.topic_config import from_proto
@@ -126,11 +127,17 @@ async def _create(topic: CreatableTopic, request: CreateTopicsRequest, context: 
 
 def _code(topic: CreatableTopic, error: PenstockError) -> ErrorCode:
     """Return the code for a topic that cannot be created. Kafka says which part of the request is wrong."""
+    if _is_beyond_quota(error):
+        return ErrorCode.POLICY_VIOLATION
     if topic.assignments and error.reason in {Reason.INVALID_ARGUMENT, Reason.INVALID_REPLICATION_FACTOR}:
         # Kafka forbids counts beside assignments.
         is_both = (topic.num_partitions, topic.replication_factor) != (-1, -1)
         return ErrorCode.INVALID_REQUEST if is_both else ErrorCode.INVALID_REPLICA_ASSIGNMENT
     return ErrorCode.INVALID_PARTITIONS if error.reason is Reason.INVALID_ARGUMENT else code_of(error)
+
+
+def _is_beyond_quota(error: PenstockError) -> bool:
+    return error.reason is Reason.INVALID_ARGUMENT and QUOTA in error.metadata
 
 
 def _creation(topic: CreatableTopic, context: RequestContext, *, validate_only: bool) -> pb.CreateTopicRequest:
@@ -201,6 +208,8 @@ async def _add(
 
 
 def _code_of_adding(topic: CreatePartitionsTopic, error: PenstockError) -> ErrorCode:
+    if _is_beyond_quota(error):
+        return ErrorCode.POLICY_VIOLATION
     if error.reason not in {Reason.INVALID_ARGUMENT, Reason.INVALID_REPLICATION_FACTOR}:
         return code_of(error)
     if topic.assignments and "partitions" not in error.metadata:  # an error about the new count has that key
