@@ -36,7 +36,7 @@ class AppendRequest(NamedTuple):
 
 
 class DeadLetterAppend(AppendRequest):
-    """A batch of a queue's dead letters. No quota refuses it, or the queue's jobs could never be finished."""
+    """A batch of a queue's dead letters. A quota refuses it only at its hard limit, so that jobs can be finished."""
 
     __slots__ = ()
 

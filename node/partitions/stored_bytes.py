@@ -7,11 +7,13 @@ down or has a new disk, counts with the size of the first one that is: it will h
 
 from collections import Counter
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
 
 from penstock.internal.v1 import columns_pb2
+from penstock.node.partitions.backlog_writes import works_off_backlog
 from penstock.node.partitions.requests import AppendRequest, DeadLetterAppend
 from penstock.protocol.batch import BatchHeader, InvalidBatchError
 from penstock.protocol.errors import PenstockError
@@ -28,6 +30,8 @@ from penstock.storage import Log, PartitionKey
 
 MEASURE_INTERVAL_MS = 900
 """The logs are measured for the first heartbeat after this time, or after a change of topics, nodes or quotas."""
+MAX_REMEMBERED_BATCHES = 1_000
+"""The most refused batches of one topic that are recognized without reading them."""
 
 
 class _CountedTopic(NamedTuple):
@@ -87,20 +91,33 @@ class StoredBytesMeter:
         return dict(+sums)
 
 
-class ReachedQuota(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class ReachedQuota:
     """The quota that keeps a topic from growing."""
 
     usage: QuotaUsage
     takes_tombstones: bool
+    topic: str = ""
+    _refused: set[int] = field(default_factory=set, compare=False)
+    """The hashes of the headers of refused batches. Producers send them again and again, and they are read once."""
 
     def check(self, request: AppendRequest, partition_name: str) -> None:
-        """Raise STORE_FULL, unless the batch has dead letters, or only tombstones for a compacted topic."""
-        if isinstance(request, DeadLetterAppend):
-            return
-        if self.takes_tombstones and _has_only_tombstones(request.header, request.payload):
-            return
+        """Raise STORE_FULL, unless the batch works off a backlog, or has only tombstones for a compacted topic."""
+        if (batch := hash((request.header, len(request.payload)))) not in self._refused:
+            if self._takes(request):
+                return
+            if len(self._refused) >= MAX_REMEMBERED_BATCHES:
+                self._refused.clear()
+            self._refused.add(batch)
         usage = self.usage
         raise PenstockError(Reason.STORE_FULL, f"partition {partition_name}: {usage.refusal()}", usage.details())
+
+    def _takes(self, request: AppendRequest) -> bool:
+        if self.takes_tombstones and _has_only_tombstones(request.header, request.payload):
+            return True
+        if self.usage.is_at_hard_limit:
+            return False
+        return isinstance(request, DeadLetterAppend) or works_off_backlog(self.topic, request.payload)
 
 
 def reached_quotas(image: MetadataImage) -> dict[bytes, ReachedQuota]:
@@ -109,7 +126,7 @@ def reached_quotas(image: MetadataImage) -> dict[bytes, ReachedQuota]:
     reached = {usage.prefix: usage for usage in usages if usage.key == QuotaKey.STORED_BYTES and usage.is_reached}
     prefixes = sorted(reached)
     return {
-        topic.topic_id: ReachedQuota(reached[prefix], topic.config.compacts)
+        topic.topic_id: ReachedQuota(reached[prefix], topic.config.compacts, topic.name)
         for topic in (image.topics.values() if reached else ())
         if not topic.internal and (prefix := prefix_of(topic.name, prefixes)) is not None
     }

@@ -201,7 +201,7 @@ class PrefixUsageTally:
             if used == old.used or not (is_whole or used > (old.used or 0)):
                 continue
             new, quota = old._replace(used=used), (old.prefix, old.key)
-            is_crossing = (new.is_near, new.is_reached) != (old.is_near, old.is_reached)
+            is_crossing = _marks_passed(new) != _marks_passed(old)
             if is_crossing or (is_whole and (old.used is None or now_ms >= self._routine_ms)):
                 due_ms[quota] = self._due_ms.get(quota, now_ms)
             if is_crossing or is_whole:
@@ -213,6 +213,10 @@ class PrefixUsageTally:
             self._note = [changed[quota] for quota, at_ms in due_ms.items() if now_ms >= at_ms + AGREEMENT_MS]
         if self._note:
             self._routine_ms = now_ms + NOTE_INTERVAL_MS
+
+
+def _marks_passed(usage: QuotaUsage) -> tuple[bool, bool, bool]:
+    return usage.is_near, usage.is_reached, usage.is_at_hard_limit
 
 
 def _offline_partitions(image: MetadataImage, prefixes: list[str]) -> dict[str, _Partitions]:

@@ -157,7 +157,7 @@ class PublishBatch:
 
     @property
     def is_dead_letters(self) -> bool:
-        """Whether the records are a queue's dead letters, which no quota refuses."""
+        """Whether the records are a queue's dead letters, which a quota refuses only at its hard limit."""
         return any(part.is_dead_letters for part in self.parts)
 
     def take(self) -> Records:

@@ -17,6 +17,8 @@ MAX_LIMIT = 2**63 - 1
 QUOTA = "quota"
 """The entry of an error's metadata that names the key of a measured quota that is reached."""
 MAX_MIRROR_ORIGIN = 1_000
+MIN_BACKLOG_ROOM = 16 * 2**20
+"""The fewest bytes that working off a backlog may add to `stored_bytes`, so that workers start under a small quota."""
 
 
 class QuotaKey(StrEnum):
@@ -66,9 +68,21 @@ class QuotaUsage(NamedTuple):
         """Whether an operator should be warned. That is so also when it is reached."""
         return 100 * (self.used or 0) >= WARNING_PERCENT * self.limit
 
+    @property
+    def hard_limit(self) -> int:
+        """The usage of `stored_bytes` at which also the writes that work off a backlog are refused."""
+        return self.limit + max(self.limit, MIN_BACKLOG_ROOM)
+
+    @property
+    def is_at_hard_limit(self) -> bool:
+        """Whether the usage has reached `hard_limit`."""
+        return self.key == QuotaKey.STORED_BYTES and (self.used or 0) >= self.hard_limit
+
     def refusal(self, more: int = 1) -> str:
         """Return the message for a growth by `more` that this limit does not allow."""
         wanted = "" if more == 1 else f", and this needs {more} more"
+        if self.is_at_hard_limit:
+            wanted += f", and from {self.hard_limit} on, even dead letters and the writes of Celery's workers wait"
         return (
             f"the prefix {self.prefix!r} uses {self.used or 0} of its quota {self.key}={self.limit}{wanted}: "
             f"{REMEDIES[self.key]}, or have the quota raised"

@@ -15,7 +15,9 @@ from typing import Any
 
 import pytest
 from celery import chord, group
+from kombu.exceptions import OperationalError
 
+from penstock.client import blocking
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.ports import free_ports
 from tests.client.test_docs import examples
@@ -50,6 +52,28 @@ def test_a_pool_runs_tasks_retries_and_commands(make_site: MakeSite, pool: str, 
     site.await_counts(done=16, waiting=0, leased=0, given_up=0)
     assert site.count("start") == dict.fromkeys([*names, "later"], 1) | {"retried": 3}
     assert "Traceback" not in site.log("a")
+
+
+@pytest.mark.long
+def test_a_new_worker_works_off_the_backlog_at_the_quota(make_site: MakeSite, node: DevCluster) -> None:
+    site = make_site(result_backend="rpc://", **LATE)
+    chained = site.app.tasks["work"].si("first") | site.app.tasks["work"].si("second")
+    results = [site.send("flaky", "retried"), chained.delay()]
+    with blocking.Admin(node.bootstrap) as admin:
+        admin.set_prefix_quota(site.prefix, {"stored_bytes": 1})
+        wait_until(lambda: any(one.used for one in admin.list_prefix_quotas() if one.prefix == site.prefix))
+    site.start("a", mingles=True)
+    assert [result.get(PATIENCE_S) for result in results] == ["retried", "second"]
+    options = {"publish_timeout_ms": 1_000}
+    with site.app.connection_for_write(transport_options=options) as connection:
+
+        def refusal() -> str:
+            with pytest.raises(OperationalError) as raised:
+                site.send("work", '"retries": 1', connection=connection, retry_policy={"max_retries": 0})
+            return str(raised.value)
+
+        wait_until(refusal, lambda message: "of its quota stored_bytes=1:" in message)
+    assert site.count("start") == {"retried": 3, "first": 1, "second": 1}
 
 
 def test_children_that_replace_others_call_grpc_services(make_site: MakeSite, node: DevCluster) -> None:

@@ -30,7 +30,7 @@ class ForwardPublishRequest(_message.Message):
     topic_id: _builtins.bytes
     """The topic that the sender means. Its name may belong to another topic by now."""
     dead_letters: _builtins.bool
-    """The records are a queue's dead letters, which no quota refuses."""
+    """The records are a queue's dead letters, which a quota refuses only at its hard limit."""
     @_builtins.property
     def publish(self) -> _producer_service_pb2.PublishRequest: ...
     def __init__(

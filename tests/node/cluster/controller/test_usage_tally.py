@@ -114,6 +114,12 @@ def test_usage_that_flaps_at_the_limit_is_noted_at_most_once_for_each_measuremen
     assert notes == [999, 1_000] * 5
 
 
+def test_crossing_the_hard_limit_is_noted_at_once(cluster):
+    for size in (500, 2**23, 500):
+        cluster.resize("t", size)
+        assert cluster.run()[-1] > 1_000
+
+
 def test_a_lowered_limit_is_compared_with_the_present_usage(cluster):
     cluster.resize("t", 200)
     assert cluster.run() == []
