@@ -156,8 +156,6 @@ class _DelayedProduce:
         if not connection.may_be_listed:
             connection.limits.append_lists.make_way(connection.id)
         batches = self._find()
-        if self._services.in_flight.stalled.is_active and self._request.acks == _ALL:
-            batches = [batch for batch in batches if self._has_room(batch)]
         has_owners = not self._context.permissions.caller.is_open  # `is_open`: there is no access control
         if self._keeps_epoch or (has_owners and any(map(self._lacks_owner, batches))):
             self._append_later(batches)
@@ -173,16 +171,6 @@ class _DelayedProduce:
         self._left -= 1
         if not self._left:
             self._finish()
-
-    def _has_room(self, batch: _ProducedPartitionBatch) -> bool:
-        """Refuse a batch for a stalled partition if its connection could not step aside with it."""
-        stalled, key = self._services.in_flight.stalled, (batch.topic.topic_id, batch.slot.partition)
-        identity = self._context.connection.identity
-        user = identity.known_user if identity else ""
-        if not stalled.would_wait(key, only_if_led=True) or stalled.may_hold(stalled.owner_of(user, key)):
-            return True
-        self._refuse_batch(batch, stalled.refusal(key))
-        return False
 
     def _append_quickly(self, batch: _ProducedPartitionBatch, *, may_wait: bool) -> bool:
         """Append a batch, or add it to a list. Return False if a thread must read it first."""

@@ -425,10 +425,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
             return False
         if not self._running and not self._waiting:
             return True
-        if self._owner is not None:
-            return len(self._waiting) < MAX_WAITING and self._shared.stalled.has_room(self._owner)
-        is_full = self._shared.memory.used > self._shared.memory.limit and self._frames.is_behind
-        return len(self._waiting) < MAX_WAITING and not self.is_stranger and not is_full
+        shared, owner = self._shared, self._owner
+        is_full = shared.memory.used > shared.memory.limit if owner is None else not shared.stalled.has_room(owner)
+        # A request that arrives in pieces is always taken, or the next piece would find no buffer.
+        return len(self._waiting) < MAX_WAITING and not self.is_stranger and not (is_full and self._frames.is_behind)
 
     def _on_turn(self) -> None:
         self._is_in_line = False
@@ -449,12 +449,13 @@ class KafkaConnection(asyncio.BufferedProtocol):
             # This raises DisconnectError if the API needs a login.
             self._shared.authenticator.permissions(self.info, api.name)  # the ACLs may admit it by now
         client_id, at = frames.client_id_of(frame, flexible=version >= api.request.flexible)
-        if (
+        is_borrowed = not (
             size <= COPIED_BYTES
             or self._waiting
             or self._throttle.may_hold(client_id)
             or not self._may_begin(api, size)
-        ):
+        )
+        if not is_borrowed:
             frame = self._frames.lasting(frame)  # its records are read when it begins
         try:
             message, items = api.request.read_within(LIGHT_ITEMS, version, frame, at)
@@ -466,6 +467,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
             message, items = parsed
         sent_s, weight = self._send_times.sent_s(self.used_s), size + ITEM_BYTES * (1 + items)
         self._enqueue(new(QueuedRequest, (api, version, correlation, message, client_id, size, sent_s, weight)))
+        if is_borrowed and self._waiting:  # it has not begun after all, and other connections will use the buffer
+            message, _ = api.request.read_within(self._shared.most_items, version, self._frames.lasting(frame), at)
+            self._waiting[0] = self._waiting[0]._replace(message=message)
         return True
 
     def _parse_heavy(self, api: KafkaApi, version: int, frame: memoryview, at: int) -> tuple[Any, int] | None:

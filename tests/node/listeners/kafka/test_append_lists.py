@@ -101,11 +101,13 @@ class Producer(asyncio.Transport):
         topics = [TopicProduceData(name="t", partition_data=[data])]
         both_ways("ProduceRequest").writers[VERSION](out, ProduceRequest(None, acks, 30_000, topics))
         body = b"".join(out.buffers())
-        frame = struct.pack(">i", len(body)) + body
-        self._connection.get_buffer(-1)[: len(frame)] = frame
-        self._connection.buffer_updated(len(frame))
+        self.put(struct.pack(">i", len(body)) + body)
         self.sent += 1
         return self
+
+    def put(self, data: bytes) -> None:
+        self._connection.get_buffer(-1)[: len(data)] = data
+        self._connection.buffer_updated(len(data))
 
     def leave(self) -> None:
         self._connection.connection_lost(None)

@@ -1,8 +1,9 @@
 """Connections that wait for a follower which hangs take none of the memory that Kafka's clients share."""
 
+import random
+
 import pytest
 
-from penstock.node.listeners.kafka.errors import ErrorCode
 from penstock.node.network import stalled_writes
 from penstock.node.network.stalled_writes import REPLICAS_CHECKS
 from tests.node.listeners.kafka.test_append_lists import NEVER_S, Node, Producer, turns
@@ -18,6 +19,23 @@ class PausableProducer(Producer):
 
     def resume_reading(self):
         self.is_read = True
+
+
+class BufferedProducer(PausableProducer):
+    """What it sends stays in its socket until the node reads it."""
+
+    unread = b""
+
+    def put(self, data):
+        self.unread += data
+
+    def arrive(self, most):
+        if self.is_read and self.unread:
+            room = len(self._connection.get_buffer(-1))
+            assert room, "the event loop would close the connection"
+            size = min(most, room)
+            piece, self.unread = self.unread[:size], self.unread[size:]
+            super().put(piece)
 
 
 @pytest.fixture
@@ -50,11 +68,38 @@ async def test_a_connection_is_read_until_the_room_is_full_and_again_when_the_fo
     assert [(answer.error_code, answer.base_offset) for answer in producer.answers] == [(0, n) for n in range(5)]
 
 
-async def test_many_connections_are_refused_only_when_they_cannot_be_held(node):
+async def test_connections_that_the_room_cannot_hold_wait_in_the_usual_limits(node):
     producers = [node.first, *(PausableProducer(node).send(VALUE) for _ in range(9))]
     await turns()
-    codes = [[answer.error_code for answer in producer.answers] for producer in producers]
-    assert codes == [[]] * 7 + [[ErrorCode.REQUEST_TIMED_OUT]] * 3
-    assert (node.end, node.shared.memory.used, node.in_flight.used) == (7, 0, 0)
+    assert node.stalled.used < 2 * node.stalled.limit
+    assert min(node.shared.memory.used, node.in_flight.used) > len(VALUE)
+    for _ in range(2):
+        await node.replicate()
+        node.stalled.check()
+    assert [producer.errors for producer in producers] == [[0]] * 10
+
+
+@pytest.mark.parametrize("pieces", [(10**6,), (3, 5_000, 15_000, 10**6)], ids=["whole", "cut"])
+@pytest.mark.parametrize("seed", range(5))
+async def test_each_batch_of_a_held_connection_is_appended_once_and_in_order(node, seed, pieces):
+    """All connections receive into one buffer, and each can fill the room while another's request arrives."""
+    chance, producers = random.Random(seed), [BufferedProducer(node) for _ in range(3)]
+    for _ in range(300):
+        producer = chance.choice(producers)
+        if not producer.unread and producer.sent < 15:
+            producer.send(VALUE)
+        producer.arrive(chance.choice(pieces))
+        if chance.random() < 0.3:
+            node.stalled.check()
+            await turns()
+        if chance.random() < 0.05:
+            await node.replicate()
+    for _ in range(30):
+        for producer in producers:
+            producer.arrive(10**6)
+        await node.replicate()
+        node.stalled.check()
     for producer in producers:
-        producer.leave()
+        assert producer.errors == [0] * producer.sent
+        assert producer.offsets == sorted(producer.offsets)
+    assert sorted(offset for one in (node.first, *producers) for offset in one.offsets) == list(range(node.end))
