@@ -14,7 +14,6 @@ from penstock.chaos.workload.options import Access
 from penstock.chaos.workload.process import MESSAGE_CHARS, Common, Process
 from penstock.client import Consumer, PenstockError, Producer
 from penstock.protocol.calls import from_call
-from penstock.protocol.reasons import Reason
 from penstock.v1 import consumer_service_pb2, producer_service_pb2
 from penstock.v1.consumer_service_pb2_grpc import ConsumerServiceStub
 from penstock.v1.producer_service_pb2_grpc import ProducerServiceStub
@@ -88,17 +87,9 @@ class Team(Process):
         return stub.Subscribe(request, wait_for_ready=True)
 
     async def delete_subject(self, name: str) -> None:
-        """Delete a subject for good. A node that has not heard of the first step yet refuses the second."""
+        """Delete a subject for good."""
         await self.admin.delete_schemas(name)
-        while True:
-            try:
-                await self.admin.delete_schemas(name, permanent=True)
-            except PenstockError as error:
-                if error.reason is not Reason.SCHEMA_IN_USE:
-                    raise
-                await asyncio.sleep(POLL_S)
-            else:
-                return
+        await self.admin.delete_schemas(name, permanent=True)
 
     # ---- Kafka's port
 

@@ -55,6 +55,8 @@ MAX_NAMED_PROBLEMS = 5
 """How many problems the message of a refusal lists."""
 
 _MISSING = {
+    RegistryErrorKind.SUBJECT_NOT_DELETED,
+    RegistryErrorKind.VERSION_NOT_DELETED,
     RegistryErrorKind.UNKNOWN_SUBJECT,
     RegistryErrorKind.UNKNOWN_VERSION,
     RegistryErrorKind.UNKNOWN_SCHEMA,

@@ -8,7 +8,7 @@ import pytest
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.schemas.errors import RegistryErrorKind, SchemaRegistryError
 from penstock.node.schemas.registrar import SchemaRegistration
-from penstock.node.schemas.registry import SubmittedSchema, UnresolvedSchemaReference, version_of
+from penstock.node.schemas.registry import SubmittedSchema, UnresolvedSchemaReference, to_delete, version_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.errors import OutcomeUnknown, SubmitRefused
@@ -146,6 +146,16 @@ async def test_what_is_missing_is_looked_for_in_complete_metadata(node: SchemaNo
     assert node.barriers > 0
     with pytest.raises(SchemaRegistryError):
         await node.registrar.read(lambda registry: version_of(registry, "b"))
+
+
+@pytest.mark.parametrize("number", [None, 1])
+async def test_a_slow_node_deletes_for_good_what_another_has_just_deleted(node: SchemaNode, number) -> None:
+    await node.register("a", INT)
+    behind = node.view.image
+    await node.registrar.delete("a", behind.schemas.subjects["a"].versions, 1.0)
+    node.view._image = behind
+    (version,) = await node.registrar.read(lambda registry: to_delete(registry, "a", number, permanent=True))
+    assert version.deleted
 
 
 @pytest.mark.parametrize("error", [SubmitRefused, OutcomeUnknown])
