@@ -151,8 +151,6 @@ class PartitionBatchQueue:
         self.max_record_bytes = 0
         self.open: PendingBatch | None = None
         self.closed: deque[PendingBatch] = deque()
-        self.closed_bytes = 0
-        """The size of all batches that were ever closed."""
 
 
 class RecordAccumulator(BufferMemory):
@@ -300,7 +298,6 @@ class RecordAccumulator(BufferMemory):
             batch.sealed = self._encode(batch.values, batch.keys, batch.headers, batch.stamp_runs, batch.latest_ms)
         batch.values, batch.keys, batch.headers = [], None, {}  # frees their memory now
         lane.closed.append(batch)
-        lane.closed_bytes += batch.full_bytes - batch.room
 
     def _split(self, batch: PendingBatch) -> list[RequestBatch]:
         """Encode each record that has a request id alone. Each run of other records gets a new id, for its retries."""

@@ -1,13 +1,12 @@
 """Chooses the partition of a record: by the murmur2 hash of its key, as Kafka's clients do.
 
 Records without a key stick to one partition until its batch is closed, so that they fill whole batches. A slow
-partition's batch stays open longest, so the next one is that which has got the least, of those that can be written.
+partition's batch stays open longest, so the next one is drawn from those that can send a batch soonest.
 A "lane" is the queue of one partition's unsent batches.
 """
 
 import random
 from functools import lru_cache
-from operator import attrgetter
 
 from penstock.client.errors import InvalidRequestError, UnknownPartitionError, UnknownTopicError
 from penstock.client.producer.accumulator import RecordAccumulator
@@ -41,7 +40,6 @@ def next_sticky(rng: random.Random, partitions: int, present: int | None) -> int
 
 
 _READY, _BUSY, _FAILING, _LEADERLESS = range(4)
-_given = attrgetter("given_bytes")
 
 
 def _trouble(lane: PartitionSendQueue) -> int:
@@ -75,9 +73,6 @@ class TopicPartitioner:
         """The sticky lane before the first record. It never has a batch, so `lane_of` chooses another one."""
         self.sticky = self._not_chosen
         """The lane for records without a key, while its batch has room."""
-        self._closed_bytes = 0  # those of the sticky lane when it was chosen
-        self._level = 0
-        """The `given_bytes` of the lane that was chosen last. One that was left out does not catch up from below it."""
         self._needs_keys = False
         self._lanes_of_keys: dict[bytes, PartitionSendQueue] = {}
         """Lanes of recent keys, at most KEY_CACHE."""
@@ -153,13 +148,13 @@ class TopicPartitioner:
         """Close the sticky lane's full batch and choose another sticky lane."""
         self._end_turn(full)
         lanes = self.lanes
-        start = next_sticky(self._rng, len(lanes), full.partition if full.partition >= 0 else None)
-        lanes = lanes[start:] + lanes[:start]  # the first of equal ones wins
-        lane = min(lanes, key=_given)
+        lane = lanes[next_sticky(self._rng, len(lanes), full.partition if full.partition >= 0 else None)]
         if _trouble(lane):
-            lane = min(lanes, key=lambda one: (_trouble(one), one.given_bytes))
-        self._level = lane.given_bytes = max(self._level, lane.given_bytes)
-        self.sticky, self._closed_bytes = lane, lane.closed_bytes
+            troubles = [_trouble(one) for one in lanes]
+            least = min(troubles)
+            lanes = [one for one, trouble in zip(lanes, troubles, strict=True) if trouble == least]
+            lane = lanes[next_sticky(self._rng, len(lanes), lanes.index(full) if full in lanes else None)]
+        self.sticky = lane
         return lane
 
     def _end_turn(self, lane: PartitionSendQueue) -> None:
@@ -167,4 +162,3 @@ class TopicPartitioner:
             self._accumulator.close(lane)
             if lane.stream is not None:
                 lane.stream.mark(lane)
-        lane.given_bytes += max(1, lane.closed_bytes - self._closed_bytes)

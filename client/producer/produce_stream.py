@@ -127,7 +127,6 @@ class PartitionSendQueue(PartitionBatchQueue):
         self.leader_epoch = -1
         self.append_time = False  # whether the topic's leader sets the timestamps
         self.lacks_replicas = False  # whether it has fewer in-sync replicas than a write needs
-        self.given_bytes = 0  # what it has got in its turns for records without a key
 
 
 class ProduceStreamListener(Protocol):

@@ -75,9 +75,20 @@ def spread(route: TopicPartitioner, accumulator: RecordAccumulator, count: int, 
     return chosen
 
 
-def test_a_slow_partition_gets_no_more_than_its_share() -> None:
-    chosen = spread(*connected_route(), 4_000, slow=2)
-    assert 900 < chosen[2] < 1_100
+def test_a_partition_that_cannot_send_another_batch_is_passed_over() -> None:
+    route, accumulator = connected_route()
+    route.lanes[2].window.flights.append(InFlightBatch(SimpleNamespace(request_ids={}), NOT_STAMPED))
+    chosen = spread(route, accumulator, 3_000, slow=2)
+    assert sorted(chosen) == [0, 1, 3]
+    assert all(900 < count < 1_100 for count in chosen.values())
+
+
+def test_records_are_spread_evenly_after_a_burst() -> None:
+    route, accumulator = connected_route()
+    for _ in range(PARTITIONS - 1):
+        accumulator.append_record(route.lane_of(None, None, bytes(9_000)), None, bytes(9_000), (), 0, None)
+    chosen = spread(route, accumulator, 400, slow=None)
+    assert all(80 < chosen[partition] < 120 for partition in range(PARTITIONS))
 
 
 def _refuse(lane: PartitionSendQueue) -> None:
@@ -104,4 +115,4 @@ def test_a_partition_that_cannot_be_written_gets_nothing_and_does_not_catch_up(h
     assert lane.partition not in spread(route, accumulator, 300, slow=lane.partition)
     lane.stream, lane.lacks_replicas = SimpleNamespace(trouble=None, mark=lambda _: None), False
     lane.window.flights.clear()
-    assert 9 <= spread(route, accumulator, 40, slow=None)[lane.partition] <= 11
+    assert 900 < spread(route, accumulator, 4_000, slow=None)[lane.partition] < 1_100
