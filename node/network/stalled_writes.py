@@ -25,7 +25,7 @@ WATCHED_BYTES = 64 << 10
 GROWTH_BYTES = 4 << 20
 """The room grows by this much with each check, so that a short halt of a busy node lets in no burst."""
 OWN_SHARE = 8
-"""An owner may hold this fraction of the limit even if others have filled the room."""
+"""An owner may hold this fraction of the room, and of the memory for calls, even if others have filled them."""
 
 Key = tuple[bytes, int]
 """A topic's id and a partition's number."""
@@ -97,6 +97,36 @@ class StallDetector:
         )
 
 
+class WaitingCallMemory:
+    """The memory of the unary calls in the room and in its line, which gRPC's limits do not count. Pure.
+
+    Calls get in up to `limit`, and those of owners with less than their own share up to half as much again.
+    """
+
+    def __init__(self, limit: int) -> None:
+        self._limit, self._used = limit, 0
+        self._calls: dict[object, tuple[str, int]] = {}
+        self._by_owner = Counter[str]()
+
+    def enter(self, call: object, owner: str, size: int) -> bool:
+        """Count a call if there is memory for it. Return whether there was."""
+        if self._used >= self._limit * (1.5 if self._by_owner[owner] < self._limit / OWN_SHARE else 1):
+            return False
+        self._calls[call] = owner, size
+        self._by_owner[owner] += size
+        self._used += size
+        return True
+
+    def leave(self, call: object) -> None:
+        """Stop counting a call, if it counts."""
+        if call in self._calls:
+            owner, size = self._calls.pop(call)
+            self._used -= size
+            self._by_owner[owner] -= size
+            if not self._by_owner[owner]:
+                del self._by_owner[owner]
+
+
 class _Waiter(NamedTuple):
     holder: object
     owner: str
@@ -108,14 +138,17 @@ class StalledWrites:
     """The room for writes that have stepped aside, and the line of calls that wait for it.
 
     New writes get in up to `limit`, those that are under way already up to half as much again, and those of owners with
-    less than their own share up to twice the limit. The line holds 1.5 times the limit: all large calls that
-    gRPC may be reading when the room gets full.
+    less than their own share up to twice the limit. The room counts the same bytes as the limit of bytes in flight,
+    so it holds what that would. The line is bounded by `memory`, which a call must enter first.
     """
 
-    def __init__(self, limit: int, look_up: Callable[[Key], PartitionState | None] = lambda _: None) -> None:
+    def __init__(
+        self, limit: int, look_up: Callable[[Key], PartitionState | None] = lambda _: None, memory_bytes: int = 0
+    ) -> None:
         """`look_up` returns None for a partition that does not exist."""
         self.limit = limit
         self.used = 0
+        self.memory = WaitingCallMemory(memory_bytes or limit)
         self.senders: dict[Sender, None] = {}
         self.held: dict[object, tuple[str, int]] = {}
         """The owner and the bytes of each call, batch or connection that has stepped aside."""
@@ -128,7 +161,6 @@ class StalledWrites:
         self._by_owner = Counter[str]()
         self._room = 0
         self._line: dict[asyncio.Future[None], _Waiter] = {}
-        self._line_bytes = 0
         self._timer: asyncio.TimerHandle | None = None
 
     # ---- which partitions are stalled
@@ -204,6 +236,7 @@ class StalledWrites:
 
     def leave(self, holder: object) -> None:
         """Stop counting a holder."""
+        self.memory.leave(holder)
         owner, size = self.held.pop(holder)
         self.used -= size
         self._by_owner[owner] -= size
@@ -212,18 +245,16 @@ class StalledWrites:
 
     async def turn(self, holder: object, owner: str, key: Key, size: int, patience_s: float) -> None:
         """Wait until a call is in `held`, or its partition is not stalled any more. Raises OVERLOADED."""
-        if self._line_bytes >= 1.5 * self.limit:
-            raise self.refusal(key)
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._line[turn] = _Waiter(holder, owner, key, size)
-        self._line_bytes += size
         try:
             await asyncio.wait((turn,), timeout=patience_s)
         finally:
-            self._line_bytes -= size
             self._line.pop(turn, None)
         if not turn.done():
-            raise self.refusal(key)
+            if self.used >= self.limit:
+                raise self.refusal(key)
+            self.add(holder, owner, size)  # the room is still growing, which only delays a call
 
     def _admit(self) -> None:
         waits = {key: self.would_wait(key) for key in {waiter.key for waiter in self._line.values()}}

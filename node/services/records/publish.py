@@ -22,6 +22,7 @@ from penstock.node.guard.access.authorizer import PERMISSIONS
 from penstock.node.network import in_flight_limit
 from penstock.node.network.in_flight_limit import SMALL_BYTES, InFlightLimit
 from penstock.node.network.loop_grpc.budgeted_call import BudgetedCall
+from penstock.node.network.loop_grpc.memory import LEAST_REQUEST_BYTES
 from penstock.node.network.stalled_writes import Key, StalledWrites
 from penstock.node.process.clock import loop_s, wall_ms
 from penstock.node.requests.locator import PartitionLocator, partition_of_topic
@@ -41,7 +42,7 @@ from penstock.v1 import producer_service_pb2 as pb
 
 CALL_BYTES = 4 << 10
 RECORD_BYTES = 80
-"""Among the stalled writes, a call counts as CALL_BYTES plus its size, or plus RECORD_BYTES for each record if more."""
+"""A call takes CALL_BYTES of memory plus its size, or plus RECORD_BYTES for each record if that is more."""
 _FIELD_BYTES = 4  # the most that a record's tag and length take in a request that may share a batch
 
 CallOutcome = pb.PublishResponse | PenstockError
@@ -56,8 +57,8 @@ class InFlightEntry(NamedTuple):
     served: BudgetedCall | None = None
     """What holds its request in gRPC's memory."""
 
-    def weight(self, parts: Iterable[PublishPart]) -> int:
-        """Return what it counts as among the stalled writes."""
+    def memory_bytes(self, parts: Iterable[PublishPart]) -> int:
+        """Return the memory that it takes while it waits."""
         return CALL_BYTES + max(self.size, RECORD_BYTES * sum(len(part.records) for part in parts))
 
     def release(self) -> None:
@@ -216,8 +217,11 @@ class _PublishSender:
     def _step_aside(self, part: PublishPart) -> None:
         stalled, caller = self._limit.stalled, cast("PublishCall | _ForwardedBatch", part.caller)
         entry = caller.entry()
-        if entry.limit is self._limit and stalled.may_hold(owner := stalled.owner_of(entry.user, _key(part))):
-            stalled.add(caller, owner, entry.weight(caller.parts if isinstance(caller, PublishCall) else [part]))
+        if entry.limit is not self._limit or not stalled.may_hold(owner := stalled.owner_of(entry.user, _key(part))):
+            return
+        parts = caller.parts if isinstance(caller, PublishCall) else [part]
+        if stalled.memory.enter(caller, owner, entry.memory_bytes(parts)):
+            stalled.add(caller, owner, entry.size)
             entry.release()
 
 
@@ -229,9 +233,10 @@ class PublishHandler:
         self._locator = locator
         self.limit_s = limits.produce_timeout_max_ms / 1000
         most = limits.produce_node_bytes
-        self.unanswered = InFlightLimit(most, stalled=StalledWrites(most, locator.state_of))
+        memory_bytes = 4 * max(most, LEAST_REQUEST_BYTES)  # as much as gRPC's server lets its calls hold
+        self.unanswered = InFlightLimit(most, stalled=StalledWrites(most, locator.state_of, memory_bytes))
         """Limits the unanswered bytes of all clients of this node."""
-        self.passed_on = InFlightLimit(most, stalled=StalledWrites(most, locator.state_of))
+        self.passed_on = InFlightLimit(most, stalled=StalledWrites(most, locator.state_of, memory_bytes))
         """Limits what other nodes have forwarded. With one shared limit, two full nodes would wait for each other."""
         self._waits = Waits()
         appender = BatchAppender(locator, self._waits)
@@ -307,17 +312,20 @@ class PublishHandler:
             return
         if served is not None and served.is_crowded and stalled.silent_s(key) >= self.limit_s:
             raise stalled.refusal(key)  # such calls fail anyway by now, and would take all streams of the connection
-        owner, weight = stalled.owner_of(entry.user, key), entry.weight(call.parts)
+        owner = stalled.owner_of(entry.user, key)
+        if not stalled.memory.enter(call, owner, entry.memory_bytes(call.parts)):
+            raise stalled.refusal(key)
         entry.release()
         if stalled.has_room(owner):
-            stalled.add(call, owner, weight)
+            stalled.add(call, owner, entry.size)
             return
         try:
             head = pb.PublishRequest(topic=call.parts[0].topic.name).SerializeToString()
             with nullcontext() if served is None else served.holding_back(head):
-                await stalled.turn(call, owner, key, weight, min(in_flight_limit.PATIENCE_S, deadline - loop_s()))
+                await stalled.turn(call, owner, key, entry.size, min(in_flight_limit.PATIENCE_S, deadline - loop_s()))
             if call not in stalled.held:
                 await limit.hold(entry.size)
+                stalled.memory.leave(call)
         except BaseException:
             if call not in stalled.held:
                 stalled.add(call, owner, 0)

@@ -13,8 +13,10 @@ from penstock.internal.v1 import forward_pb2
 from penstock.node.guard.access.authorizer import PERMISSIONS, CallerPermissions
 from penstock.node.guard.access.identity import CallerIdentity
 from penstock.node.guard.quotas.meter import UNLIMITED
+from penstock.node.network import stalled_writes
 from penstock.node.partitions import AppendResult
 from penstock.node.process.clock import loop_s
+from penstock.node.services.records import publish
 from penstock.node.services.records.producer_service import (
     ProduceRequestBatch,
     ProduceStreamHandler,
@@ -98,12 +100,12 @@ class Node:
 
         return mock.Mock(get_state=lambda: grpc.ChannelConnectivity.READY, unary_unary=lambda *_, **__: forward)
 
-    def publish(self, topic, size=SIZE, user="", served=None, **fields):
+    def publish(self, topic, size=SIZE, user="", served=None, count=1, **fields):
         """Begin a call. Its task gives the partition, or the reason of the error."""
 
         async def outcome():
             PERMISSIONS.set(CallerPermissions(None, CallerIdentity(user, "", "token" if user else "")))
-            request = pb.PublishRequest(topic=topic, records=[{"value": bytes(size)}], **fields)
+            request = pb.PublishRequest(topic=topic, records=[{"value": bytes(size)}] * count, **fields)
             try:
                 return (await self.publisher.publish(request, None, served)).records[0].partition
             except PenstockError as error:
@@ -139,7 +141,7 @@ def test_many_stalled_topics_of_a_team_leave_the_whole_limit_to_others(trouble):
         node = Node(shop=[HEALTHY], **{f"ads{number}": [trouble] * 5 for number in range(20)})
         calls = await node.paced(100, 0.1, lambda n: node.publish(f"ads{n % 20}", user="ads", partition=n // 20))
         assert node.limit.used == 0
-        assert LIMIT <= node.limit.stalled.used <= LIMIT + SIZE + 2 * CALL_BYTES
+        assert LIMIT <= node.limit.stalled.used <= LIMIT + SIZE + 100
         assert {call.result() for call in calls if call.done()} == {Reason.OVERLOADED}
         assert await node.seconds_for([node.publish("shop", user="ads") for _ in range(LIMIT // SIZE)]) < 0.01
         await node.end(calls)
@@ -152,7 +154,7 @@ def test_owners_without_number_get_twice_the_limit():
         node = Node(ads=[LEADERLESS])
         calls = await node.paced(100, 0.1, lambda number: node.publish("ads", user=f"user{number}"))
         assert node.limit.used == 0
-        assert 2 * LIMIT <= node.limit.stalled.used <= 2 * LIMIT + SIZE + 2 * CALL_BYTES
+        assert 2 * LIMIT <= node.limit.stalled.used <= 2 * LIMIT + SIZE + 100
         await node.end(calls)
 
     in_virtual_time(run())
@@ -178,6 +180,81 @@ def test_a_team_outlasts_its_election_although_another_has_filled_the_room():
         node.change(**{"shop.a": [HEALTHY]})
         assert await node.seconds_for(ours) < 0.01
         await node.end(calls)
+
+    in_virtual_time(run())
+
+
+@pytest.mark.parametrize(("calls", "count"), [(20, 1_000), (300, 1)], ids=["small records", "small calls"])
+def test_calls_whose_bytes_fit_the_limit_outlast_a_long_stall(calls, count):
+    async def run():
+        node = Node(shop=[LEADERLESS])
+        begun = await node.paced(1, 5, lambda _: node.publish("shop"))
+        begun += await node.paced(calls, 0.001, lambda _: node.publish("shop", 8, count=count))
+        await asyncio.sleep(10)
+        node.change(shop=[HEALTHY])
+        await node.seconds_for(begun)
+        await node.end(begun)
+
+    in_virtual_time(run())
+
+
+def test_a_burst_of_several_times_the_limit_outlasts_a_short_stall():
+    async def run():
+        node = Node(shop=[LEADERLESS])
+        calls = await node.paced(1, 1, lambda _: node.publish("shop"))
+        calls += await node.paced(100, 0.03, lambda _: node.publish("shop", 60_000))
+        node.change(shop=[HEALTHY])
+        await node.seconds_for(calls)
+        await node.end(calls)
+
+    in_virtual_time(run())
+
+
+def test_calls_that_fit_the_limit_are_not_refused_because_the_room_grows_slowly(monkeypatch):
+    monkeypatch.setattr(stalled_writes, "GROWTH_BYTES", 1_000)
+
+    async def run():
+        node = Node(shop=[LEADERLESS])
+        calls = await node.paced(1, 1, lambda _: node.publish("shop"))
+        calls += await node.paced(15, 0.01, lambda _: node.publish("shop", 60_000))
+        await asyncio.sleep(10)
+        node.change(shop=[HEALTHY])
+        await node.seconds_for(calls)
+        await node.end(calls)
+
+    in_virtual_time(run())
+
+
+def test_a_team_has_its_share_of_the_line_although_another_keeps_it_full(monkeypatch):
+    monkeypatch.setattr(publish, "LEAST_REQUEST_BYTES", LIMIT)
+
+    async def run():
+        node = Node(**{"ads.a": [LEADERLESS], "shop.a": [LEADERLESS]})
+        calls = await node.paced(100, 0.02, lambda _: node.publish("ads.a"))
+        assert calls[-1].result() is Reason.OVERLOADED
+        ours = await node.paced(7, 0.1, lambda _: node.publish("shop.a"))
+        node.change(**{"shop.a": [HEALTHY]})
+        await node.seconds_for(ours)
+        await node.end(calls)
+
+    in_virtual_time(run())
+
+
+@pytest.mark.parametrize(("owners", "times"), [(1, 4), (100, 6)])
+def test_the_memory_of_waiting_calls_is_limited_and_comes_back(monkeypatch, owners, times):
+    monkeypatch.setattr(publish, "LEAST_REQUEST_BYTES", LIMIT)
+
+    async def run():
+        node = Node(ads=[LEADERLESS])
+        for _ in range(2):
+            first = await node.paced(1, 1, lambda _: node.publish("ads"))
+            calls = await node.paced(100, 0.01, lambda number: node.publish("ads", user=f"user{number % owners}"))
+            waiting = first + [call for call in calls if not call.done()]
+            assert len(waiting) == 1 + times * LIMIT // (SIZE + CALL_BYTES)
+            node.change(ads=[HEALTHY])
+            await node.seconds_for(waiting)
+            await node.end(calls)
+            node.change(ads=[LEADERLESS])
 
     in_virtual_time(run())
 
