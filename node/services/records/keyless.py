@@ -13,6 +13,8 @@ from penstock.raft.metadata.isr import takes_writes
 TURN_BYTES = 16 * 1024
 TURN_S = 0.05
 """A turn ends after this many bytes, or this time."""
+SITTING_OUT_S = 1.0
+"""A partition sits out for at most this time, so a burst does not keep it from the few calls that follow."""
 MOST_PASSED = 16
 """The most partitions that one choice passes over. So its cost does not grow with their number."""
 
@@ -32,8 +34,8 @@ class KeylessTurns:
         """The partition whose turn it is."""
         self._began_s, self._bytes, self._calls = 0.0, 0, 0  # of the present turn
         self._count = 0  # the calls of all turns that have ended
-        self._due: dict[int, int] = {}
-        """For the partitions that sit out, the `_count` until which they do."""
+        self._due: dict[int, tuple[int, float]] = {}
+        """For the partitions that sit out, the `_count` and the time until which they do."""
         self.update(topic, image)
 
     def update(self, topic: TopicInfo, image: MetadataImage) -> None:
@@ -55,14 +57,14 @@ class KeylessTurns:
     def turn(self, size: int, now_s: float, is_stalled: Callable[[Key], bool] | None) -> int:
         """Begin the next turn with a call, and return its partition."""
         if self._calls > 1:
-            self._due[self.partition] = self._count + self._calls * len(self._open)
+            self._due[self.partition] = self._count + self._calls * len(self._open), self._began_s + SITTING_OUT_S
         self._count += self._calls
-        self._at = (self._next(is_stalled) if self._due or is_stalled else self._at + 1) % len(self._open)
+        self._at = (self._next(now_s, is_stalled) if self._due or is_stalled else self._at + 1) % len(self._open)
         self._began_s, self._bytes, self._calls = now_s, size, 1
         self.partition = self._open[self._at]
         return self.partition
 
-    def _next(self, is_stalled: Callable[[Key], bool] | None) -> int:
+    def _next(self, now_s: float, is_stalled: Callable[[Key], bool] | None) -> int:
         """Return the place of the next partition that is due, or else of the one that will be first."""
         count = len(self._open)
         places = range(self._at + 1, self._at + 1 + min(count, MOST_PASSED))
@@ -71,7 +73,8 @@ class KeylessTurns:
             partition = self._open[at % count]
             if is_stalled is not None and is_stalled((self.topic.topic_id, partition)):
                 continue
-            if (due := self._due.get(partition, 0)) <= self._count:
+            due, until_s = self._due.get(partition, (0, 0.0))
+            if due <= self._count or until_s <= now_s:
                 self._due.pop(partition, None)
                 return at
             if best_due is None or due < best_due:

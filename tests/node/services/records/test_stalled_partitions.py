@@ -382,6 +382,16 @@ def test_calls_at_once_still_share_a_partition():
     in_virtual_time(run())
 
 
+def test_all_partitions_have_their_turns_soon_after_a_burst():
+    async def run():
+        node = Node(clicks=[HEALTHY] * 6)
+        await asyncio.gather(*[node.publish("clicks", 100) for _ in range(300)])
+        await asyncio.sleep(1)
+        assert Counter([await node.publish("clicks", 100) for _ in range(60)]) == dict.fromkeys(range(6), 10)
+
+    in_virtual_time(run())
+
+
 def test_each_topic_takes_its_own_turns_until_it_is_deleted():
     async def run():
         node, counts = Node(orders=[HEALTHY] * 6, audit=[HEALTHY] * 6), Counter()
