@@ -7,6 +7,7 @@ from contextlib import suppress
 from penstock.client.admin import cluster
 from penstock.client.admin.calls import PAGE_SIZE, AdminCaller
 from penstock.client.admin.descriptions import BrokerDescription, PartitionDescription, TopicDescription
+from penstock.client.tasks import spawn
 from penstock.protocol.address import address_text
 from penstock.protocol.errors import PenstockError
 from penstock.v1 import cluster_service_pb2 as pb
@@ -41,7 +42,7 @@ async def _brokers(caller: AdminCaller) -> list[BrokerDescription]:
     calls: list[asyncio.Task[list[BrokerDescription]]] = []
     try:
         while True:
-            calls.append(asyncio.create_task(cluster.list_brokers(caller)))
+            calls.append(spawn(cluster.list_brokers(caller)))
             ended, _ = await asyncio.wait(calls, timeout=HEDGE_S, return_when=asyncio.FIRST_COMPLETED)
             if ended:
                 return ended.pop().result()

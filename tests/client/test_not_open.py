@@ -44,6 +44,7 @@ ARGUMENTS: dict[str, Any] = {
     "user": "alice",
     "token_id": "t",
     "prefix": "ads.",
+    "topics": [],
     "operation": "read",
     "resource_type": "topic",
     "resource_name": "orders",
