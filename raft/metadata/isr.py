@@ -89,16 +89,19 @@ def must_leave(info: PartitionInfo, min_insync_replicas: int, nodes: Mapping[int
 
     With a reserve it leaves if enough members have room. Without one it leaves if another member takes any append.
     """
-    others = [member for member in info.isr if member != node_id]
     if nodes[node_id].has_reserve:
-        return info.copies([member for member in others if not is_full(nodes, member)]) >= min_insync_replicas
-    return not all(is_exhausted(nodes, member) for member in others)
+        return _other_copies_with_room(info, nodes, node_id) >= min_insync_replicas
+    return not all(is_exhausted(nodes, member) for member in info.isr if member != node_id)
+
+
+def _other_copies_with_room(info: PartitionInfo, nodes: Mapping[int, NodeInfo], node_id: int) -> int:
+    return info.copies([member for member in info.isr if member != node_id and not is_full(nodes, member)])
 
 
 def is_needed(image: MetadataImage, node_id: int) -> bool:
-    """Whether a partition with a replica on the node has too few in-sync replicas elsewhere."""
+    """Whether a partition with a replica on the node has too few in-sync replicas with room elsewhere."""
     return any(
-        info.copies([member for member in info.isr if member != node_id]) < topic.config.min_insync_replicas
+        _other_copies_with_room(info, image.nodes, node_id) < topic.config.min_insync_replicas
         for topic in image.topics.values()
         for info in topic.partitions
         if node_id in info.replicas

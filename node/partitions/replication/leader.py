@@ -245,6 +245,8 @@ class LeaderCore:
         """The committed ISR, as this node knows it."""
         self._is_frozen = self._below_min_insync()
         """Whether appends are refused and the high watermark is frozen (rule 8)."""
+        self._lacks_writers = len(self._view.isr - self._view.full) < self._view.min_insync_replicas
+        """Whether too few members have room, so that each follower with room is needed (rules 72, 124)."""
         self._is_isr_full = len(self._view.isr) == len(self._view.replicas)
         self._awaited = [
             self._progress.get(node) or FollowerProgress(0, 0) for node in self._counted() if node != self.node_id
@@ -682,12 +684,19 @@ class LeaderCore:
                 lagging.add(node)
             if progress.is_on_trial:
                 progress.judge(now_ms, lag_max_ms)
-        if self.unfit and len(self._view.isr - lagging - self.unfit) >= self._view.min_insync_replicas:
-            lagging |= self.unfit & self._view.isr
+        if self.unfit:
+            lagging |= self._spare_unfit(self._view.isr - lagging)
         if not lagging and self._is_complete():
             return []
         start_outputs = self._remind() + self._take_over_start() + self._settle_start()
         return start_outputs + (self._shrink(lagging) or self._expand())
+
+    def _spare_unfit(self, members: frozenset[int]) -> frozenset[int]:
+        """Return the unfit members that the others can replace. A full one replaces none with room (rules 72, 124)."""
+        fit, full, minimum = members - self.unfit, self._view.full, self._view.min_insync_replicas
+        if len(fit - full) >= minimum:
+            return members - fit
+        return (members - fit) & full if len(fit) >= minimum else frozenset()
 
     def _remind(self) -> Outputs:
         """Resend the log start to followers that could have moved theirs but have not: a write may have failed."""
@@ -732,10 +741,15 @@ class LeaderCore:
         for node, progress in self._progress.items():
             if node in self._view.isr or not self._may_join(progress):
                 continue
-            is_wanted = self._is_frozen or (node not in self.unfit and node not in self._view.full)  # rules 72, 124
-            if is_wanted and (proposed := self._propose_to_add(node, progress)):
+            if self._is_wanted(node) and (proposed := self._propose_to_add(node, progress)):
                 return proposed
         return []
+
+    def _is_wanted(self, node: int) -> bool:
+        """Whether a follower should be in the ISR. One that is unfit or full must be needed (rules 72, 124)."""
+        if node in self._view.full:
+            return self._is_frozen
+        return self._lacks_writers or node not in self.unfit
 
     def _propose_to_add(self, node: int, progress: FollowerProgress) -> Outputs:
         """Propose the ISR with this node, unless the controller has refused that for good (rule 5)."""
@@ -751,7 +765,7 @@ class LeaderCore:
         (rule 22). It must not be one that would leave again: it lags, or it is on trial and not needed (rule 72).
         """
         if (progress.is_late and progress.acked < progress.window_end) or (
-            progress.is_on_trial and not self._is_frozen
+            progress.is_on_trial and not self._lacks_writers
         ):
             return False
         needed_offset = max(self.start_offset, self._log.high_watermark)

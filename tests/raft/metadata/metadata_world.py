@@ -6,7 +6,7 @@ from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.raft.metadata import state
 from penstock.raft.metadata.command import SUPPORTED_LEVEL, UUID_LEVEL, encode
 from penstock.raft.metadata.image import EMPTY_IMAGE, NO_LEADER, MetadataImage, PartitionInfo, TopicInfo
-from penstock.raft.metadata.isr import is_full
+from penstock.raft.metadata.isr import is_exhausted
 from penstock.raft.metadata.records import config_record, decode_image, encode_image
 from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.v1 import common_pb2 as common
@@ -117,10 +117,13 @@ class World:
         """Fence a node in its present node_epoch."""
         return self.do(fence_node=pb.FenceNode(node_id=node_id, node_epoch=self.image.nodes[node_id].node_epoch))
 
-    def note_store(self, node_id: int, state: int = common.STORE_STATE_FULL) -> pb.MetadataResult:
+    def note_store(
+        self, node_id: int, state: int = common.STORE_STATE_FULL, *, has_reserve: bool = False
+    ) -> pb.MetadataResult:
         """Note the state of a node's store in its present node_epoch."""
         node_epoch = self.image.nodes[node_id].node_epoch
-        return self.do(note_store_state=pb.NoteStoreState(node_id=node_id, node_epoch=node_epoch, state=state))
+        note = pb.NoteStoreState(node_id=node_id, node_epoch=node_epoch, state=state, has_reserve=has_reserve)
+        return self.do(note_store_state=note)
 
     def create(self, name: str, *partitions: Sequence[int], minimum: int = 2, **fields: object) -> pb.MetadataResult:
         """Create a topic; each partition is led by its first replica, all in sync."""
@@ -303,9 +306,9 @@ def check_change(before: PartitionInfo, after: PartitionInfo) -> None:
 
 
 def check_full(old: MetadataImage, new: MetadataImage) -> None:
-    """Whose store became full stays in an ISR only where nobody else is left that has room; it joins none."""
-    full = {node_id for node_id in new.nodes if is_full(new.nodes, node_id)}
-    became = {node_id for node_id in full if not is_full(old.nodes, node_id)}
+    """Whose store takes no append any more stays in an ISR only among the like; it joins none."""
+    full = {node_id for node_id in new.nodes if is_exhausted(new.nodes, node_id)}
+    became = {node_id for node_id in full if not is_exhausted(old.nodes, node_id)}
     for topic_id, topic in new.topics.items():
         former = old.topics.get(topic_id)
         for index, info in enumerate(topic.partitions):

@@ -108,6 +108,15 @@ def test_rule_72_a_node_is_needed_where_the_others_are_too_few():
     assert [is_needed(world.image, node) for node in (1, 2, 3, 4)] == [True, True, False, False]
 
 
+def test_rule_124_a_full_member_does_not_stand_in_for_a_node_with_room():
+    world = World.with_nodes()
+    world.create("t", (1, 2, 3))
+    world.fence(2)
+    world.note_store(3, has_reserve=True)
+    assert world.partition().isr == (1, 3)
+    assert is_needed(world.image, 2)
+
+
 def test_rule_72_a_preferred_leader_waits_twice_as_long_after_each_relapse():
     cluster, waits = Cluster(), []
     for led_ms in (0, 1_000, 1_000, 1_000, FORGIVEN_DELAYS * DELAY_MS):

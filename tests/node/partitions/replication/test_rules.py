@@ -1,5 +1,6 @@
 """The rules of replication on the pure cores, one test each, named after them."""
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -839,6 +840,25 @@ def test_rule_72_an_unfit_follower_is_in_sync_only_while_it_is_needed() -> None:
     assert proposals(leader.on_view(view_of((A, B), 2), 3) + leader.tick(4)) == []
     leader.on_unreachable(B)
     assert proposals(leader.on_view(view_of((A,), 3), 5)) == [(A, C)]
+
+
+@pytest.mark.parametrize("is_on_trial", [False, True])
+def test_rule_124_a_full_member_keeps_no_follower_with_room_out(is_on_trial):
+    leader = leader_of(bounds(), (A, C))
+    leader.unfit = frozenset(() if is_on_trial else {B})
+    join(leader, C, 0)
+    leader._progress[B].relapses = SimpleNamespace(count=2 * is_on_trial)
+    assert proposals(join(leader, B, 0)) == []
+    assert proposals(leader.on_view(view_of((A, C), full=frozenset({C})), 1)) == [(A, B, C)]
+
+
+@pytest.mark.parametrize(("full", "expected"), [({C}, []), ({B, C}, [(A, C)]), ({B}, [(A, C)])])
+def test_rule_124_an_unfit_follower_with_room_does_not_give_way_to_a_full_one(full, expected):
+    leader = LeaderCore(A, view_of(full=frozenset(full)), bounds(), LAG_MS, 0)
+    join(leader, B, 0)
+    join(leader, C, 0)
+    leader.unfit = frozenset({B})
+    assert proposals(leader.tick(1)) == expected
 
 
 def test_rule_72_a_follower_keeps_up_for_twice_as_long_after_each_relapse_unless_it_is_needed() -> None:
