@@ -631,7 +631,7 @@ def _started_again(old_image: MetadataImage, image: MetadataImage) -> set[int]:
 
 def _reserve_use(view: LeaderAndIsr, node_id: int) -> ReserveUse:
     """Return what a user's partition gets of the reserve. A replica that markers need must catch up (rule 124)."""
-    is_needed = node_id in view.full and (node_id in view.isr or len(view.isr) < view.min_insync_replicas)
+    is_needed = node_id in view.full and (node_id in view.isr or view.needs_full(node_id))
     return ReserveUse.REPLICATION if is_needed else ReserveUse.MARKERS
 
 
@@ -647,6 +647,7 @@ def _view_of(topic: TopicInfo, info: PartitionInfo, full: frozenset[int] = froze
         topic.config.min_insync_replicas + len(info.isr) - info.copies(info.isr),
         frozenset(info.elr),
         full and full.intersection(info.replicas),
+        frozenset(info.target if full and set(info.adding).issubset(info.isr) else ()),
     )
 
 

@@ -11,7 +11,7 @@ from penstock.node.coordinators.queue.queue import Queue
 from penstock.node.partitions import Partition
 from penstock.node.partitions.replication.shell import ReplicaShell
 from tests.simulation.cluster import working_off
-from tests.simulation.cluster.filling import Scene, with_full_nodes
+from tests.simulation.cluster.filling import LateReserves, Scene, with_full_nodes
 
 SEEDS = range(3 * len(Scene))
 
@@ -23,6 +23,15 @@ def test_rule_122_partitions_move_while_disks_are_full(seed: int) -> None:
     result = with_full_nodes(seed).run()
     assert result.failure is None
     assert result.facts["stores noted as full"]
+
+
+@pytest.mark.parametrize(
+    "seed", [pytest.param(seed, marks=pytest.mark.nightly if seed else pytest.mark.long) for seed in range(6)]
+)
+def test_rule_124_a_full_replica_joins_if_a_move_needs_it(seed):
+    result = with_full_nodes(seed, part_type=LateReserves).run()
+    assert result.failure is None
+    assert result.facts["moves off full nodes have ended"]
 
 
 def _tier(seed):

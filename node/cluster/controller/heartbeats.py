@@ -11,9 +11,10 @@ from typing import NamedTuple
 from penstock.internal.v1 import controller_pb2 as controller
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.clock_trust import TOLERANCE_MS
+from penstock.node.cluster.controller.reassignments import is_complete
 from penstock.raft.metadata.command import COMPACTION_LEVEL, RESERVE_LEVEL
 from penstock.raft.metadata.image import MetadataImage, NodeInfo, PartitionInfo
-from penstock.raft.metadata.isr import is_exhausted, is_full, must_leave
+from penstock.raft.metadata.isr import is_exhausted, is_full, is_live, must_leave
 from penstock.v1 import common_pb2 as common
 
 # ---- When the controller last heard from each node. Fencing is based on this table. Times are monotonic ms.
@@ -229,15 +230,17 @@ def full_members(image: MetadataImage) -> frozenset[int]:
 
     New partitions start that way if too few nodes have space, and a node with a reserve stays until others have room.
     Recording such a node's store state again removes it from these ISRs, as from others before. It may still lead if
-    the last replica with space is lost (rule 9).
+    the last replica with space is lost (rule 9). A move that can end does so first, since it may need the node.
     """
     full = frozenset(node_id for node_id in image.nodes if is_full(image.nodes, node_id))
     if not full:
         return frozenset()
+    live_full = {node_id for node_id in full if is_live(image.nodes, node_id)}
     alike = {
         (info.leader, info.isr, info.colocated, bool(info.target), topic.config.min_insync_replicas): info
         for topic in image.topics.values()
         for info in topic.partitions
+        if not is_complete(topic, info, live_full)
     }
     return frozenset(
         node_id

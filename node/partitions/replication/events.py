@@ -61,6 +61,14 @@ class LeaderAndIsr(NamedTuple):
     elr: frozenset[int] = frozenset()
     full: frozenset[int] = frozenset()
     """The replicas whose store is full but has a reserve (rule 124). It changes without a new `partition_epoch`."""
+    staying: frozenset[int] = frozenset()
+    """The target of a reassignment whose new replicas are all in sync. Otherwise it is empty."""
+
+    def needs_full(self, node: int) -> bool:
+        """Whether a full replica should join the ISR: to commit, or to end a move while writes fail (rule 124)."""
+        minimum = self.min_insync_replicas
+        ends_move = node in self.staying and len(self.isr & self.staying) < minimum
+        return len(self.isr) < minimum or (ends_move and len(self.isr - self.full) < minimum)
 
 
 class ReplicaSessionRefusal(Enum):

@@ -748,7 +748,7 @@ class LeaderCore:
     def _is_wanted(self, node: int) -> bool:
         """Whether a follower should be in the ISR. One that is unfit or full must be needed (rules 72, 124)."""
         if node in self._view.full:
-            return self._is_frozen
+            return self._view.needs_full(node)
         return self._lacks_writers or node not in self.unfit
 
     def _propose_to_add(self, node: int, progress: FollowerProgress) -> Outputs:

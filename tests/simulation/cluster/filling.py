@@ -47,6 +47,9 @@ class FillingFaults(Faults):
         machine.disk.full = True
         self._world.watch_room(machine, len(machine.broker.replicas.logs()))
 
+    def _regain_reserve(self, machine, _):
+        machine.disk.has_reserve = True
+
     def _give_away(self, machine, _):
         self._world.move(machine, self._world.target)
 
@@ -121,8 +124,25 @@ class FullNodes(Part):
                 self.fail(Violation(f"liveness: node {node} is full, and keeps {kept}, which have moved away"))
 
 
-def with_full_nodes(seed: int, *, record: bool = False) -> World:
+class LateReserves(FullNodes):
+    """All are full. The moves need the first, which is behind and in no ELR. Reserves come once the new node is in."""
+
+    def __init__(self, seed):
+        super().__init__(seed * len(Scene) + list(Scene).index(Scene.DRAIN))
+
+    def target(self, info):
+        return [NEW, self._full[0]]
+
+    def draw_plan(self):
+        plan = [Action(WARM_UP_S + 0.3, "gather", NEW)]
+        plan += [Action(FILL_S + 0.6 * turn, "fill", node) for turn, node in enumerate(self._full)]
+        plan.append(Action(MOVE_S, "give_away", NEW))
+        plan += [Action(MOVE_S + 2.0, "regain_reserve", node) for node in reversed(self._full)]
+        return (*plan, Action(MOVE_S + BOUND_S, "expect_moved", NEW))
+
+
+def with_full_nodes(seed: int, *, record: bool = False, part_type=FullNodes) -> World:
     """Return the world of a seed."""
-    part = FullNodes(seed)
+    part = part_type(seed)
     options = Options(nodes=NEW, partitions=3, records_per_s=12.0)
     return World(seed, part.draw_plan(), options=options, parts=[part], record=record)

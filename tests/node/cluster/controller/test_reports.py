@@ -1,6 +1,7 @@
 """What the controller does with heartbeats: it records the stores' states and compares the clocks."""
 
 from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.node.cluster.controller.heartbeats import full_members
 from penstock.node.cluster.controller.topics import plan_create
 from penstock.raft.metadata.command import encode
 from penstock.raft.metadata.image import NO_LEADER
@@ -186,3 +187,14 @@ def test_the_later_of_two_clocks_is_told_while_most_nodes_are_silent() -> None:
     assert rule.heartbeat(1, wall_ms=here).median_high_ms == 0
     answer = rule.heartbeat(2, wall_ms=here - 7_200_000)
     assert (answer.wall_time_ms, answer.median_high_ms) == (0, here)
+
+
+def test_rule_124_a_full_member_stays_for_a_move_that_can_end():
+    world = World.with_nodes(4)
+    world.create("t")
+    world.note_store(2, has_reserve=True)
+    world.note_store(3, has_reserve=True)
+    world.reassign([2, 3, 4])
+    world.alter_isr([1, 3, 4])
+    assert world.partition().isr == (1, 3, 4)
+    assert full_members(world.image) == set()

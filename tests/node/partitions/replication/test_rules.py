@@ -861,6 +861,15 @@ def test_rule_124_an_unfit_follower_with_room_does_not_give_way_to_a_full_one(fu
     assert proposals(leader.tick(1)) == expected
 
 
+@pytest.mark.parametrize(
+    ("full", "staying", "expected"),
+    [({A, B, C}, {B, C, 4}, [(A, B, 4)]), ({A, B, C}, {A, B, 4}, []), ({A, B, C}, (), []), ({B, C}, {B, C, 4}, [])],
+)
+def test_rule_124_a_move_gets_a_full_follower_only_if_it_must_and_writes_fail_anyway(full, staying, expected):
+    view = view_of((A, 4), replicas=(A, B, C, 4), full=frozenset(full), staying=frozenset(staying))
+    assert proposals(join(LeaderCore(A, view, bounds(), LAG_MS, 0), B, 0)) == expected
+
+
 def test_rule_72_a_follower_keeps_up_for_twice_as_long_after_each_relapse_unless_it_is_needed() -> None:
     leader, now_ms, epoch, waits = leader_of(bounds()), 0, 1, []
     join(leader, B, 0)
