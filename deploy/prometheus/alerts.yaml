@@ -48,7 +48,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.job }} refuse writes"
-          description: "Too few of their replicas are in sync. `penstock cluster health` names the nodes that are down, full or cut off."
+          description: "Too few of their replicas are in sync and have room. `penstock cluster health` names the nodes that are down, full or cut off."
       - alert: PenstockNoProgress
         expr: max by (job, reason) (penstock_health_problems{reason=~"PARTITION_STALLED|PARTITION_FLAPPING|COORDINATOR_STALLED"}) > 0
         for: 30s

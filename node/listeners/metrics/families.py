@@ -156,7 +156,11 @@ class ClusterMetrics:
         problems = self._problems_of(image, is_controller=is_controller)
         for name, count, text in (
             ("under_replicated", problems.total() - problems[OFFLINE], "that this node leads and that lack a replica"),
-            ("under_min_isr", problems[UNDER_MIN_ISR], "led here that refuse writes, for lack of in-sync replicas"),
+            (
+                "under_min_isr",
+                problems[UNDER_MIN_ISR],
+                "led here that refuse writes, for lack of in-sync replicas with room",
+            ),
             ("offline", problems[OFFLINE], "without a leader. Only the controller counts them"),
         ):
             yield GaugeMetricFamily(f"penstock_partitions_{name}", f"Partitions {text}", count)

@@ -17,7 +17,7 @@ def problem_counts(image: MetadataImage, node_id: int, *, is_controller: bool) -
     counts: Counter[str] = Counter()
     for topic in image.topics.values():
         for info in topic.partitions:
-            problem = partition_problem(topic, info)
+            problem = partition_problem(topic, info, image.nodes)
             if problem is not None and (is_controller if problem == OFFLINE else info.leader == node_id):
                 counts[problem] += 1
     return counts

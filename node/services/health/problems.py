@@ -10,7 +10,7 @@ from penstock.node.services.health.wording import cluster_problem, node_problem
 from penstock.node.settings.config import listener_key
 from penstock.protocol.versions import NodeVersion
 from penstock.raft.metadata.image import EMPTY_IMAGE, NO_LEADER, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
-from penstock.raft.metadata.isr import is_full, is_live
+from penstock.raft.metadata.isr import is_exhausted, is_full, is_live
 from penstock.v1 import cluster_service_pb2 as pb
 from penstock.v1 import common_pb2 as common
 
@@ -138,13 +138,21 @@ def _kafka_problem(image: MetadataImage) -> Iterator[pb.HealthProblem]:
         yield cluster_problem("NO_KAFKA_LISTENER", lacking=lacking_nodes)
 
 
-def partition_problem(topic: TopicInfo, info: PartitionInfo) -> str | None:
-    """Return the reason of the partition's most severe problem, or None."""
+def partition_problem(
+    topic: TopicInfo, info: PartitionInfo, nodes: Mapping[int, NodeInfo] = EMPTY_IMAGE.nodes
+) -> str | None:
+    """Return the reason of the partition's most severe problem, or None. Without `nodes`, all count as having room."""
     if info.leader == NO_LEADER:
         return "OFFLINE_PARTITION"
-    if info.copies(info.isr) < topic.config.min_insync_replicas:
+    if info.copies(info.isr) < topic.config.min_insync_replicas or _without_room(nodes, topic, info):
         return "UNDER_MIN_ISR"
     return "UNDER_REPLICATED" if _missing(info) else None
+
+
+def _without_room(nodes: Mapping[int, NodeInfo], topic: TopicInfo, info: PartitionInfo) -> list[int]:
+    """Return the members of the ISR that take no write of the topic. An internal topic has the reserve (rule 124)."""
+    refuses = is_exhausted if topic.internal else is_full
+    return [node_id for node_id in info.isr if refuses(nodes, node_id)]
 
 
 def _missing(info: PartitionInfo) -> list[int]:
@@ -155,11 +163,15 @@ def _missing(info: PartitionInfo) -> list[int]:
 def _partition_problems(
     nodes: Mapping[int, NodeInfo], topic: TopicInfo, info: PartitionInfo
 ) -> Iterator[pb.HealthProblem]:
-    reason = partition_problem(topic, info)
+    reason = partition_problem(topic, info, nodes)
     if reason is None:
         return
     if reason == "OFFLINE_PARTITION":
         text = f"has no leader; ISR {list(info.isr)}, ELR {list(info.elr)}"
+    elif full := _without_room(nodes, topic, info):
+        with_room, minimum = [node_id for node_id in info.isr if node_id not in full], topic.config.min_insync_replicas
+        text = f"refuses writes: only brokers {with_room} are in sync and have room, the minimum is {minimum}"
+        text += _why(nodes, sorted(full + _missing(info)))
     elif reason == "UNDER_MIN_ISR":
         minimum = topic.config.min_insync_replicas
         text = f"refuses writes: only brokers {list(info.isr)} are in sync, the minimum is {minimum}"
@@ -276,21 +288,19 @@ class HealthProblemAgeTracker:
         badly_spread = [*spread.on_shared_machines(image), *spread.in_too_few_racks(image)]
         keys = ((one.reason, f"{one.topic}/{one.partition}") for one in badly_spread)
         self._of_spread = _go_on(self._of_spread, keys, now_ms)
-        self._of_topics = {
-            topic.name: self._of_topic(topic, old_image.topics.get(topic_id), now_ms)
-            for topic_id, topic in image.topics.items()
-        }
+        self._of_topics = {topic.name: self._of_topic(topic, old_image, now_ms) for topic in image.topics.values()}
         counts = Counter(reason for known in (*self._of_topics.values(), self._of_spread) for reason, _ in known)
         del counts["REPLICAS_SHARE_RACK"]  # a warning
         for reason, count in counts.items():
             text = f"`penstock cluster health` names the partitions, of which there are {count}"
             self.summary.append(pb.HealthProblem(reason=reason, message=text))
 
-    def _of_topic(self, topic: TopicInfo, old_topic: TopicInfo | None, now_ms: int) -> dict[Key, int]:
+    def _of_topic(self, topic: TopicInfo, old_image: MetadataImage, now_ms: int) -> dict[Key, int]:
+        old_topic, nodes = old_image.topics.get(topic.topic_id), self._image.nodes
         since_ms = {} if old_topic is None else self._of_topics[old_topic.name]
-        if topic is old_topic:
+        if topic is old_topic and nodes is old_image.nodes:
             return since_ms
-        reasons = ((partition_problem(topic, info), info.partition) for info in topic.partitions)
+        reasons = ((partition_problem(topic, info, nodes), info.partition) for info in topic.partitions)
         return _go_on(since_ms, ((reason, str(partition)) for reason, partition in reasons if reason), now_ms)
 
     def date(self, problems: Iterable[pb.HealthProblem], now_ms: int) -> None:

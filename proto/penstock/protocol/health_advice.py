@@ -169,7 +169,7 @@ CONDITIONS: Mapping[str, ConditionText] = {
         "`penstockd format --join --data-dir DIR --node-id ID --cluster-id {cluster_id}`",
     ),
     "STORE_FULL": ConditionText(
-        "writes to a partition go on while enough of its replicas are on nodes with space",
+        "nobody can publish to a partition that has too few in-sync replicas on nodes with space",
         f"{_ROOM}, and `penstock topic trim TOPIC --before TIME` or `penstock topic delete TOPIC` frees them",
         one=f"the store of broker {{node_id}} is full, refuses writes and leads only if no other broker can: {_SPACE}",
         many=f"the stores of {{nodes}} are full, refuse writes and lead only if no other broker can: {_SPACE}",

@@ -3,8 +3,9 @@
 from dataclasses import replace
 
 from penstock.internal.v1 import metadata_pb2
+from penstock.node.listeners.metrics.partition_counts import problem_counts
 from penstock.node.network.api_messages import broker_message
-from penstock.node.services.health.problems import problems, unfinished, warnings
+from penstock.node.services.health.problems import HealthProblemAgeTracker, problems, unfinished, warnings
 from penstock.raft.metadata.image import Address, PendingVoterChange
 from penstock.v1 import common_pb2 as common
 from tests.raft.metadata.metadata_world import World
@@ -44,6 +45,23 @@ def test_a_partition_says_why_its_replicas_are_not_in_sync() -> None:
     found = problems(world.image, 1)[-1]
     assert found.reason == "UNDER_MIN_ISR"
     assert found.message.endswith("; [3] are fenced and get what they lack when they are back; [2] are full")
+
+
+def test_a_partition_with_a_full_member_refuses_writes_unless_the_reserve_is_for_it():
+    world, ages = World.with_nodes(3), HealthProblemAgeTracker()
+    world.create("t")
+    world.create("__t", internal=True)
+    world.note_store(3, has_reserve=True)
+    ages.observe(world.image, 1, 0)
+    world.note_store(2, has_reserve=True)
+    ages.observe(world.image, 1, 0)
+    found = {one.metadata["topic"]: one for one in problems(world.image, 1) if "topic" in one.metadata}
+    assert {name: one.reason for name, one in found.items()} == {"t": "UNDER_MIN_ISR", "__t": "UNDER_REPLICATED"}
+    assert found["t"].message.endswith(
+        "refuses writes: only brokers [1] are in sync and have room, the minimum is 2; [2, 3] are full"
+    )
+    assert "UNDER_MIN_ISR" in {one.reason for one in ages.summary}
+    assert problem_counts(world.image, 1, is_controller=True) == {"UNDER_MIN_ISR": 1, "UNDER_REPLICATED": 1}
 
 
 def test_a_node_that_drains_is_a_warning_until_it_has_stopped() -> None:
