@@ -69,7 +69,7 @@ def _repeated(read: Callable[P, T]) -> Callable[P, T]:
 class Log:
     """The log of a partition. `state` is the durable state, and is replaced as a whole after each commit."""
 
-    __slots__ = ("_snapshots", "is_cached", "key", "local", "reserve_use", "state")
+    __slots__ = ("_snapshots", "is_cached", "key", "leader_mark", "local", "reserve_use", "state")
 
     def __init__(self, snapshots: LogSnapshotSource, key: PartitionKey, local: int, state: LogState) -> None:
         self._snapshots = snapshots
@@ -80,6 +80,8 @@ class Log:
         """Whether new blocks stay in the page cache. Any thread may set it. A follower without readers clears it."""
         self.reserve_use = ReserveUse.NONE
         """Any thread may set it. It is not stored."""
+        self.leader_mark = 0
+        """The offset that a follower must reach to be in sync, as last heard of. It is set like `reserve_use`."""
 
     @_repeated
     def read(self, start: int, end: int, max_bytes: int) -> list[LogBatch]:

@@ -19,9 +19,17 @@ class ReserveBudget:
         use, size = write.log.reserve_use, appended_bytes([write])
         if use is ReserveUse.ALL or (use and all(batch.header.control for batch in write.batches)):
             room = self.left
+        elif use is ReserveUse.REPLICATION:
+            room = self.left - self.kept - _bytes_after(write, size)
         else:
-            room = self.left - self.kept if use is ReserveUse.REPLICATION else 0
+            room = 0
         if room <= 0 or size > room:
             return False
         self.left -= size
         return True
+
+
+def _bytes_after(write: Append, size: int) -> int:
+    """Estimate what a follower still lacks after this append. A catch-up that ends halfway only wastes the reserve."""
+    start, end = write.batches[0].base_offset, write.batches[-1].last_offset + 1
+    return size * max(0, write.log.leader_mark - end) // (end - start)

@@ -66,6 +66,13 @@ def test_the_reserve_is_for_markers_needed_replicas_and_internal_topics(full, us
     assert (write(full, log, is_marker=True), write(full, log)) == (takes_marker, takes_batch)
 
 
+@pytest.mark.parametrize(("lag_bytes", "is_copied"), [(RESERVE // 2, True), (RESERVE, False)])
+def test_a_follower_gets_the_reserve_only_if_it_can_catch_up(full, lag_bytes, is_copied):
+    log = log_with(full, ReserveUse.REPLICATION, 2)
+    log.leader_mark = lag_bytes // len(VALUE)
+    assert write(full, log) == is_copied
+
+
 def test_replication_leaves_a_part_and_the_reserve_comes_back_when_an_internal_topic_shrinks(full):
     copied, internal = log_with(full, ReserveUse.REPLICATION, 2), log_with(full, ReserveUse.ALL, 3)
     assert not full.room.is_reserve_low

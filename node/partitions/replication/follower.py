@@ -102,6 +102,11 @@ class FollowerCore:
         """Whether the leader has accepted this log in the present session."""
         return self._fetching is not None and self._leader_mark >= 0
 
+    @property
+    def leader_mark(self) -> int:
+        """The leader's high watermark in the latest session, or -1 if it has not sent one."""
+        return self._leader_mark
+
     def connect(self, session: ReplicaSessionKey) -> Outputs:
         """The stream to the leader is up, and `session` is this partition's new session in it."""
         self.session, self._fetching = session, None

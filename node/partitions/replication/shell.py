@@ -66,6 +66,7 @@ from penstock.storage import (
     PartitionKey,
     Repair,
     ReplicaSeed,
+    ReserveUse,
     ResetLog,
     StageSeed,
     StorageError,
@@ -676,7 +677,14 @@ class ReplicaShell:
         """Use a new session in the stream to the leader."""
         self._link = link
         self._discard_portions()
+        self._note_leader_mark()  # batches may come before the new session's first report
         self.run(lambda core: core.connect(session))
+
+    def _note_leader_mark(self) -> None:
+        """Tell the store how far this follower must get, so that it spends no reserve in vain (rule 124)."""
+        follower = None if self.core is None else self.core.follower
+        if follower is not None and follower.leader_mark >= 0:
+            self._log().leader_mark = follower.leader_mark
 
     def disconnect(self) -> None:
         """The stream to the leader broke."""
@@ -714,7 +722,10 @@ class ReplicaShell:
         if outputs and type(write := outputs[0]) is WriteFetchedBatches:
             del outputs[0]
             self._credits.append((link, size, cold))
-            self._dependencies.submit(new(Append, (self.log or self._log(), write.leader_epoch, batches)))
+            log = self.log or self._log()
+            if log.reserve_use is ReserveUse.REPLICATION:
+                self._note_leader_mark()
+            self._dependencies.submit(new(Append, (log, write.leader_epoch, batches)))
         else:
             link.return_credit(size, cold=cold)
         if outputs:

@@ -115,7 +115,7 @@ class MemoryLog(Log):
         self.key = row.key
         self.local = row.local
         self.state = row.state
-        self.reserve_use = ReserveUse.NONE
+        self.reserve_use, self.leader_mark = ReserveUse.NONE, 0
         self.row: Row | None = row  # None: dropped, or the store is closed
 
     def put(self, row: Row) -> None:

@@ -98,6 +98,15 @@ async def test_a_follower_with_a_full_store_tries_at_growing_intervals_and_says_
     assert link._reopen_ms[KEY] == 2 * REOPEN_FIRST_MS
 
 
+async def test_a_full_follower_tells_its_store_how_far_behind_it_is(cluster, monkeypatch):
+    full = cluster.nodes[3]
+    fill(full, monkeypatch)
+    note(cluster, 3, common_pb2.STORE_STATE_FULL)
+    await asyncio.gather(*[send(cluster.leader.partition, request_of(b"%d" % number)) for number in range(5)])
+    await until(lambda: full.partition.shell.log.leader_mark == 5, what="its log has the leader's high watermark")
+    assert full.partition.log_end_offset < 5
+
+
 async def test_a_full_leader_refuses_before_there_is_an_offset_and_keeps_its_leadership(
     cluster: TestCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
