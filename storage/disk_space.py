@@ -213,7 +213,8 @@ class DiskSpaceGuard:
         left = self._room_in_reserve(usage) if draws else 0
         was_used_up = self.state is DiskSpaceState.FULL and not self.has_reserve
         is_left = left > max(LEAST_RESERVE_BYTES, ballast.kept_bytes // (4 if was_used_up else 8))
-        if is_full and is_left == was_used_up and (self.state is DiskSpaceState.FULL or not is_left):
+        is_used_up = is_full and not is_left
+        if is_full and is_used_up != was_used_up:
             text = "has room again" if is_left else "is used up: groups, queues and transactions cannot write either"
             _log.warning("the reserve of the store at %s %s", environment.path, text)
         self._reserve_left = left if is_left else 0

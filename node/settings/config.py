@@ -87,7 +87,8 @@ class NodeLimits:
     store_bytes: int = 0
     """Size of the store above which appends are refused; 0: the size of the file system minus a reserve."""
     store_reserve_bytes: int = 256 * 1024 * 1024
-    """Space left free on the file system; at most an eighth of it."""
+    """Space on the file system that new records leave free; at most an eighth of it. A full node may use half of it for
+    groups, queues and transactions."""
     store_ballast_bytes: int = 64 * 1024 * 1024
     """Space allocated in advance, so that deleting works on a full disk; at most an eighth of the file system or of
     `store_bytes`. The [ballast](docs/operations/disks.md#full-disks) also has room for the journal's batches, and for

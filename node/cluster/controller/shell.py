@@ -457,7 +457,7 @@ class Controller:
         return all(await asyncio.gather(*(self._submit_own(command, troubles) for command in commands)))
 
     async def _submit_own(self, command: metadata.MetadataCommand, troubles: Mapping[int, str]) -> bool:
-        kind = command.WhichOneof("kind")
+        kind, before = command.WhichOneof("kind"), self.view.image
         try:
             outcome = await self.submit(command, self.command_timeout_s)
         except PenstockError as error:
@@ -471,7 +471,7 @@ class Controller:
                 "%d of the changes in the command %s were refused, the first: %s", len(refusals), kind, refusals[0]
             )
             return False
-        if line := _decision_line(command, troubles):
+        if line := _decision_line(command, troubles, before):
             self._write(line)
         return True
 
@@ -987,7 +987,9 @@ def _busy() -> PenstockError:
     )
 
 
-def _decision_line(command: metadata.MetadataCommand, troubles: Mapping[int, str]) -> EventLogLine | None:
+def _decision_line(
+    command: metadata.MetadataCommand, troubles: Mapping[int, str], before: MetadataImage
+) -> EventLogLine | None:
     match command.WhichOneof("kind"):
         case "fence_node":
             node_id = command.fence_node.node_id
@@ -999,6 +1001,8 @@ def _decision_line(command: metadata.MetadataCommand, troubles: Mapping[int, str
             return EventLogLine(f"chose the leader{plural} of {count} partition{plural}")
         case "note_store_state":
             noted = command.note_store_state
+            if (node := before.nodes.get(noted.node_id)) is not None and node.store_state == noted.state:
+                return None  # only its reserve or its ISRs have changed
             state = common_pb2.StoreState.Name(noted.state).removeprefix("STORE_STATE_")  # type: ignore[arg-type]
             level = logging.INFO if noted.state == common_pb2.STORE_STATE_OK else logging.WARNING
             return EventLogLine(f"the store of node {noted.node_id} is {state.replace('_', ' ').lower()}", level)

@@ -31,6 +31,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.queues import QueueInfo
+from penstock.storage.reserve import EARLY_SHARE
 
 LEASE_GRACE_MS = 100
 """A lease ends this much later than its worker is told, to allow for clock drift and for answers in flight."""
@@ -41,8 +42,6 @@ WAITING_INPUTS = 20_000
 RESTATE_BYTES = 4 * 1024 * 1024
 """A log that is longer than this, and than RESTATE_FACTOR times the state, is written again and trimmed."""
 RESTATE_FACTOR = 4
-EARLY_SHARE = 16
-"""On a full disk, a part in this many of RESTATE_BYTES is long enough, so that the store's reserve lasts."""
 RESTATED_ENTRIES = 2_000
 """The maximum number of entries that one step writes again."""
 ENTRY_BYTES, PARTITION_BYTES = 25, 100

@@ -48,6 +48,7 @@ from penstock.storage import (
 from penstock.storage.changes import from_offset
 from penstock.storage.compaction import CompactionParameters
 from penstock.storage.compactor import LENGTH
+from penstock.storage.reserve import EARLY_SHARE
 
 PROCESS_LOG = logging.getLogger("penstock.node.partitions.cleanup.compaction_process")
 Found = TypeVar("Found")
@@ -61,9 +62,6 @@ GROUP_WRITES = 16
 GROUP_OFFSETS = 1024
 """Limits of the steps in one write. The store rewrites the batches between them too, so their distance counts."""
 MAX_REST_S = 1.0
-EARLY_SHARE = 16
-"""A log is compacted with a part in this many of the usual dirty bytes: that of an internal topic while the reserve is
-low, and a team's while it is near its quota."""
 
 
 class PlannedCompactionWrite(NamedTuple):

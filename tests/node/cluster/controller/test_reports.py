@@ -2,6 +2,7 @@
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.controller.heartbeats import full_members
+from penstock.node.cluster.controller.shell import _decision_line
 from penstock.node.cluster.controller.topics import plan_create
 from penstock.raft.metadata.command import encode
 from penstock.raft.metadata.image import NO_LEADER
@@ -198,3 +199,11 @@ def test_rule_124_a_full_member_stays_for_a_move_that_can_end():
     world.alter_isr([1, 3, 4])
     assert world.partition().isr == (1, 3, 4)
     assert full_members(world.image) == set()
+
+
+def test_a_store_is_logged_as_full_once_however_its_reserve_changes():
+    world = World.with_nodes()
+    command = pb.MetadataCommand(note_store_state=pb.NoteStoreState(node_id=2, state=FULL))
+    assert "the store of node 2 is full" in _decision_line(command, {}, world.image)
+    world.note_store(2, has_reserve=True)
+    assert _decision_line(command, {}, world.image) is None
