@@ -5,9 +5,6 @@ from dataclasses import dataclass
 from penstock.storage.types import ReserveUse
 from penstock.storage.writes import Append, appended_bytes
 
-EARLY_SHARE = 16
-"""Where room is short, a log is compacted or written anew after a part in this many of the usual bytes."""
-
 
 @dataclass(slots=True)
 class ReserveBudget:

@@ -27,11 +27,11 @@ from penstock.node.coordinators.queue.partition import STEP_CHANGES, Coordinator
 from penstock.node.coordinators.queue.queue import ParcelOrder, Queue, Reply, WorkerCall
 from penstock.node.coordinators.queue.reads import QueueRead, ReadResult
 from penstock.node.coordinators.queue.records import QueueLogTable, load_queue, write_changes
+from penstock.node.partitions.cleanup.policy import EARLY_SHARE
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.queues import QueueInfo
-from penstock.storage.reserve import EARLY_SHARE
 
 LEASE_GRACE_MS = 100
 """A lease ends this much later than its worker is told, to allow for clock drift and for answers in flight."""

@@ -17,6 +17,7 @@ from penstock.node.guard.access.token_uses import UsedToken
 from penstock.node.listeners.metrics.partition_counts import (
     OFFLINE,
     UNDER_MIN_ISR,
+    WITHOUT_ROOM,
     PartitionChangeCounter,
     problem_counts,
 )
@@ -154,13 +155,11 @@ class ClusterMetrics:
         rows = [(("serving",), len(image.nodes) - fenced), (("fenced",), fenced)]
         yield gauge("penstock_nodes", "Nodes of the cluster, as this one knows them", ("state",), rows)
         problems = self._problems_of(image, is_controller=is_controller)
+        lacking = problems.total() - problems[OFFLINE] - problems[WITHOUT_ROOM]
+        refusing = problems[UNDER_MIN_ISR] + problems[WITHOUT_ROOM]
         for name, count, text in (
-            ("under_replicated", problems.total() - problems[OFFLINE], "that this node leads and that lack a replica"),
-            (
-                "under_min_isr",
-                problems[UNDER_MIN_ISR],
-                "led here that refuse writes, for lack of in-sync replicas with room",
-            ),
+            ("under_replicated", lacking, "that this node leads and that lack a replica"),
+            ("under_min_isr", refusing, "led here that refuse writes, for lack of in-sync replicas with room"),
             ("offline", problems[OFFLINE], "without a leader. Only the controller counts them"),
         ):
             yield GaugeMetricFamily(f"penstock_partitions_{name}", f"Partitions {text}", count)

@@ -10,6 +10,8 @@ from penstock.node.services.health.problems import partition_problem
 from penstock.raft.metadata.image import MetadataImage, PartitionInfo
 
 OFFLINE, UNDER_MIN_ISR = "OFFLINE_PARTITION", "UNDER_MIN_ISR"
+WITHOUT_ROOM = "WITHOUT_ROOM"
+"""Counted instead of UNDER_MIN_ISR where no replica is missing, but one is full."""
 
 
 def problem_counts(image: MetadataImage, node_id: int, *, is_controller: bool) -> Counter[str]:
@@ -19,7 +21,7 @@ def problem_counts(image: MetadataImage, node_id: int, *, is_controller: bool) -
         for info in topic.partitions:
             problem = partition_problem(topic, info, image.nodes)
             if problem is not None and (is_controller if problem == OFFLINE else info.leader == node_id):
-                counts[problem] += 1
+                counts[problem if partition_problem(topic, info) else WITHOUT_ROOM] += 1
     return counts
 
 

@@ -27,7 +27,7 @@ from penstock.internal.v1 import compaction_pb2 as pb
 from penstock.node.partitions import Partition
 from penstock.node.partitions.awaited_writes import AwaitedWrites
 from penstock.node.partitions.cleanup.cleaner import RetentionClock, retention_of
-from penstock.node.partitions.cleanup.policy import CompactionCandidate, due_logs
+from penstock.node.partitions.cleanup.policy import EARLY_SHARE, CompactionCandidate, due_logs
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.process.threads import Work, in_thread, in_thread_for_each, wait_for_exit
 from penstock.protocol.prefix_quotas import QuotaKey
@@ -48,7 +48,6 @@ from penstock.storage import (
 from penstock.storage.changes import from_offset
 from penstock.storage.compaction import CompactionParameters
 from penstock.storage.compactor import LENGTH
-from penstock.storage.reserve import EARLY_SHARE
 
 PROCESS_LOG = logging.getLogger("penstock.node.partitions.cleanup.compaction_process")
 Found = TypeVar("Found")

@@ -5,6 +5,9 @@ from typing import NamedTuple, Protocol
 
 from penstock.storage.types import PartitionKey
 
+EARLY_SHARE = 16
+"""Where room is short, a log is compacted or written anew after a part in this many of the usual bytes."""
+
 # ---- Decides which batches of a log retention drops, by time and by size.
 #
 # Retention drops whole, committed batches from the beginning of the log. By size, a batch is dropped if the committed

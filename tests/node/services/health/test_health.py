@@ -62,6 +62,8 @@ def test_a_partition_with_a_full_member_refuses_writes_unless_the_reserve_is_for
     )
     assert "UNDER_MIN_ISR" in {one.reason for one in ages.summary}
     assert problem_counts(world.image, 1, is_controller=True) == {"UNDER_MIN_ISR": 1, "UNDER_REPLICATED": 1}
+    world.create("single", (2,), minimum=1)
+    assert problem_counts(world.image, 2, is_controller=False) == {"WITHOUT_ROOM": 1}
 
 
 def test_a_node_that_drains_is_a_warning_until_it_has_stopped() -> None:
