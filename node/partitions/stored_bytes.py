@@ -99,11 +99,11 @@ class ReachedQuota:
     takes_tombstones: bool
     topic: str = ""
     _refused: set[int] = field(default_factory=set, compare=False)
-    """The hashes of the headers of refused batches. Producers send them again and again, and they are read once."""
+    """The hashes of refused batches. Producers send them again and again, and they are read once."""
 
     def check(self, request: AppendRequest, partition_name: str) -> None:
         """Raise STORE_FULL, unless the batch works off a backlog, or has only tombstones for a compacted topic."""
-        if (batch := hash((request.header, len(request.payload)))) not in self._refused:
+        if (batch := hash(request.payload)) not in self._refused:
             if self._takes(request):
                 return
             if len(self._refused) >= MAX_REMEMBERED_BATCHES:

@@ -17,8 +17,9 @@ MAX_LIMIT = 2**63 - 1
 QUOTA = "quota"
 """The entry of an error's metadata that names the key of a measured quota that is reached."""
 MAX_MIRROR_ORIGIN = 1_000
-MIN_BACKLOG_ROOM = 16 * 2**20
-"""The fewest bytes that working off a backlog may add to `stored_bytes`, so that workers start under a small quota."""
+MIN_BACKLOG_ROOM = 2**30
+"""The least distance from `stored_bytes` to its hard limit. A bulk load passes a quota by hundreds of megabytes before
+it is measured, and workers must still start then."""
 
 
 class QuotaKey(StrEnum):

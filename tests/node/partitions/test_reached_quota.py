@@ -99,7 +99,7 @@ def test_dead_letters_are_known_by_their_headers(is_kafka, header, refusal):
     assert reason(answer(reach(Replica()), letter)) is refusal
 
 
-@pytest.mark.parametrize(("limit", "hard_limit"), [(0, 2**24), (100, 100 + 2**24), (10**9, 2 * 10**9)])
+@pytest.mark.parametrize(("limit", "hard_limit"), [(0, 2**30), (100, 100 + 2**30), (10**10, 2 * 10**10)])
 def test_dead_letters_wait_at_the_hard_limit(limit, hard_limit):
     of_group = request_of([NewRecord(b"k", b"v", 0, [("penstock.dead-letter.topic", b"orders")])])
     for letter in (of_group, DeadLetterAppend(*request_of([NewRecord(b"k", b"v", 0)]))):

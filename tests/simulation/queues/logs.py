@@ -177,7 +177,7 @@ class StateReplica:
 
     name = "__queues-0"
     key = PartitionKey(b"q" * 16, 0)
-    has_new_gap = False
+    has_new_gap = is_short_of_room = False
 
     def __init__(self, world, log):
         self._world, self._log = world, log

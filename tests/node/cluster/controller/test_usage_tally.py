@@ -115,7 +115,7 @@ def test_usage_that_flaps_at_the_limit_is_noted_at_most_once_for_each_measuremen
 
 
 def test_crossing_the_hard_limit_is_noted_at_once(cluster):
-    for size in (500, 2**23, 500):
+    for size in (500, 2**29, 500):
         cluster.resize("t", size)
         assert cluster.run()[-1] > 1_000
 
