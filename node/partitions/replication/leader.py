@@ -696,7 +696,8 @@ class LeaderCore:
         fit, full, minimum = members - self.unfit, self._view.full, self._view.min_insync_replicas
         if len(fit - full) >= minimum:
             return members - fit
-        return (members - fit) & full if len(fit) >= minimum else frozenset()
+        replaceable = full - self._view.staying  # a move would get the others back at once
+        return (members - fit) & replaceable if len(fit) >= minimum else frozenset()
 
     def _remind(self) -> Outputs:
         """Resend the log start to followers that could have moved theirs but have not: a write may have failed."""

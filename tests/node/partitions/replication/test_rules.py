@@ -861,6 +861,14 @@ def test_rule_124_an_unfit_follower_with_room_does_not_give_way_to_a_full_one(fu
     assert proposals(leader.tick(1)) == expected
 
 
+@pytest.mark.parametrize(("staying", "expected"), [({B, C, 4}, []), ((), [(A, 4)])])
+def test_rule_124_a_full_member_that_a_move_would_get_back_stays_although_it_is_unfit(staying, expected):
+    view = view_of((A, B, 4), replicas=(A, B, C, 4), full=frozenset({A, B}), staying=frozenset(staying))
+    leader = LeaderCore(A, view, bounds(), LAG_MS, 0)
+    leader.unfit = frozenset({B})
+    assert proposals(leader.tick(1)) == expected
+
+
 @pytest.mark.parametrize(
     ("full", "staying", "expected"),
     [({A, B, C}, {B, C, 4}, [(A, B, 4)]), ({A, B, C}, {A, B, 4}, []), ({A, B, C}, (), []), ({B, C}, {B, C, 4}, [])],
