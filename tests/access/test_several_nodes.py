@@ -230,6 +230,8 @@ def test_a_team_lists_its_quota_and_the_bytes_of_its_topics(
         admin.set_prefix_quota("shop.", {"queues": 5})
         own = {"prefix": "shop.", "limits": {"queues": 5}, "used": {"queues": 0}}
         wait_until(lambda: listed("quota") == {"quotas": [], "prefixes": [own]})
+        for prefix in ("others.", "shop."):  # the other tests share this cluster
+            admin.remove_prefix_quota(prefix)
         size = max(log.size_bytes for node in admin.list_logs(topics=["shop.weighed"]) for log in node.logs)
     weighed = ("shop.weighed", 3 * size)
     wait_until(lambda: weighed in [(one["name"], one["stored_bytes"]) for one in listed("topic")["topics"]])
