@@ -721,6 +721,9 @@ class Admin:
         start: QueueStart | None = None,
         start_duration_ms: int | None = None,
         max_open: int | None = None,
+        priorities: Mapping[str, int] | None = None,
+        lower_priority_percent: int | None = None,
+        include_priority_topics: bool | None = None,
         validate_only: bool = False,
     ) -> QueueSettings:
         """Create a queue, and return all its settings. QueueSettings explains them; None is the default.
@@ -737,6 +740,9 @@ class Admin:
             start=start,
             start_duration_ms=start_duration_ms,
             max_open=max_open,
+            priorities=priorities,
+            lower_priority_percent=lower_priority_percent,
+            include_priority_topics=include_priority_topics,
         )
         return await queues.create_queue(self._caller, name, topics, settings, validate_only=validate_only)
 
@@ -750,12 +756,15 @@ class Admin:
         start: QueueStart | None = None,
         start_duration_ms: int | None = None,
         max_open: int | None = None,
+        priorities: Mapping[str, int] | None = None,
+        lower_priority_percent: int | None = None,
+        include_priority_topics: bool | None = None,
         validate_only: bool = False,
     ) -> QueueSettings:
         """Change settings of a queue, and return all of them. An argument that is None leaves its setting unchanged.
 
         An empty `dead_letter_topic` removes it. Naming one, also the same again, has dead letters written with this
-        user's rights from now on.
+        user's rights from now on. `priorities` changes only the topics that it names, and 0 removes one.
         """
         settings = queues.settings_message(
             lease_ms=lease_ms,
@@ -764,6 +773,9 @@ class Admin:
             start=start,
             start_duration_ms=start_duration_ms,
             max_open=max_open,
+            priorities=priorities,
+            lower_priority_percent=lower_priority_percent,
+            include_priority_topics=include_priority_topics,
         )
         return await queues.alter_queue(self._caller, name, settings, validate_only=validate_only)
 

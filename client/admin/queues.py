@@ -6,7 +6,7 @@ is written to the dead-letter topic, if there is one, as a "dead letter". See do
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from typing import Any, Literal, NamedTuple, TypeAlias
 
 from penstock.client.admin.calls import PAGE_SIZE, AdminCaller
@@ -45,6 +45,12 @@ class QueueSettings:
     """With "by_duration": the queue begins at the first record that is not older than this."""
     max_open: int
     """While this many jobs are open, the queue turns no further records into jobs."""
+    priorities: Mapping[str, int] = field(default_factory=dict, hash=False)
+    """By topic: the jobs of a higher priority go first. Other topics have 0."""
+    lower_priority_percent: int = 0
+    """The least share of the jobs that goes to lower priorities while they wait."""
+    include_priority_topics: bool = False
+    """Workers also get the jobs of topics in `priorities` that they have not named, if they may read them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,6 +212,7 @@ _RANGES = {
     "max_deliveries": (1, limits.MAX_DELIVERIES),
     "start_duration_ms": (0, limits.MAX_DURATION_MS),
     "max_open": (1, limits.MAX_OPEN_JOBS),
+    "lower_priority_percent": (0, limits.MAX_LOWER_PRIORITY_PERCENT),
 }
 _COUNTED = tuple(one.name for one in fields(QueueCounts) if one.name != "oldest_age_ms")
 _MAX_UINT32 = (1 << 32) - 1
@@ -217,6 +224,8 @@ def settings_message(**settings: Any) -> pb.QueueSettings:
     for name, (least, most) in _RANGES.items():
         if name in given:
             _check_number(name, given[name], least, most)
+    for topic, priority in given.get("priorities", {}).items():
+        _check_number(f"the priority of topic {topic!r}", priority, -limits.MAX_PRIORITY, limits.MAX_PRIORITY)
     if "start" in given:
         one_of("start", given["start"], _STARTS)
         if (given["start"] == "by_duration") != ("start_duration_ms" in given):
@@ -262,6 +271,9 @@ def _settings(message: pb.QueueSettings) -> QueueSettings:
         start=_START_NAMES.get(message.start, str(message.start)),
         start_duration_ms=_ms(message, "start_duration"),
         max_open=message.max_open,
+        priorities=dict(sorted(message.priorities.items())),
+        lower_priority_percent=message.lower_priority_percent,
+        include_priority_topics=message.include_priority_topics,
     )
 
 

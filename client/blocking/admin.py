@@ -481,6 +481,9 @@ class Admin(BlockingClient):
         start: QueueStart | None = None,
         start_duration_ms: int | None = None,
         max_open: int | None = None,
+        priorities: Mapping[str, int] | None = None,
+        lower_priority_percent: int | None = None,
+        include_priority_topics: bool | None = None,
         validate_only: bool = False,
     ) -> QueueSettings:
         """Create a queue, and return all its settings. QueueSettings explains them; None is the default.
@@ -500,6 +503,9 @@ class Admin(BlockingClient):
                 start=start,
                 start_duration_ms=start_duration_ms,
                 max_open=max_open,
+                priorities=priorities,
+                lower_priority_percent=lower_priority_percent,
+                include_priority_topics=include_priority_topics,
                 validate_only=validate_only,
             )
         )
@@ -514,12 +520,15 @@ class Admin(BlockingClient):
         start: QueueStart | None = None,
         start_duration_ms: int | None = None,
         max_open: int | None = None,
+        priorities: Mapping[str, int] | None = None,
+        lower_priority_percent: int | None = None,
+        include_priority_topics: bool | None = None,
         validate_only: bool = False,
     ) -> QueueSettings:
         """Change settings of a queue, and return all of them. An argument that is None leaves its setting unchanged.
 
         An empty `dead_letter_topic` removes it. Naming one, also the same again, has dead letters written with this
-        user's rights from now on.
+        user's rights from now on. `priorities` changes only the topics that it names, and 0 removes one.
         """
         return self._run(
             self._inner.alter_queue(
@@ -530,6 +539,9 @@ class Admin(BlockingClient):
                 start=start,
                 start_duration_ms=start_duration_ms,
                 max_open=max_open,
+                priorities=priorities,
+                lower_priority_percent=lower_priority_percent,
+                include_priority_topics=include_priority_topics,
                 validate_only=validate_only,
             )
         )

@@ -18,8 +18,8 @@ _DEAD_LETTER_HEADERS = (
     b"__streams.errors.topic",
 )
 # client/celery/names.py makes these names, and client/celery/messages.py the JSON.
-_CELERY_CONTROL_TOPIC = re.compile(r"[^.]+\.(bindings|replies|broadcast\..+)")
-_CELERY_TASK_TOPIC = re.compile(r"[^.]+\.(tasks|delayed)\..+")
+_CELERY_CONTROL_TOPIC = re.compile(r"[^.]+\.(bindings|replies|revocations|broadcast\..+)")
+_CELERY_TASK_TOPIC = re.compile(r"[^.]+\.(tasks|delayed)(-high\d+|-low\d+)?\..+")
 _SENT_BY_TASK = re.compile(rb'"retries": [1-9]|"parent_id": "')
 """A retry, or a task that another one has sent, such as the next of a chain."""
 

@@ -16,7 +16,7 @@ from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import common_pb2 as common
 
-SUPPORTED_LEVEL = 22
+SUPPORTED_LEVEL = 23
 """Highest feature level that this version supports. A command with a new meaning needs a higher one."""
 
 REASSIGNMENT_LEVEL = 2
@@ -115,6 +115,9 @@ PREFIX_QUOTA_LEVEL = 22
 RESERVE_LEVEL = 22
 """First feature level at which full nodes stay in the ISRs that need them. A full node with a reserve raises it."""
 
+PRIORITY_LEVEL = 23
+"""First feature level at which a queue can prefer some of its topics."""
+
 _LEVELS = {
     "genesis": 0,
     "reassign_partitions": REASSIGNMENT_LEVEL,
@@ -188,9 +191,15 @@ def level_of(command: pb.MetadataCommand) -> int:
         needed_level = COUNTER_LEVEL
     if command.note_store_state.has_reserve:
         needed_level = RESERVE_LEVEL
+    if kind == "alter_queue" and _has_priorities(command.alter_queue.settings):
+        needed_level = PRIORITY_LEVEL
     if command.set_tiers.HasField("location"):
         needed_level = CATALOG_LEVEL
     return max(needed_level, command.feature_level)
+
+
+def _has_priorities(settings: pb.StoredQueueSettings) -> bool:
+    return bool(settings.priorities or settings.lower_priority_percent or settings.include_priority_topics)
 
 
 def _level_of_config(config: pb.StoredTopicConfig) -> int:

@@ -3,6 +3,7 @@
 The values are frozen, so any thread may read them. The delivery state of records is in the topic __queues, not here.
 """
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from typing import NamedTuple
@@ -31,6 +32,10 @@ class QueueSettings(NamedTuple):
     max_open: int = limits.DEFAULT_MAX_OPEN_JOBS
     kept: tuple[tuple[str, str], ...] = ()
     """Settings of Kafka's share groups that have no effect, sorted by name."""
+    priorities: tuple[tuple[str, int], ...] = ()
+    """The topics whose priority is not 0, sorted by name. The jobs of a higher one go first."""
+    lower_priority_percent: int = 0
+    include_priority_topics: bool = False
 
 
 @dataclass(frozen=True)
@@ -43,6 +48,11 @@ class QueueInfo:
     queue_epoch: int
     """Raft index of its last change. The next change must name it (compare-and-set)."""
     settings: QueueSettings
+
+    @cached_property
+    def priorities(self) -> Mapping[str, int]:
+        """The priorities that are not 0, by the name of their topic."""
+        return dict(self.settings.priorities)
 
     @cached_property
     def snapshot_field(self) -> bytes:
@@ -65,13 +75,15 @@ def queue_of(record: pb.QueueRecord) -> QueueInfo:
 def settings_record(settings: QueueSettings) -> pb.StoredQueueSettings:
     """Return the stored form of settings."""
     kept = [pb.KeptQueueSetting(name=name, value=value) for name, value in settings.kept]
-    return pb.StoredQueueSettings(**settings._asdict() | {"kept": kept})
+    priorities = [pb.TopicPriority(topic=topic, priority=priority) for topic, priority in settings.priorities]
+    return pb.StoredQueueSettings(**settings._asdict() | {"kept": kept, "priorities": priorities})
 
 
 def settings_of(record: pb.StoredQueueSettings) -> QueueSettings:
     """Read the stored form of settings."""
-    plain = {name: getattr(record, name) for name in QueueSettings._fields if name != "kept"}
-    return QueueSettings(**plain, kept=tuple((one.name, one.value) for one in record.kept))
+    plain = {name: getattr(record, name) for name in QueueSettings._fields if name not in {"kept", "priorities"}}
+    kept = tuple((one.name, one.value) for one in record.kept)
+    return QueueSettings(**plain, kept=kept, priorities=tuple((one.topic, one.priority) for one in record.priorities))
 
 
 def name_problem(name: str) -> str | None:
@@ -93,11 +105,25 @@ def settings_problem(settings: QueueSettings) -> str | None:
         ("the length of dead_letter_topic", len(settings.dead_letter_topic), 0, limits.MAX_TOPIC_NAME),
         ("the number of settings without effect", len(settings.kept), 0, limits.MAX_KEPT_QUEUE_SETTINGS),
         *(("the length of a setting", len(text), 0, limits.MAX_KEPT_QUEUE_SETTING) for text in sum(settings.kept, ())),
+        ("the number of topics with a priority", len(settings.priorities), 0, limits.MAX_QUEUE_TOPICS),
+        ("lower_priority_percent", settings.lower_priority_percent, 0, limits.MAX_LOWER_PRIORITY_PERCENT),
     ):
         if not least <= value <= most:
             return f"{name} is {value}, not between {least} and {most}"
     if settings.start not in _STARTS:
         return "start is not one of EARLIEST, LATEST, BY_DURATION"
+    return _priorities_problem(settings)
+
+
+def _priorities_problem(settings: QueueSettings) -> str | None:
+    most = limits.MAX_PRIORITY
+    for topic, priority in settings.priorities:
+        if problem := limits.topic_name_problem(topic):
+            return f"a priority needs the name of a topic: {problem}"
+        if not -most <= priority <= most:
+            return f"the priority of topic {topic!r} is {priority}, not between {-most} and {most}"
+        if topic == settings.dead_letter_topic:
+            return f"topic {topic!r} cannot both have a priority and be the queue's dead-letter topic"
     return None
 
 

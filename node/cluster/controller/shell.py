@@ -62,7 +62,6 @@ from penstock.raft.metadata.apply_cluster import MAX_BLOCK
 from penstock.raft.metadata.command import (
     BACKUP_REPORT_LEVEL,
     GROUP_LEVEL,
-    QUEUE_LEVEL,
     REASSIGNMENT_LEVEL,
     REMOVAL_LEVEL,
     SUPPORTED_LEVEL,
@@ -819,8 +818,9 @@ class Controller:
         The first such call in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
         """
         self.active_core()
-        await self._reach_level(QUEUE_LEVEL, timeout_s)
-        outcome = await self.submit(metadata.MetadataCommand(alter_queue=request.change), timeout_s)
+        command = metadata.MetadataCommand(alter_queue=request.change)
+        await self._reach_level(level_of(command), timeout_s)
+        outcome = await self.submit(command, timeout_s)
         return pb.ChangeQueueResponse(result=outcome.result, metadata_version=outcome.index)
 
     async def change_tiers(self, request: pb.ChangeTiersRequest, timeout_s: float) -> pb.ChangeTiersResponse:

@@ -20,7 +20,7 @@ from penstock.node.requests.queues.router import CHECK_UNUSED, QueueRouter
 from penstock.node.requests.queues.settings import check_dead_letter_topic, check_name
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import QUEUE_LEVEL, check_level
+from penstock.raft.metadata.command import QUEUE_LEVEL, check_level, level_of
 from penstock.raft.metadata.prefix_usage import queue_growth_problem
 from penstock.raft.metadata.queues import QueueInfo, QueueSettings, settings_problem, settings_record
 from penstock.raft.metadata.view import MetadataCache
@@ -180,6 +180,9 @@ class QueueChanges:
             raise PenstockError(Reason.INVALID_ARGUMENT, "whether a queue is ordered cannot be changed: create another")
         if problem := settings_problem(settings):
             raise PenstockError(Reason.INVALID_ARGUMENT, problem)
+        # An older controller would store settings that it does not know, and older nodes would drop them.
+        change = metadata.AlterQueue(settings=settings_record(settings))
+        check_level(self._view.image, level_of(metadata.MetadataCommand(alter_queue=change)))
         if not settings.dead_letter_topic:
             return settings._replace(dead_letter_user="", dead_letter_host="")
         if settings.dead_letter_topic == old_settings.dead_letter_topic and settings.dead_letter_user:

@@ -9,7 +9,15 @@ from penstock.raft.metadata.queues import QueueSettings, name_of_group, name_pro
 from penstock.raft.metadata.topic_rules import dead_letter_topic_problem
 from penstock.v1 import queue_service_pb2 as v1
 
-_PLAIN = ("max_deliveries", "dead_letter_topic", "ordered", "start", "max_open")
+_PLAIN = (
+    "max_deliveries",
+    "dead_letter_topic",
+    "ordered",
+    "start",
+    "max_open",
+    "lower_priority_percent",
+    "include_priority_topics",
+)
 """The settings that have the same name and type in both forms."""
 
 
@@ -20,7 +28,9 @@ def ms_of(duration: Duration) -> int:
 
 def settings_message(settings: QueueSettings) -> v1.QueueSettings:
     """Return all settings, in the API's form."""
-    message = v1.QueueSettings(**{name: getattr(settings, name) for name in _PLAIN})
+    message = v1.QueueSettings(
+        **{name: getattr(settings, name) for name in _PLAIN}, priorities=dict(settings.priorities)
+    )
     message.lease.FromMilliseconds(settings.lease_ms)
     if settings.start == v1.QUEUE_START_BY_DURATION:
         message.start_duration.FromMilliseconds(settings.start_duration_ms)
@@ -35,7 +45,8 @@ def changed_by(message: v1.QueueSettings, settings: QueueSettings) -> QueueSetti
     if message.HasField("start_duration"):
         given["start_duration_ms"] = ms_of(message.start_duration)
         given.setdefault("start", v1.QUEUE_START_BY_DURATION)
-    return settings._replace(**given)
+    priorities = dict(settings.priorities) | dict(message.priorities)
+    return settings._replace(**given, priorities=tuple(sorted(one for one in priorities.items() if one[1])))
 
 
 def check_name(image: MetadataImage, name: str) -> None:

@@ -77,6 +77,9 @@ MAX_QUEUE_TOPICS = 1_000
 """Most topics that a queue may read."""
 MAX_QUEUE_PARTITIONS = 10_000
 """Partitions of a queue's topics. A topic that would exceed this is refused; added partitions are not."""
+MAX_PRIORITY = 1_000
+"""The highest priority of a topic in a queue. The lowest is its negative."""
+MAX_LOWER_PRIORITY_PERCENT = 50
 MAX_WORKER_NAME = 249
 MAX_TAKEN_JOBS = 1_000
 """Jobs in one answer."""

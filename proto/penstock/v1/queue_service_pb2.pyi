@@ -443,6 +443,26 @@ class QueueSettings(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class PrioritiesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     LEASE_FIELD_NUMBER: _builtins.int
     MAX_DELIVERIES_FIELD_NUMBER: _builtins.int
     DEAD_LETTER_TOPIC_FIELD_NUMBER: _builtins.int
@@ -450,6 +470,9 @@ class QueueSettings(_message.Message):
     START_FIELD_NUMBER: _builtins.int
     START_DURATION_FIELD_NUMBER: _builtins.int
     MAX_OPEN_FIELD_NUMBER: _builtins.int
+    PRIORITIES_FIELD_NUMBER: _builtins.int
+    LOWER_PRIORITY_PERCENT_FIELD_NUMBER: _builtins.int
+    INCLUDE_PRIORITY_TOPICS_FIELD_NUMBER: _builtins.int
     max_deliveries: _builtins.int
     """1 to 10000; default: 5"""
     dead_letter_topic: _builtins.str
@@ -462,12 +485,24 @@ class QueueSettings(_message.Message):
     """No further jobs are started while this many are leased, put back, delayed or waiting for their key. At most
     1000000; default: 100000.
     """
+    lower_priority_percent: _builtins.int
+    """The least share of the jobs that goes to lower priorities while they wait. At most 50; default: 0. It is set in
+    every answer of a node that knows priorities.
+    """
+    include_priority_topics: _builtins.bool
+    """Take and Work also give the jobs of topics in `priorities` that the worker has not named, if it may read them."""
     @_builtins.property
     def lease(self) -> _duration_pb2.Duration:
         """1 s to 12 h; default: 30 s"""
 
     @_builtins.property
     def start_duration(self) -> _duration_pb2.Duration: ...
+    @_builtins.property
+    def priorities(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """By topic, from -1000 to 1000: the jobs of a higher priority go first. Other topics have 0. A change keeps the topics
+        that it does not name, and 0 removes one. A topic need not exist. At most 1000.
+        """
+
     def __init__(
         self,
         *,
@@ -478,13 +513,20 @@ class QueueSettings(_message.Message):
         start: Global___QueueStart.ValueType | None = ...,
         start_duration: _duration_pb2.Duration | None = ...,
         max_open: _builtins.int | None = ...,
+        priorities: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        lower_priority_percent: _builtins.int | None = ...,
+        include_priority_topics: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_dead_letter_topic", b"_dead_letter_topic", "_max_deliveries", b"_max_deliveries", "_max_open", b"_max_open", "_ordered", b"_ordered", "_start", b"_start", "dead_letter_topic", b"dead_letter_topic", "lease", b"lease", "max_deliveries", b"max_deliveries", "max_open", b"max_open", "ordered", b"ordered", "start", b"start", "start_duration", b"start_duration"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_dead_letter_topic", b"_dead_letter_topic", "_include_priority_topics", b"_include_priority_topics", "_lower_priority_percent", b"_lower_priority_percent", "_max_deliveries", b"_max_deliveries", "_max_open", b"_max_open", "_ordered", b"_ordered", "_start", b"_start", "dead_letter_topic", b"dead_letter_topic", "include_priority_topics", b"include_priority_topics", "lease", b"lease", "lower_priority_percent", b"lower_priority_percent", "max_deliveries", b"max_deliveries", "max_open", b"max_open", "ordered", b"ordered", "start", b"start", "start_duration", b"start_duration"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_dead_letter_topic", b"_dead_letter_topic", "_max_deliveries", b"_max_deliveries", "_max_open", b"_max_open", "_ordered", b"_ordered", "_start", b"_start", "dead_letter_topic", b"dead_letter_topic", "lease", b"lease", "max_deliveries", b"max_deliveries", "max_open", b"max_open", "ordered", b"ordered", "start", b"start", "start_duration", b"start_duration"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_dead_letter_topic", b"_dead_letter_topic", "_include_priority_topics", b"_include_priority_topics", "_lower_priority_percent", b"_lower_priority_percent", "_max_deliveries", b"_max_deliveries", "_max_open", b"_max_open", "_ordered", b"_ordered", "_start", b"_start", "dead_letter_topic", b"dead_letter_topic", "include_priority_topics", b"include_priority_topics", "lease", b"lease", "lower_priority_percent", b"lower_priority_percent", "max_deliveries", b"max_deliveries", "max_open", b"max_open", "ordered", b"ordered", "priorities", b"priorities", "start", b"start", "start_duration", b"start_duration"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__dead_letter_topic: _TypeAlias = _typing.Literal["dead_letter_topic"]  # noqa: Y015
     _WhichOneofArgType__dead_letter_topic: _TypeAlias = _typing.Literal["_dead_letter_topic", b"_dead_letter_topic"]  # noqa: Y015
+    _WhichOneofReturnType__include_priority_topics: _TypeAlias = _typing.Literal["include_priority_topics"]  # noqa: Y015
+    _WhichOneofArgType__include_priority_topics: _TypeAlias = _typing.Literal["_include_priority_topics", b"_include_priority_topics"]  # noqa: Y015
+    _WhichOneofReturnType__lower_priority_percent: _TypeAlias = _typing.Literal["lower_priority_percent"]  # noqa: Y015
+    _WhichOneofArgType__lower_priority_percent: _TypeAlias = _typing.Literal["_lower_priority_percent", b"_lower_priority_percent"]  # noqa: Y015
     _WhichOneofReturnType__max_deliveries: _TypeAlias = _typing.Literal["max_deliveries"]  # noqa: Y015
     _WhichOneofArgType__max_deliveries: _TypeAlias = _typing.Literal["_max_deliveries", b"_max_deliveries"]  # noqa: Y015
     _WhichOneofReturnType__max_open: _TypeAlias = _typing.Literal["max_open"]  # noqa: Y015
@@ -495,6 +537,10 @@ class QueueSettings(_message.Message):
     _WhichOneofArgType__start: _TypeAlias = _typing.Literal["_start", b"_start"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__dead_letter_topic) -> _WhichOneofReturnType__dead_letter_topic | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__include_priority_topics) -> _WhichOneofReturnType__include_priority_topics | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__lower_priority_percent) -> _WhichOneofReturnType__lower_priority_percent | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__max_deliveries) -> _WhichOneofReturnType__max_deliveries | None: ...
     @_typing.overload

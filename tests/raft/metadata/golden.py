@@ -621,6 +621,30 @@ def history_22() -> World:
     return world
 
 
+def history_23() -> World:
+    """Priorities of a queue: too early; set; out of range; for the dead-letter topic; removed."""
+
+    def prefer(name: str, **settings: object) -> None:
+        epoch = queue.queue_epoch if (queue := world.image.queues.get(name)) else 0
+        record = settings_record(QueueSettings(**settings))
+        world.do(alter_queue=pb.AlterQueue(name=name, queue_epoch=epoch, settings=record))
+
+    world = World.with_nodes(3, level=22)
+    prefer("early", priorities=(("resets", 10),))
+    world.supported_level = 23
+    for node_id in (1, 2, 3):
+        world.register(node_id)
+    world.do(raise_feature_level=pb.RaiseFeatureLevel(feature_level=23))
+    priorities = (("digests", -1000), ("resets", 10))
+    for name in ("mailing", "plain"):
+        prefer(name, priorities=priorities, lower_priority_percent=5, include_priority_topics=True)
+    prefer("mailing", priorities=(("resets", 1001),))
+    prefer("mailing", lower_priority_percent=51)
+    prefer("mailing", priorities=priorities, dead_letter_topic="resets")
+    prefer("plain")
+    return world
+
+
 def limit_prefix(world: World, prefix: str, *removed: str, **put: int) -> pb.MetadataResult:
     """Remove and set limits of a prefix."""
     return world.do(alter_prefix_quota=pb.AlterPrefixQuota(prefix=prefix, put=put, removed=removed))
@@ -708,6 +732,7 @@ HISTORIES = {
     20: history_20,
     21: history_21,
     22: history_22,
+    23: history_23,
 }
 
 

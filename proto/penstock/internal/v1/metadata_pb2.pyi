@@ -2886,6 +2886,9 @@ class StoredQueueSettings(_message.Message):
     START_DURATION_MS_FIELD_NUMBER: _builtins.int
     MAX_OPEN_FIELD_NUMBER: _builtins.int
     KEPT_FIELD_NUMBER: _builtins.int
+    PRIORITIES_FIELD_NUMBER: _builtins.int
+    LOWER_PRIORITY_PERCENT_FIELD_NUMBER: _builtins.int
+    INCLUDE_PRIORITY_TOPICS_FIELD_NUMBER: _builtins.int
     lease_ms: _builtins.int
     max_deliveries: _builtins.int
     dead_letter_topic: _builtins.str
@@ -2897,9 +2900,17 @@ class StoredQueueSettings(_message.Message):
     """penstock.v1.QueueStart"""
     start_duration_ms: _builtins.int
     max_open: _builtins.int
+    lower_priority_percent: _builtins.int
+    include_priority_topics: _builtins.bool
     @_builtins.property
     def kept(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeptQueueSetting]:
         """by name"""
+
+    @_builtins.property
+    def priorities(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicPriority]:
+        """From feature level 23:
+        by topic
+        """
 
     def __init__(
         self,
@@ -2914,14 +2925,40 @@ class StoredQueueSettings(_message.Message):
         start_duration_ms: _builtins.int = ...,
         max_open: _builtins.int = ...,
         kept: _abc.Iterable[Global___KeptQueueSetting] | None = ...,
+        priorities: _abc.Iterable[Global___TopicPriority] | None = ...,
+        lower_priority_percent: _builtins.int = ...,
+        include_priority_topics: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dead_letter_host", b"dead_letter_host", "dead_letter_topic", b"dead_letter_topic", "dead_letter_user", b"dead_letter_user", "kept", b"kept", "lease_ms", b"lease_ms", "max_deliveries", b"max_deliveries", "max_open", b"max_open", "ordered", b"ordered", "start", b"start", "start_duration_ms", b"start_duration_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dead_letter_host", b"dead_letter_host", "dead_letter_topic", b"dead_letter_topic", "dead_letter_user", b"dead_letter_user", "include_priority_topics", b"include_priority_topics", "kept", b"kept", "lease_ms", b"lease_ms", "lower_priority_percent", b"lower_priority_percent", "max_deliveries", b"max_deliveries", "max_open", b"max_open", "ordered", b"ordered", "priorities", b"priorities", "start", b"start", "start_duration_ms", b"start_duration_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StoredQueueSettings: _TypeAlias = StoredQueueSettings  # noqa: Y015
+
+@_typing.final
+class TopicPriority(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    PRIORITY_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    priority: _builtins.int
+    """never 0"""
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        priority: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["priority", b"priority", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TopicPriority: _TypeAlias = TopicPriority  # noqa: Y015
 
 @_typing.final
 class KeptQueueSetting(_message.Message):
