@@ -15,6 +15,7 @@ from penstock.client.celery.cluster import BINDINGS, BROADCAST, Cluster
 from penstock.client.celery.log import warn_once
 from penstock.client.celery.mailboxes import Mailboxes
 from penstock.client.celery.messages import Payload
+from penstock.client.celery.revocations import Revocations
 from penstock.client.celery.routes import Binding
 from penstock.client.celery.settings import Settings
 
@@ -29,6 +30,7 @@ class Broker:
         self.cluster = Cluster(settings, is_forked=is_forked)
         self.mailboxes = Mailboxes(self.cluster)
         self.bindings = StoredBindings(self.cluster)
+        self.revocations = Revocations(self.cluster)
         self._queues: set[str] = set()
         """The shared queues that this process has declared."""
         self._announced: set[str] = set()
@@ -38,6 +40,7 @@ class Broker:
         """Close all clients, except those of channels."""
         self.mailboxes.close()
         self.bindings.close()
+        self.revocations.close()
         self.cluster.close()
 
     def connect(self) -> None:
@@ -86,6 +89,7 @@ class Broker:
 
     def publish(self, exchange: str, key: str, payload: Payload) -> None:
         """Send a message to all that are bound, and return when it is durable. Only events are not waited for."""
+        self.revocations.on_publish(exchange, payload)
         queues, value = self._route(exchange, key, payload), messages.encode(payload)
         if not queues and not exchange.endswith(".pidbox"):  # Celery asks for workers also when there is none
             warn_once(f"messages to exchange {exchange!r} with routing key {key!r} are dropped: no queue is bound")

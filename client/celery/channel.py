@@ -27,6 +27,7 @@ from penstock.client.celery.mailboxes import Mailbox, is_mailbox
 from penstock.client.celery.messages import Payload
 from penstock.client.celery.routes import KINDS, Binding
 from penstock.client.celery.settings import Settings
+from penstock.client.consumer.queue.jobs import Lease
 
 _HARMLESS_ARGUMENTS = frozenset({"x-queue-type", "x-queue-mode", "x-ha-policy"})
 """RabbitMQ's arguments for how a queue is stored."""
@@ -278,6 +279,14 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
         """Put back all messages that are not acknowledged."""
         for tag in reversed(list(self._unacked)):
             self._settle(tag, "requeued")
+
+    def lease_of(self, delivery_tag: str) -> Lease | None:
+        """Return the lease of a message from a shared queue, until it is settled."""
+        return self._intake.lease_of(delivery_tag)
+
+    def put_back(self, delivery_tag: str) -> None:
+        """Put back a message whose work has not begun, which does not count as a delivery."""
+        self._settle(delivery_tag, "untouched")
 
     def _settle(self, tag: str, outcome: Outcome) -> None:
         pid, settle = self._unacked.pop(tag, (None, None))

@@ -19,6 +19,7 @@ from penstock.client.celery.feed import RENEW_S, REPEAT_S, Feed, Outcome, Taken
 from penstock.client.celery.log import LOG
 from penstock.client.celery.messages import Payload
 from penstock.client.celery.prefetch import Held, Prefetch
+from penstock.client.consumer.queue.jobs import Lease
 from penstock.client.consumer.queue.suspects import Separation
 
 POLL_S = 1.0
@@ -109,6 +110,11 @@ class Intake:
                 self._prefetch.held[one.tag], one.handed_s = one, one.arrived_s
             return taken.payload
         return None
+
+    def lease_of(self, tag: str) -> Lease | None:
+        """Return the lease of a message that is not settled."""
+        with self._changed:
+            return None if (one := self._prefetch.held.get(tag)) is None else one.job.job.lease
 
     def settle(self, tag: str, outcome: Outcome) -> None:
         """Settle a message in the background, unless that was done before.

@@ -12,6 +12,7 @@ PREFIX = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}")
 MAX_PART = 160
 """The longest name of kombu that is kept as it is. With a prefix and a kind, it fits the 249 characters of a topic."""
 DIGEST_CHARACTERS = 12
+_WITH_PRIORITY = re.compile(r"[^.]+\.(?:tasks|delayed)-(high|low)(\d+)\.")
 _FORBIDDEN = re.compile(r"[^A-Za-z0-9._-]")
 
 
@@ -26,17 +27,22 @@ class Names:
         """The compacted topic that says which queues exist, and what is routed to them."""
         return f"{self.prefix}.bindings"
 
+    @property
+    def revocations(self) -> str:
+        """The topic that says which tasks are revoked."""
+        return f"{self.prefix}.revocations"
+
     def queue(self, queue: str) -> str:
         """Return Penstock's queue for one of kombu."""
         return f"{self.prefix}.{_part(queue)}"
 
-    def tasks(self, queue: str) -> str:
+    def tasks(self, queue: str, priority: int = 0) -> str:
         """Return the topic of the messages that are due at once."""
-        return f"{self.prefix}.tasks.{_part(queue)}"
+        return f"{self.prefix}.tasks{_level(priority)}.{_part(queue)}"
 
-    def delayed(self, queue: str) -> str:
+    def delayed(self, queue: str, priority: int = 0) -> str:
         """Return the topic of the tasks with an ETA. A partition cannot fill a queue, so they hold up no others."""
-        return f"{self.prefix}.delayed.{_part(queue)}"
+        return f"{self.prefix}.delayed{_level(priority)}.{_part(queue)}"
 
     def dead(self, queue: str) -> str:
         """Return the dead-letter topic."""
@@ -45,6 +51,16 @@ class Names:
     def broadcast(self, exchange: str) -> str:
         """Return the topic that fills the mailboxes of an exchange. The nameless exchange carries replies."""
         return f"{self.prefix}.broadcast.{_part(exchange)}" if exchange else f"{self.prefix}.replies"
+
+
+def priority_of(topic: str) -> int:
+    """Return the priority that a topic of tasks has in its queue. The higher one goes first."""
+    found = _WITH_PRIORITY.match(topic)
+    return 0 if found is None else int(found[2]) * (1 if found[1] == "high" else -1)
+
+
+def _level(priority: int) -> str:
+    return f"-{'high' if priority > 0 else 'low'}{abs(priority)}" if priority else ""
 
 
 def _part(name: str) -> str:

@@ -24,6 +24,8 @@ OPTIONS = {"lease_ms": (1_000, 12 * 3_600_000), "max_deliveries": (1, 10_000), "
 _OPTIONS_OF_KOMBU = frozenset(
     {"max_retries", "interval_start", "interval_step", "interval_max", "connect_retries_timeout", "errback", "callback"}
 )
+_OPTIONS_OF_REDIS = frozenset({"priority_steps", "queue_order_strategy"})
+DEFAULT_PRIORITY_STEPS = (0, 3, 6, 9)
 _TLS_KEYS = {"ca_certs": "ca", "certfile": "certificate", "keyfile": "key", "password": "key_password"}
 """The keys of `broker_use_ssl`, and the arguments of `tls` for them. For Redis, the keys begin with `ssl_`."""
 _TLS_VARIABLES = {
@@ -47,6 +49,10 @@ class Settings:
     lease_ms: int | None = None
     max_deliveries: int | None = None
     publish_timeout_ms: int | None = None
+    priority_steps: tuple[int, ...] = ()
+    """Redis's steps, ascending. Empty if the program has configured neither them nor `queue_order_strategy`."""
+    queue_order_strategy: str = "round_robin"
+    """As with Redis, "priority" prefers the queues that a worker names first, and "sorted" goes by their names."""
 
     def credentials(self) -> grpc.ChannelCredentials | None:
         """Read the files for TLS. Raises InvalidRequestError."""
@@ -62,7 +68,8 @@ def settings_of(connection: Any) -> Settings:
     prefix = _prefix([connection.virtual_host, *(url.path for url in urls)])
     token = next((url.password for url in urls if url.password), connection.password)
     options = _options(connection.transport_options)
-    return Settings(tuple(sorted(addresses)), prefix, _tls_arguments(connection.ssl, token), **options)
+    order = _order(connection.transport_options)
+    return Settings(tuple(sorted(addresses)), prefix, _tls_arguments(connection.ssl, token), **options, **order)
 
 
 def _address(host: str | None, port: int | None) -> str:
@@ -79,10 +86,17 @@ def _prefix(paths: list[str | None]) -> str:
     return prefix
 
 
-def _options(given: Mapping[str, Any]) -> dict[str, int]:
+def _order(given: Mapping[str, Any]) -> dict[str, Any]:
+    if not given.keys() & _OPTIONS_OF_REDIS:
+        return {}
+    steps = tuple(sorted(given.get("priority_steps") or DEFAULT_PRIORITY_STEPS))
+    return {"priority_steps": steps, "queue_order_strategy": given.get("queue_order_strategy", "round_robin")}
+
+
+def _options(given: Mapping[str, Any]) -> dict[str, Any]:
     if given.get("global_keyprefix"):  # without it, applications would take each other's tasks
         raise ValueError(f"global_keyprefix is for Redis: put the prefix in the URL, as in {SCHEME}://host:9092/shop")
-    if ignored := sorted(given.keys() - OPTIONS.keys() - _OPTIONS_OF_KOMBU):
+    if ignored := sorted(given.keys() - OPTIONS.keys() - _OPTIONS_OF_KOMBU - _OPTIONS_OF_REDIS):
         warn_once(f"these broker_transport_options have no effect with Penstock: {', '.join(ignored)}")
     options = {name: given[name] for name in OPTIONS if given.get(name) is not None}
     for name, value in options.items():

@@ -1,6 +1,5 @@
 """The class that kombu loads: it connects, and passes the messages of its channels to their consumers."""
 
-import sys
 import time
 from typing import Any
 
@@ -8,6 +7,7 @@ from kombu.transport import TRANSPORT_ALIASES, virtual
 
 from penstock import __version__
 from penstock.client import OutcomeUnknownError, UnavailableError
+from penstock.client.celery import dead_letters, worker
 from penstock.client.celery.bell import Bell
 from penstock.client.celery.broker import broker_for
 from penstock.client.celery.channel import Channel
@@ -39,7 +39,8 @@ class Transport(virtual.Transport):  # type: ignore[misc]  # kombu has no types
         self.bell = Bell()
         self._turn = 0
         """The index of the channel that is asked first for a message."""
-        _allow_mingle_and_gossip()
+        worker.adapt()
+        dead_letters.adapt()
 
     def driver_version(self) -> str:
         """Return Penstock's version."""
@@ -90,13 +91,3 @@ class Transport(virtual.Transport):  # type: ignore[misc]  # kombu has no types
             if channels[self._turn].deliver():
                 return True
         return False
-
-
-def _allow_mingle_and_gossip() -> None:
-    """Add this transport to the lists of those with which a worker talks to the others. Celery has no setting for that.
-
-    By mingling, a new worker learns which tasks are revoked. A worker makes its transport before it reads the lists.
-    """
-    if (steps := sys.modules.get("celery.worker.consumer")) is not None:
-        for name in ("Mingle", "Gossip"):
-            getattr(getattr(steps, name, None), "compatible_transports", set[str]()).add(SCHEME)
