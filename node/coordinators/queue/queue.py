@@ -32,6 +32,7 @@ from penstock.node.coordinators.queue.partition import (
     QueueContext,
     QueuePartition,
 )
+from penstock.node.coordinators.queue.priorities import by_priority
 from penstock.node.coordinators.queue.reads import ReadPlanner
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_QUEUE_PARTITIONS, MAX_QUEUE_TOPICS
@@ -448,15 +449,16 @@ class Queue:
         partitions = [partition for partition in offering if partition in selection.members]
         available = sum(partition.at_hand + partition.unread for partition in partitions)
         jobs_per_call = -(-available // len(selection.waiting))  # rounded up
-        redeliveries, turns = deque(partitions), deque(partitions)
+        levels = [(deque(turns), turns) for turns in by_priority(self.context, partitions)]
         while selection.waiting and self._coordinator.changes < 2 * STEP_CHANGES:
             call = next(iter(selection.waiting))
             request = call.request
             lease = Lease(self._coordinator.new_number(), request.worker, self._lease_ms(call))
             delivery = Delivery(lease, max(1, min(request.max_jobs, jobs_per_call)), request.max_bytes)
             delivery.is_busy = request.is_busy
-            self._give_by_turns(redeliveries, partial(QueuePartition.give_ready, least_deliveries=1), delivery)
-            self._give_by_turns(turns, QueuePartition.give_turn, delivery)
+            for redeliveries, turns in levels:
+                self._give_by_turns(redeliveries, partial(QueuePartition.give_ready, least_deliveries=1), delivery)
+                self._give_by_turns(turns, QueuePartition.give_turn, delivery)
             if not (delivery.jobs or delivery.is_suspect):
                 break
             self._answer(call, delivery)
