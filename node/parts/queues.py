@@ -24,12 +24,14 @@ from penstock.node.requests.offset_lookup import COMMITTED, LeaderOffsetFetcher
 from penstock.node.requests.queues import leader_reads
 from penstock.node.requests.queues.changes import QueueChanges
 from penstock.node.requests.queues.leader_reads import LeaderReads
+from penstock.node.requests.queues.priority_topics import PriorityTopics
 from penstock.node.requests.queues.router import QueueRouter
 from penstock.node.requests.queues.trimmer import FinishedRecordTrimmer
 from penstock.node.services.coordination.queue_service import QueueService
 from penstock.node.services.health.queue_health import QueueHealthMonitor, WatchedCoordinator
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.protocol.count_limits import Count, CountLimit
+from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.queues import QueueInfo
 from penstock.v1.access_service_pb2 import OPERATION_READ, OPERATION_WRITE, RESOURCE_TYPE_TOPIC
 
@@ -74,11 +76,18 @@ class QueueSubsystem(CoordinatingSubsystem):
         self.coordinators = LocalQueueCoordinators(records.coordinator_host, dependencies)
         self.router = QueueRouter(node_id, view, self.coordinators, cluster.readers_forwarder, self._peers)
         self.changes = QueueChanges(view, membership.client, cluster.others, self.coordinators, self.router)
+        self._priority_topics = PriorityTopics(view, self.router)
         self._health = QueueHealthMonitor(node_id, self._serving_coordinators, limits.session_timeout_ms)
 
     def service(self, reader: MetadataReader) -> QueueService:
         """Return the service for callers at any node."""
-        return QueueService(self.router, self.changes, self._records.locator, reader, self._records.quotas)
+        records = self._records
+        return QueueService(self.router, self._priority_topics, self.changes, records.locator, reader, records.quotas)
+
+    def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
+        """See Subsystem."""
+        super().on_image(old, new)
+        self._priority_topics.on_image(old, new)
 
     def add_services(self, services: ServiceRegistry) -> None:
         """See Subsystem."""
