@@ -152,7 +152,7 @@ check: $(VENV)/.installed-dev proto-check ## lint, types, import rules, generate
 	@$(BIN)/ruff format --check .
 	@$(BIN)/python client/blocking/generate.py --check
 	@$(BIN)/lint-imports
-	@$(BIN)/mypy -p penstock
+	@$(BIN)/mypy -p penstock -m _penstock_kombu
 	@$(BIN)/mypy -p deploy
 	@$(BIN)/mypy -p examples
 	@$(BIN)/mypy -p benchmarks

@@ -15,11 +15,12 @@ from penstock.client.celery.routes import KINDS
 from penstock.client.celery.settings import DEFAULT_PORT, SCHEME, Settings, settings_of
 
 # When kombu goes on to the next of several URLs, it looks up the scheme, and no longer `broker_transport`.
+# _penstock_kombu.py does the same, but a program that is bundled without its packages' metadata has no entry points.
 TRANSPORT_ALIASES.setdefault(SCHEME, "penstock.client.celery:Transport")
 
 
 class Transport(virtual.Transport):  # type: ignore[misc]  # kombu has no types
-    """kombu's transport for Penstock: `broker_transport = "penstock.client.celery:Transport"`.
+    """kombu's transport for URLs that begin with penstock://. `broker_transport` may name it, too.
 
     Connecting raises ValueError for settings that it refuses. kombu retries a call after UnavailableError and
     OutcomeUnknownError, and then raises its OperationalError. The client's other errors are raised as they are.

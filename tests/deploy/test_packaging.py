@@ -52,7 +52,7 @@ def tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
     ignore = shutil.ignore_patterns("__pycache__", "*.egg-info", "*.so")
     for name in ("penstock", *{folder.relative_to(ROOT).parts[0] for folder in LINKS.values()}):
         shutil.copytree(ROOT / name, copy / name, symlinks=True, ignore=ignore)
-    for name in ("pyproject.toml", "setup.py", "MANIFEST.in", "README.md", "LICENSE", CHECK):
+    for name in ("pyproject.toml", "setup.py", "_penstock_kombu.py", "MANIFEST.in", "README.md", "LICENSE", CHECK):
         (copy / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, copy / name)
     (copy / ".git").mkdir()
@@ -77,7 +77,8 @@ def compiled(wheel: Path) -> set[str]:
 def test_the_wheel_holds_every_package_and_nothing_else(wheel: Path) -> None:
     held = contents(wheel)
     assert not set(sources()) - held
-    assert not [name for name in held if not name.startswith("penstock/") and ".dist-info/" not in name]
+    others = {name for name in held if not name.startswith("penstock/") and ".dist-info/" not in name}
+    assert others == {"_penstock_kombu.py"}
     assert {"penstock/v1/record_pb2.py", "penstock/v1/record.proto", "penstock/py.typed"} <= held
 
 
@@ -88,6 +89,7 @@ def test_the_wheel_declares_its_programs_and_its_license(wheel: Path) -> None:
     assert "penstock = penstock.__main__:main" in programs
     assert "penstockd = penstock.node.main:main" in programs
     assert "penstock-chaos = penstock.chaos.__main__:main" in programs
+    assert "[kombu.serializers]\nyaml = _penstock_kombu:NO_SERIALIZER" in programs
     (only,) = [name for name in contents(wheel) if name.endswith(("LICENSE", "NOTICE"))]
     assert only.endswith(".dist-info/licenses/LICENSE")
 

@@ -1,0 +1,12 @@
+"""Tells kombu, and so Celery, which class is the transport for penstock:// URLs. See docs/celery.md.
+
+kombu has no entry point for transports, so this module is one for serializers. Every program that uses kombu imports
+it, whatever its broker, and fails if that fails. So it never imports `penstock`, which a folder of that name can hide.
+"""
+
+from kombu.transport import TRANSPORT_ALIASES
+
+TRANSPORT_ALIASES.setdefault("penstock", "penstock.client.celery:Transport")
+
+NO_SERIALIZER = (None, None, "application/x-yaml")
+"""No encoder, no decoder, and the content type that kombu has for `yaml`: registering that name changes nothing."""
