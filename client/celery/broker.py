@@ -8,13 +8,14 @@ import os
 import threading
 from functools import partial
 
-from penstock.client import BufferFullError, PenstockError, UnknownTopicError
+from penstock.client import AccessDeniedError, BufferFullError, PenstockError, UnknownTopicError
 from penstock.client.celery import messages
 from penstock.client.celery.bindings import StoredBindings
 from penstock.client.celery.cluster import BINDINGS, BROADCAST, Cluster
 from penstock.client.celery.log import warn_once
 from penstock.client.celery.mailboxes import Mailboxes
 from penstock.client.celery.messages import Payload
+from penstock.client.celery.priority_topics import PriorityTopics
 from penstock.client.celery.revocations import Revocations
 from penstock.client.celery.routes import Binding
 from penstock.client.celery.settings import Settings
@@ -30,6 +31,7 @@ class Broker:
         self.cluster = Cluster(settings, is_forked=is_forked)
         self.mailboxes = Mailboxes(self.cluster)
         self.bindings = StoredBindings(self.cluster)
+        self.priorities = PriorityTopics(self.cluster)
         self.revocations = Revocations(self.cluster)
         self._queues: set[str] = set()
         """The shared queues that this process has declared."""
@@ -112,14 +114,25 @@ class Broker:
         return queues if exchange else queues - {MAILBOXES} or queues  # a name means one queue
 
     def _enqueue(self, queue: str, value: bytes, payload: Payload) -> None:
-        names, delay = self.cluster.names, messages.delay_of(payload)
-        topic, headers = (names.tasks(queue), []) if delay is None else (names.delayed(queue), [delay])
-        send = partial(self.cluster.producer.send_and_wait, topic, value, key=messages.key_of(payload), headers=headers)
         try:
-            send()
+            self._append(queue, value, payload)
         except UnknownTopicError:  # somebody has deleted it
             self.cluster.make_queue(queue)
-            send()
+            self.priorities.forget(queue)
+            self._append(queue, value, payload)
+
+    def _append(self, queue: str, value: bytes, payload: Payload) -> None:
+        names, delay = self.cluster.names, messages.delay_of(payload)
+        ordinary, headers = (names.tasks(queue), []) if delay is None else (names.delayed(queue), [delay])
+        topic = self.priorities.topic_for(queue, messages.priority_of(payload), is_delayed=delay is not None)
+        send = partial(self.cluster.producer.send_and_wait, value=value, key=messages.key_of(payload), headers=headers)
+        try:
+            send(topic)
+        except AccessDeniedError as error:
+            if topic == ordinary:
+                raise
+            send(ordinary)
+            self.priorities.refuse(queue, topic, error)
 
     def _broadcast(self, exchange: str, key: str, value: bytes, *, waits: bool) -> None:
         topic, producer = self.cluster.names.broadcast(exchange), self.cluster.producer

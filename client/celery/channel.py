@@ -31,6 +31,7 @@ from penstock.client.consumer.queue.jobs import Lease
 
 _HARMLESS_ARGUMENTS = frozenset({"x-queue-type", "x-queue-mode", "x-ha-policy"})
 """RabbitMQ's arguments for how a queue is stored."""
+_MAX_PRIORITY = "x-max-priority"
 _NEVER_BY_NAME = re.compile(r"^(celeryev|bcast)\.|\.pidbox$")
 """Celery's mailboxes that get messages only through their exchanges. Their processes need not read all replies."""
 
@@ -121,8 +122,10 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
             if not _NEVER_BY_NAME.search(queue):
                 self._broker.bind(Binding.by_name(queue))
             return
-        if ignored := sorted(arguments.keys() - _HARMLESS_ARGUMENTS) + ["auto_delete"] * auto_delete:
+        if ignored := sorted(arguments.keys() - _HARMLESS_ARGUMENTS - {_MAX_PRIORITY}) + ["auto_delete"] * auto_delete:
             warn_once(f"these options of queue {queue!r} have no effect with Penstock: {', '.join(ignored)}")
+        if arguments.get(_MAX_PRIORITY) is not None:
+            self._broker.priorities.declare(queue, arguments[_MAX_PRIORITY])
         self._broker.declare(queue)
 
     def _has_queue(self, queue: str, **_: Any) -> bool:
@@ -168,8 +171,6 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
 
     def basic_publish(self, message: Payload, exchange: str | None, routing_key: str | None, **_: Any) -> None:
         """Send a message. Returns when it is durable in each shared queue that gets it."""
-        if message["properties"].get("priority"):
-            warn_once("priorities have no effect with Penstock: route urgent tasks to a queue with workers of its own")
         if message["properties"].get("expiration") and not messages.is_task(message):  # a worker drops expired tasks
             warn_once("the expiration of messages that are no tasks has no effect with Penstock")
         encoding = "utf-8" if isinstance(message["body"], str) else "base64"  # text stays readable in the console
@@ -191,6 +192,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
         self.basic_cancel(consumer_tag)
         if (box := self._broker.mailboxes.get(queue)) is None:
             self._broker.declare(queue)
+            self._broker.priorities.announce(queue)
             self._intake.consume(queue)
         else:
             box.consumers.append(self._wake)

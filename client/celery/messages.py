@@ -52,6 +52,11 @@ def key_of(payload: Payload) -> bytes | None:
     return str(payload["headers"].get("id")).encode() if is_task(payload) else None
 
 
+def priority_of(payload: Payload) -> object:
+    """Return the priority as the program has given it."""
+    return payload["properties"].get("priority")
+
+
 def delay_of(payload: Payload) -> tuple[str, bytes] | None:
     """Return the header that keeps a task in its queue until its ETA, or None if it has none.
 

@@ -44,6 +44,11 @@ class Names:
         """Return the topic of the tasks with an ETA. A partition cannot fill a queue, so they hold up no others."""
         return f"{self.prefix}.delayed{_level(priority)}.{_part(queue)}"
 
+    def has_priority(self, topic: str, queue: str) -> bool:
+        """Return whether a topic is one of this queue's for a priority other than 0."""
+        priority = priority_of(topic)
+        return priority != 0 and topic in {self.tasks(queue, priority), self.delayed(queue, priority)}
+
     def dead(self, queue: str) -> str:
         """Return the dead-letter topic."""
         return f"{self.prefix}.dead.{_part(queue)}"

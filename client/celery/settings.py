@@ -15,6 +15,7 @@ from kombu.utils.url import url_to_parts
 from penstock.client import tls
 from penstock.client.celery.log import warn_once
 from penstock.client.celery.names import PREFIX
+from penstock.client.celery.priorities import DEFAULT_STEPS, read_steps
 
 SCHEME = "penstock"
 DEFAULT_PORT = 9092
@@ -24,8 +25,9 @@ OPTIONS = {"lease_ms": (1_000, 12 * 3_600_000), "max_deliveries": (1, 10_000), "
 _OPTIONS_OF_KOMBU = frozenset(
     {"max_retries", "interval_start", "interval_step", "interval_max", "connect_retries_timeout", "errback", "callback"}
 )
-_OPTIONS_OF_REDIS = frozenset({"priority_steps", "queue_order_strategy"})
-DEFAULT_PRIORITY_STEPS = (0, 3, 6, 9)
+_OPTIONS_OF_REDIS = frozenset({"priority_steps", "queue_order_strategy", "sep"})
+"""`sep` only spells the names of Redis's lists."""
+_STRATEGIES = ("round_robin", "priority", "sorted")
 _TLS_KEYS = {"ca_certs": "ca", "certfile": "certificate", "keyfile": "key", "password": "key_password"}
 """The keys of `broker_use_ssl`, and the arguments of `tls` for them. For Redis, the keys begin with `ssl_`."""
 _TLS_VARIABLES = {
@@ -87,10 +89,19 @@ def _prefix(paths: list[str | None]) -> str:
 
 
 def _order(given: Mapping[str, Any]) -> dict[str, Any]:
-    if not given.keys() & _OPTIONS_OF_REDIS:
+    """Read Redis's options for the order. A wrong one is only warned of, since version 0.20 has accepted any."""
+    steps, strategy = given.get("priority_steps"), given.get("queue_order_strategy")
+    if steps is None and strategy is None:
         return {}
-    steps = tuple(sorted(given.get("priority_steps") or DEFAULT_PRIORITY_STEPS))
-    return {"priority_steps": steps, "queue_order_strategy": given.get("queue_order_strategy", "round_robin")}
+    if strategy not in (None, *_STRATEGIES):
+        warn_once(f"queue_order_strategy is {strategy!r:.100}, not one of {', '.join(_STRATEGIES)}: using round_robin")
+        strategy = None
+    try:
+        steps = DEFAULT_STEPS if steps is None else read_steps(steps)
+    except ValueError as error:
+        warn_once(f"{error}: using the default steps")
+        steps = DEFAULT_STEPS
+    return {"priority_steps": steps, "queue_order_strategy": strategy or "round_robin"}
 
 
 def _options(given: Mapping[str, Any]) -> dict[str, Any]:
