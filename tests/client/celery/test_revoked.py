@@ -1,0 +1,121 @@
+"""Which tasks a revocation stops, and when a lease keeps a task from starting."""
+
+import uuid
+from typing import Any
+
+import pytest
+
+from penstock.client.celery import revoked
+from penstock.client.celery.revoked import Revocation, RevokedNames, revocations_in, since_of
+from penstock.client.celery.starts import is_over
+from penstock.client.consumer.queue.jobs import Lease
+
+EXCHANGE = "celery.pidbox"
+NOW_MS, DAY_MS = 1_800_000_000_000, 86_400_000
+RANDOM, OTHER = str(uuid.UUID(int=1, version=4)), str(uuid.UUID(int=2, version=4))
+
+
+def task(task_id: str, **stamps: Any) -> dict[str, Any]:
+    return {"id": task_id, "stamped_headers": list(stamps) or None, "stamps": stamps}
+
+
+def table_of(method: str = "revoke", to: dict[str, Any] | None = None, **arguments: Any) -> RevokedNames:
+    table = RevokedNames()
+    for one in revocations_in({"method": method, "arguments": arguments} | (to or {}), EXCHANGE, NOW_MS):
+        table.add(Revocation.decode(one.encode()))
+    return table
+
+
+def stops(table: RevokedNames, headers: dict[str, Any], after_ms: int, worker: str = "a") -> bool:
+    return table.stops(headers, since_of(headers, NOW_MS + after_ms), EXCHANGE, worker)
+
+
+@pytest.mark.parametrize(
+    ("task_id", "after_ms", "expected"),
+    [
+        ("fixed", -999 * DAY_MS, True),
+        ("fixed", 1_000, True),
+        ("fixed", 1_001, False),
+        (RANDOM, 300_000, True),
+        (RANDOM, 300_001, False),
+        (OTHER, -1, False),
+    ],
+)
+def test_an_id_is_stopped_if_it_was_sent_before(task_id: str, after_ms: int, expected: bool) -> None:
+    assert stops(table_of(task_id=["fixed", RANDOM]), task(task_id), after_ms) is expected
+
+
+@pytest.mark.parametrize("headers", [{"shop": "x"}, {"shop": ["y", "x"]}, ["shop=x"]])
+def test_a_stamp_stops_only_the_earlier_tasks_that_have_its_value(headers: object) -> None:
+    table = table_of("revoke_by_stamped_headers", headers=headers)
+    assert stops(table, task(RANDOM, shop="x"), -1)
+    assert stops(table, task(RANDOM, other="z", shop=["z", "x"]), -1)
+    assert not stops(table, task(RANDOM, shop="x"), 2_000)
+    assert not stops(table, task(RANDOM, shop="z", other="x"), -1)
+
+
+@pytest.mark.parametrize(
+    ("parent", "child", "expected"),
+    [
+        (task("fixed"), task("fixed"), True),
+        (task(OTHER), task(RANDOM), True),
+        (task("first", shop="x"), task(OTHER, shop="x"), True),
+        (task(OTHER), task("fixed"), False),
+        (task("first"), task(OTHER, shop="x"), False),
+    ],
+    ids=["retry", "chain", "stamped chain", "id used again", "stamp used again"],
+)
+def test_what_an_earlier_task_sends_later(parent: dict[str, Any], child: dict[str, Any], expected: bool) -> None:
+    table = table_of(task_id=["fixed", RANDOM])
+    table.add(Revocation(NOW_MS, EXCHANGE, [], ['["shop", "x"]']))
+    since = since_of(child, NOW_MS + DAY_MS, parent["id"], since_of(parent, NOW_MS - 1))
+    assert table.stops(child, since, EXCHANGE, "a") is expected
+
+
+def test_without_times_only_a_random_id_is_stopped() -> None:
+    table = table_of("terminate", task_id=["fixed", RANDOM])
+    assert [table.stops(task(one), None, EXCHANGE, "a") for one in (RANDOM, "fixed", OTHER)] == [True, False, False]
+
+
+def test_only_the_workers_that_are_meant_obey() -> None:
+    table = table_of(to={"destination": ["a"]}, task_id=RANDOM)
+    assert [stops(table, task(RANDOM), -1, worker) for worker in "ab"] == [True, False]
+    assert not table.stops(task(RANDOM), None, "other.pidbox", "a")
+    assert not stops(table_of(to={"pattern": "b*", "matcher": "glob"}, task_id=RANDOM), task(RANDOM), -1)
+
+
+def test_the_latest_revocation_of_a_name_counts_in_any_order() -> None:
+    table = RevokedNames()
+    for after_ms in (0, 2 * DAY_MS, 1):
+        table.add(Revocation(NOW_MS + after_ms, EXCHANGE, [], ["fixed"]))
+    assert stops(table, task("fixed"), DAY_MS)
+
+
+def test_a_full_table_forgets_the_oldest(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(revoked, "BUCKETS", 1)
+    names = [f"task-{number}" for number in range(2_500)]
+    table = table_of(task_id=names)
+    assert [name for name in names if stops(table, task(name), -1)] == names[-revoked.BUCKET_ENTRIES :]
+
+
+@pytest.mark.parametrize("value", [None, b"\xff", b"{}", b'[-1,"x",[],[]]', b'[1,"x",[],"name"]'])
+def test_another_record_is_no_revocation(value: bytes | None) -> None:
+    with pytest.raises(ValueError, match=r"no revocation|Expecting value|decode"):
+        Revocation.decode(value)
+
+
+@pytest.mark.parametrize(
+    ("now_ms", "flags", "expected"),
+    [
+        (999, [], False),
+        (1_000, [], True),
+        (0, ["is_lost"], True),
+        (1_000, ["is_lost", "is_last"], False),
+        (0, ["is_settled", "is_last"], True),
+    ],
+)
+def test_a_lease_is_over_if_another_worker_may_get_the_job(now_ms: int, flags: list[str], expected: bool) -> None:
+    lease = Lease(b"", ("topic", 0, 0), "owner", 1_000, 1_000)
+    for flag in flags:
+        setattr(lease, flag, True)
+    assert is_over(lease, now_ms) is expected

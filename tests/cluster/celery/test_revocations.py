@@ -1,0 +1,132 @@
+"""Revocations that the cluster keeps for workers that did not hear them."""
+
+from collections.abc import Callable
+
+import pytest
+from celery import chain
+
+from penstock.client import blocking
+from penstock.client.celery import revocations
+from penstock.client.celery.revocations import Revocations
+from penstock.client.celery.revoked import SKEW_MS, Revocation
+from penstock.client.clock import SystemClock
+from tests.cluster.celery.sites import Site, records
+from tests.waiting import PATIENCE_S, wait_until
+
+MakeSite = Callable[..., Site]
+
+
+def has_topic(site: Site) -> bool:
+    with blocking.Admin(site.cluster.bootstrap) as admin:
+        return any(topic.name == f"{site.prefix}.revocations" for topic in admin.list_topics())
+
+
+@pytest.fixture(autouse=True)
+def _patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(revocations, "STORE_S", PATIENCE_S)
+
+
+@pytest.mark.parametrize(
+    "pool",
+    [
+        pytest.param("prefork", marks=pytest.mark.long),
+        *(pytest.param(pool, marks=pytest.mark.nightly) for pool in ("threads", "gevent", "solo")),
+    ],
+)
+def test_the_first_worker_runs_no_task_that_was_revoked_before(make_site: MakeSite, pool: str) -> None:
+    site = make_site(result_backend="rpc://", control_exchange="own")
+    work, control = site.app.tasks["work"], site.app.control
+    stamped = work.si("stamped")
+    stamped.stamp(shop="closed")
+    gone = [site.send("work", "due"), site.send("work", "late", countdown=1), site.send("work", "fixed", task_id="x")]
+    control.revoke([one.id for one in gone], terminate=True)
+    gone.append(stamped.delay())
+    control.revoke_by_stamped_headers({"shop": "closed"})
+    control.revoke(chain(work.si("first"), work.si("second"))().id)
+    control.revoke(site.send("work", "for another worker").id, destination=["b@test"])
+    again_ms = SystemClock().wall_ms() + SKEW_MS
+    site.start("a", options=f"--pool {pool}")
+    wait_until(lambda: {one.state for one in gone} == {"REVOKED"})
+    wait_until(lambda: SystemClock().wall_ms() > again_ms)
+    site.send("work", "id again", task_id="x")
+    stamped.clone().replace(args=["stamp again"]).delay()
+    site.await_counts(done=9)
+    site.await_all("end", "first", "for another worker", "id again", "stamp again")
+    assert site.count("start").total() == 4
+
+
+@pytest.mark.nightly
+def test_the_retry_of_a_revoked_task_does_not_run_at_a_later_worker(make_site: MakeSite) -> None:
+    site = make_site()
+    site.start("a", options="--pool threads --concurrency 1")
+    result = site.send("flaky", "retried", "gate", task_id="fixed")
+    site.await_all("start", "retried")
+    assert site.app.control.cancel_consumer("celery", reply=True, limit=1, timeout=PATIENCE_S)
+    result.revoke()
+    again_ms = SystemClock().wall_ms() + SKEW_MS
+    wait_until(lambda: SystemClock().wall_ms() > again_ms)
+    site.open_gate("gate")
+    site.await_counts(done=1)
+    assert site.stop("a") == 0
+    site.start("b")
+    site.await_counts(done=2)
+    assert site.count("start") == {"retried": 1}
+
+
+@pytest.mark.nightly
+def test_a_worker_stores_what_a_sender_of_0_20_revokes(make_site: MakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Revocations, "on_publish", lambda *_: None)
+    site = make_site()
+    site.start("a")
+    result = site.send("work", "revoked", queue="other")
+    site.send("work", "usual")
+    site.await_all("end", "usual")
+    assert not has_topic(site)
+    result.revoke()
+    wait_until(lambda: has_topic(site) and records(site.cluster, f"{site.prefix}.revocations"))
+    site.kill("a")
+    site.start("b", options="--pool threads --queues other")
+    site.await_counts("other", done=1)
+    assert site.count("start") == {"usual": 1}
+
+
+@pytest.mark.long
+def test_revocations_leave_a_team_its_quotas(make_site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
+    site = make_site()
+    with blocking.Admin(site.cluster.bootstrap) as admin:
+        admin.set_prefix_quota(f"{site.prefix}.", {"partitions": 2, "stored_bytes": 50 << 20})
+        site.app.control.revoke("x")
+        assert "raise the quota of partitions" in caplog.text
+        assert not has_topic(site)
+        admin.set_prefix_quota(f"{site.prefix}.", {"partitions": 10})
+        site.app.control.revoke("x")
+        assert admin.describe_topic(f"{site.prefix}.revocations").config.retention_bytes == 1 << 20
+
+
+@pytest.mark.long
+def test_a_deleted_topic_is_made_again(make_site: MakeSite) -> None:
+    site = make_site()
+    site.app.control.revoke("x")
+    with blocking.Admin(site.cluster.bootstrap) as admin:
+        admin.delete_topic(topic := f"{site.prefix}.revocations")
+    site.app.control.revoke("y")
+    assert [Revocation.decode(record.value).names for record in records(site.cluster, topic)] == [["y"]]
+
+
+@pytest.mark.long
+def test_a_command_in_another_serializer_is_stored(make_site: MakeSite) -> None:
+    site = make_site(task_serializer="pickle")
+    site.app.control.revoke("x")
+    stored = records(site.cluster, f"{site.prefix}.revocations")
+    assert [Revocation.decode(record.value).names for record in stored] == [["x"]]
+
+
+@pytest.mark.long
+def test_a_topic_that_refuses_writes_does_not_stop_the_command(
+    make_site: MakeSite, caplog: pytest.LogCaptureFixture
+) -> None:
+    site = make_site()
+    with blocking.Admin(site.cluster.bootstrap) as admin:  # a compacted topic refuses records without a key
+        admin.create_topic(f"{site.prefix}.revocations", partitions=1, config={"cleanup_policy": "compact"})
+    site.app.control.revoke("x")
+    assert "cannot store revocations" in caplog.text
