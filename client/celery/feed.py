@@ -1,4 +1,4 @@
-"""A channel's consumer for one queue: it takes jobs, keeps their leases, and warns if the queue stands still.
+"""A channel's reader of one queue: it takes jobs, keeps their leases, and warns if the queue stands still.
 
 It outlasts the errors of the cluster. Raising one would make Celery reconnect, and start its running tasks again.
 """
@@ -7,7 +7,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Literal, NamedTuple, TypeAlias, cast
 
 from penstock.client import (
     ClientClosedError,
@@ -16,14 +16,15 @@ from penstock.client import (
     LeaseLostError,
     PenstockError,
     QueueDescription,
-    blocking,
 )
 from penstock.client.celery import messages
 from penstock.client.celery.cluster import Cluster
 from penstock.client.celery.log import LOG
 from penstock.client.celery.messages import Payload
+from penstock.client.celery.readers import Readers
+from penstock.client.consumer.queue.core import AGAIN, DONE, GIVE_UP, UNTOUCHED
+from penstock.client.consumer.queue.options import QueueConfig
 from penstock.client.consumer.queue.reader import QueueReader
-from penstock.client.consumer.queue.suspects import Separation
 
 AUTO_EXTEND_MS = 7 * 86_400_000
 """The longest time for which the client extends a lease by itself. `renew` goes on from half of it."""
@@ -32,33 +33,37 @@ RENEW_S = 0.25
 ACK_S = 0.5
 """How long a greenlet waits for its ack. Celery counts that towards the task's time limit, so an outage must not."""
 WATCH_S = 10.0
-"""How often a worker looks whether its queue stands still."""
+"""How often a worker looks whether its queue stands still. A long poll puts that off."""
 REPEAT_S = 60.0
 """How often it says so."""
 Outcome: TypeAlias = Literal["done", "requeued", "rejected", "untouched"]
+_SETTLEMENTS = {
+    "done": (DONE, ""),
+    "requeued": (AGAIN, "its worker has requeued it, or has lost the child that ran it"),
+    "rejected": (GIVE_UP, "its worker has rejected it"),
+    "untouched": (UNTOUCHED, ""),
+}
 
 
 class Taken(NamedTuple):
-    """A job with its message, and the consumer that holds its lease."""
+    """A job with its message, and the reader that holds its lease."""
 
     job: Job[bytes, bytes]
     payload: Payload
-    consumer: blocking.Consumer[bytes, bytes]
+    reader: QueueReader
+    readers: Readers
+
+    @property
+    def is_over(self) -> bool:
+        """Whether its lease has ended, so that another worker may have the job."""
+        lease = self.job.lease
+        return lease.is_lost or lease.is_settled or self.reader.now_ms() >= lease.until_ms
 
     def settle(self, outcome: Outcome) -> None:
         """Settle the job in the background. Any thread may call it."""
-        with suppress(ClientClosedError):  # the job has gone back already
-            match outcome:
-                case "done":
-                    self.consumer.done(self.job)
-                case "requeued":
-                    self.consumer.again(
-                        self.job, reason="its worker has requeued it, or has lost the child that ran it"
-                    )
-                case "rejected":
-                    self.consumer.give_up(self.job, reason="its worker has rejected it")
-                case "untouched":
-                    self.consumer.again(self.job, untouched=True)
+        if not self.job.lease.is_settled:  # else the job has gone back, as its reader closed
+            action, reason = _SETTLEMENTS[outcome]
+            self.reader.settle_by_hand([self.job], action, reason=reason)
 
     def await_settled(self) -> None:
         """Wait until the job's settlement is durable, but at most ACK_S."""
@@ -68,7 +73,7 @@ class Taken(NamedTuple):
 
     def _commit(self) -> None:
         try:
-            self.consumer.commit()
+            self.readers.run(self.reader.commit())
         except (LeaseLostError, ClientClosedError):  # the client has logged it, or has sent all as it closed
             return
         except PenstockError as error:
@@ -78,30 +83,58 @@ class Taken(NamedTuple):
 class Feed:
     """The jobs of one of kombu's queues. Its calls may raise the client's errors."""
 
-    def __init__(self, cluster: Cluster, queue: str, separation: Separation) -> None:
+    def __init__(self, cluster: Cluster, queue: str, readers: Readers) -> None:
         self.queue = queue
         self._cluster = cluster
-        self._separation = separation
+        self._readers = readers
         self._reader: QueueReader | None = None
         self._opening = threading.RLock()
-        self._consumer: blocking.Consumer[bytes, bytes] | None = None
         self._watch_s = self._renew_s = 0.0
 
-    def close(self) -> None:
-        """Send the settlements. The deliveries of unsettled jobs count. A later `take` begins anew."""
+    def open(self) -> QueueReader:
+        """Return the reader. The first call creates what is missing of the queue."""
         with self._opening:
-            consumer, self._consumer = self._consumer, None
-        if consumer is not None:
-            consumer.close()
+            if self._reader is None:
+                cluster = self._cluster
+                cluster.make_queue(self.queue)  # a reader would create it too, but without a dead-letter topic
+                name, topics = cluster.names.queue(self.queue), tuple(cluster.topics_of(self.queue))
+                config = QueueConfig(name, topics, lease_ms=cluster.settings.lease_ms, auto_extend_ms=AUTO_EXTEND_MS)
+                self._reader = self._readers.open(config)
+            return self._reader
 
-    def take(self, count: int, timeout_s: float) -> list[Taken]:
-        """Return up to `count` jobs. A record that is no message of kombu becomes a dead letter."""
-        consumer, taken = self._opened(), []
-        for job in consumer.poll_jobs(count, timeout_s):
+    def close(self) -> None:
+        """Send the settlements. The deliveries of unsettled jobs count. A later `open` begins anew."""
+        with self._opening:
+            reader, self._reader = self._reader, None
+        if reader is not None:
+            self._readers.drop(reader)
+
+    def get(self, timeout_s: float) -> list[Taken]:
+        """Return one job, or none."""
+        reader = self.open()
+        return self._decoded(reader, self._readers.run(reader.poll(1, timeout_s)))
+
+    def take(self, count: int, timeout_s: float) -> list[Taken] | None:
+        """Return up to `count` jobs, or None if the queue has not answered. See `QueueReader.poll_idly`."""
+        reader = self.open()
+        jobs = self._readers.run_asleep(reader.poll_idly(count, timeout_s))
+        return None if jobs is None else self._decoded(reader, jobs)
+
+    def end_long_poll(self) -> None:
+        """Have a `take` that would wait for long return soon."""
+        if (reader := self._reader) is not None:
+            self._readers.call_soon(reader.end_long_poll)
+
+    def _decoded(self, reader: QueueReader, jobs: Iterable[object]) -> list[Taken]:
+        """Return the jobs with their messages. A record that is no message of kombu becomes a dead letter."""
+        taken = []
+        for job in cast("Iterable[Job[bytes, bytes]]", jobs):
             try:
-                taken.append(Taken(job, messages.decode(job.value, redelivered=job.deliveries > 1), consumer))
+                payload = messages.decode(job.value, redelivered=job.deliveries > 1)
             except ValueError as error:
-                consumer.give_up(job, reason=str(error))
+                reader.settle_by_hand([job], GIVE_UP, reason=str(error))
+            else:
+                taken.append(Taken(job, payload, reader, self._readers))
         return taken
 
     @property
@@ -113,9 +146,9 @@ class Feed:
         """Extend the leases that are too old for the client to do it. `held_since` lists those held at a time."""
         if (now_s := time.monotonic()) >= self._renew_s:
             self._renew_s = now_s + RENEW_S
-            if jobs := [one.job for one in held_since(now_s - AUTO_EXTEND_MS / 2000) if one.consumer is self._consumer]:
+            if jobs := [one.job for one in held_since(now_s - AUTO_EXTEND_MS / 2000) if one.reader is self._reader]:
                 with suppress(InvalidRequestError):  # all were settled meanwhile
-                    self._opened().extend(jobs)
+                    self._readers.run(self.open().extend(jobs))
 
     def watch(self) -> None:
         """Warn if the queue holds up tasks that are due."""
@@ -124,21 +157,6 @@ class Feed:
             if trouble := _trouble(self._cluster.describe(self.queue)):
                 LOG.warning("%s", trouble)
                 self._watch_s = time.monotonic() + REPEAT_S
-
-    def _opened(self) -> blocking.Consumer[bytes, bytes]:
-        with self._opening:
-            if self._consumer is None:
-                cluster = self._cluster
-                cluster.make_queue(self.queue)  # a consumer would create it too, but without a dead-letter topic
-                self._consumer = cluster.consumer(
-                    queue=cluster.names.queue(self.queue),
-                    topics=cluster.topics_of(self.queue),
-                    lease_ms=cluster.settings.lease_ms,
-                    auto_extend_ms=AUTO_EXTEND_MS,
-                )
-                self._reader = self._consumer._runtime.in_queue()  # noqa: SLF001 - programs have no need of this
-                self._reader.share(self._separation)
-            return self._consumer
 
 
 def _trouble(described: QueueDescription) -> str | None:

@@ -4,6 +4,7 @@ A job is *ready* from its arrival until it is handed out, and *held* until it is
 
 Invariant: a queue is asked only for as many jobs as the prefetch limit leaves room for. Several queues are asked at
 once, so more may come. Those go back if no room appears soon, since another worker may be idle.
+`OrderedPrefetch` takes the place of `Prefetch` if the program prefers some queues or priorities to others.
 """
 
 from collections import deque
@@ -26,6 +27,9 @@ class Held(Generic[T]):
     arrived_s: float
     job: T
     handed_s: float | None = None
+    priority: int = 0
+    is_unasked: bool = False
+    """The channel had no room when it asked for the job, or it asked long ago. Such a job does not wait for room."""
 
 
 class Prefetch(Generic[T]):
@@ -44,12 +48,32 @@ class Prefetch(Generic[T]):
         """Whether a job waits to be handed out."""
         return bool(self._ready)
 
+    @property
+    def is_full(self) -> bool:
+        """Whether the limit leaves no room for another job."""
+        return 0 < self.limit <= len(self.held)
+
+    def consume(self, queue: str) -> None:
+        """Note that a queue has a consumer."""
+        self.consumed.add(queue)
+
     def wanted(self, queue: str) -> int:
         """Return for how many jobs to ask a queue now."""
         if queue not in self.consumed:
             return 0
         room = MAX_READY - len(self._ready)
         return max(0, min(room, self.limit - len(self.held)) if self.limit else room)
+
+    def on_asking(self, queue: str, now_s: float, wait_s: float) -> float:  # noqa: ARG002 - for OrderedPrefetch
+        """Note that a queue is being asked. Return how long it may wait for jobs, if `wait_s` is usual."""
+        return wait_s
+
+    def on_answer(self, queue: str, *, is_empty: bool) -> None:
+        """Note that a queue has answered or failed, after its jobs were added."""
+
+    def look(self, now_s: float) -> bool:  # noqa: ARG002 - for OrderedPrefetch
+        """Return whether the passing of time has changed what is wanted, or may be handed out."""
+        return False
 
     def add(self, one: Held[T]) -> bool:
         """Make a job ready. Return False if it must go back, because its consumer is gone."""
@@ -78,7 +102,7 @@ class Prefetch(Generic[T]):
         ready = list(self._ready)
         if queue in self.consumed:
             room = max(0, self.limit - len(self.held) + len(ready)) if self.limit else len(ready)
-            ready = [one for one in ready[room:] if now_s >= one.arrived_s + SURPLUS_S]
+            ready = [one for one in ready[room:] if one.is_unasked or now_s >= one.arrived_s + SURPLUS_S]
         unwanted = [one for one in ready if one.queue == queue]
         for one in unwanted:
             self.remove(one.tag)

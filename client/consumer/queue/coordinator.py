@@ -8,7 +8,7 @@ that looks for the coordinator.
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from operator import attrgetter
 from typing import Any, TypeVar
 
@@ -183,6 +183,11 @@ class QueueCoordinatorClient:
         if self._address is not None and is_usable:
             return self._address
         return min(self._session.metadata.addresses(), key=lambda address: failed.get(address, -1))
+
+    def avoid(self, addresses: Iterable[str]) -> None:
+        """Treat these nodes as if calls to them had just failed."""
+        self._failed_ms |= dict.fromkeys(addresses, self._session.clock.monotonic_ms())
+        self._find_at_ms = 0
 
     def _on_failure(self, address: str, error: PenstockError) -> None:
         now_ms = self._failed_ms[address] = self._session.clock.monotonic_ms()

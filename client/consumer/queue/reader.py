@@ -7,6 +7,9 @@ the jobs that may kill their worker. To *flush* is to send all settlements at on
 Owns one timer and at most two tasks: one for a Take, and one for a Settle. A Take is never cancelled, except by its
 timeout, because the jobs in a response that nobody reads would use up a delivery attempt. For that reason each Take
 waits only briefly. Cancelling a poll loses nothing: a job is given out, or goes back untouched.
+
+The exception is the *long poll* of a worker of several queues, on a queue that has been idle. Its Take is cancelled
+when the worker must go on. A job that is on its way in that instant comes again after its lease.
 """
 
 import asyncio
@@ -35,6 +38,7 @@ from penstock.client.consumer.queue.core import (
 from penstock.client.consumer.queue.jobs import Job, Lease, jobs_of
 from penstock.client.consumer.queue.options import QueueConfig, QueueNeeds
 from penstock.client.consumer.queue.suspects import Ask, Separation, Source, Style
+from penstock.client.consumer.queue.wording import Wording
 from penstock.client.errors import (
     LeaseLostError,
     OutcomeUnknownError,
@@ -55,6 +59,10 @@ from penstock.v1 import queue_service_pb2 as pb
 JobOrMany: TypeAlias = Record[Any, Any] | Iterable[Record[Any, Any]]
 TAKE_WAIT_MS = 1_000
 """How long a Take waits for jobs. An idle worker may need this long to stop."""
+LONG_WAIT_MS = 30_000
+"""The longest wait of a long poll."""
+IDLE_FACTOR = 3
+"""A long poll waits so many times as long as its queue has been idle."""
 TAKE_TIMEOUT_MS = 5_000
 """The timeout of a Take, in addition to its wait for jobs."""
 SETTLE_TIMEOUTS_MS = (1_000, 5_000)
@@ -98,13 +106,15 @@ class JobHandlers(Protocol):
 class _Poll:
     """A poll that waits for jobs."""
 
-    __slots__ = ("has_seen_end", "is_answered", "jobs", "latest_ms", "until_ms")
+    __slots__ = ("has_seen_end", "is_answered", "jobs", "latest_ms", "most_wait_ms", "until_ms")
 
     def __init__(self, jobs: int | None, now_ms: int, timeout_ms: int) -> None:
         self.jobs = jobs
         """How many jobs the poll wants. None means one, plus as many as the worker's pace suggests."""
         self.until_ms = now_ms + timeout_ms
         self.latest_ms = self.until_ms + OWED_MS
+        self.most_wait_ms = TAKE_WAIT_MS
+        """How long each of its Takes may wait."""
         self.has_seen_end = False
         """A Take has found no job since the poll began, not even a suspect."""
         self.is_answered = False
@@ -120,10 +130,11 @@ class QueueReader:
         self.config = config
         self.core = WorkerCore(consumer.prefetch_bytes)
         self._poll_style = Style.BY_HAND if config.auto_extend_ms is None else Style.EXTENDED
-        self._source = Source(self.core, self._poll_style)
+        self._source = Source(self.core, self._poll_style, end_long_poll=self.end_long_poll)
         self._separation = Separation()
         self._separation.join(self._source)
         self.now_ms = session.clock.monotonic_ms
+        self.wording = Wording()
         self.has_dead_letter_topic = False
         """Whether the queue has a dead-letter topic, according to the last Take."""
         self.max_deliveries = 1
@@ -159,6 +170,14 @@ class QueueReader:
         self._settling: asyncio.Task[None] | None = None
         self._take_waits = False
         """The Take in flight may wait for jobs, so settlements do not wait for the next one."""
+        self._long_until_ms = 0
+        """When the Take in flight stops waiting, if it is that of a long poll. Otherwise 0."""
+        self._idle_since_ms: int | None = None
+        """Since when `poll_idly` has found no job, while the worker held none."""
+        self._has_stopped = False
+        """`poll_idly` takes no more jobs."""
+        self._put_back_number = 0
+        """The number of the latest settlement with which the application has put a job back untouched."""
         self._backoff = Backoff(session.rng)
         self._resume_ms = 0
         """After a failure, no call is made before this time. It is NEVER_MS after `close`."""
@@ -192,7 +211,7 @@ class QueueReader:
         try:
             await self.release(max(self._timeout_ms - waited_ms, min(self._timeout_ms, ANSWER_MS)))
         except PenstockError as error:
-            _LOG.warning("some jobs of queue %r may come again after their lease: %s", self.config.queue, error)
+            self._log(logging.WARNING, self.wording.unsettled, why=error)
 
     async def close(self) -> None:
         """End the tasks and the timer."""
@@ -229,6 +248,60 @@ class QueueReader:
     def awaits_room(self) -> bool:
         """Whether the queue's next job waits for the worker's other jobs to end. Any thread may ask."""
         return self._separation.turn is self._source
+
+    async def poll_idly(self, max_jobs: int, timeout_s: float) -> list[Record[Any, Any]] | None:
+        """Like `poll`, but on an idle queue a timeout of TAKE_WAIT_MS grows, up to LONG_WAIT_MS.
+
+        Jobs that were put back come first. Returns None if the queue has neither answered nor failed in time.
+        """
+        poll = _Poll(max_jobs, self.now_ms(), int(1000 * timeout_s))
+        if not await self._until(partial(self._has_put_back, self._put_back_number), poll.until_ms + ANSWER_MS):
+            return None
+        if self._has_stopped:
+            return []
+        if 1000 * timeout_s >= TAKE_WAIT_MS:
+            self._prolong(poll)
+        if jobs := await self._poll(poll, max_jobs):
+            self._idle_since_ms = None
+        return jobs if jobs or poll.is_answered or self._coordinator.failing_since_ms is not None else None
+
+    def _has_put_back(self, number: int) -> bool:
+        self.take_by_hand()
+        if self.core.is_answered(max(number, self._put_back_number)):
+            return True
+        self.core.send_ms = 0 if self.core.has_unsent else self.core.send_ms
+        self.plan()
+        return self._has_stopped
+
+    def _prolong(self, poll: _Poll) -> None:
+        now_ms = self.now_ms()
+        if self._idle_since_ms is None or self.core.unstarted or self.core.started or self._separation.is_alert:
+            self._idle_since_ms = now_ms
+        poll.most_wait_ms = max(TAKE_WAIT_MS, min(IDLE_FACTOR * (now_ms - self._idle_since_ms), LONG_WAIT_MS))
+        poll.until_ms = max(poll.until_ms, now_ms + poll.most_wait_ms)
+
+    def end_long_poll(self) -> None:
+        """End a long poll at once, if there is one. The next polls are short again."""
+        self._idle_since_ms, now_ms = None, self.now_ms()
+        for poll in self._polls:
+            if poll.most_wait_ms > TAKE_WAIT_MS:
+                poll.until_ms, poll.is_answered = now_ms, True
+                self._notify()
+        if self._taking is not None and self._long_until_ms:
+            self._taking.cancel()
+
+    def stop_polling(self) -> None:
+        """End the present poll of `poll_idly` at once, and all later ones."""
+        self._has_stopped = True
+        self.end_long_poll()
+        for poll in self._polls:
+            poll.until_ms, poll.is_answered = self.now_ms(), True
+        self._notify()
+
+    def on_fenced(self, addresses: Iterable[str]) -> None:
+        """Note that the cluster has given up these nodes. A long poll might wait for one of them in vain."""
+        self._coordinator.avoid(addresses)
+        self.end_long_poll()
 
     # -- process()
 
@@ -365,8 +438,8 @@ class QueueReader:
         leases = self._leases_of(jobs)
         ending = (lease for lease in leases if action == GIVE_UP or (action == AGAIN and lease.is_last))
         if given_up := [lease for lease in ending if not (lease.is_settled or lease.is_lost)]:
-            how = "by the program" if action == GIVE_UP else "after its last delivery"
-            _LOG.error("%s is given up %s: %s", _some(given_up), how, reason or "no reason was given")
+            text = self.wording.given_up if action == GIVE_UP else self.wording.used_up
+            self._log(logging.ERROR, text, given_up, reason or "no reason was given")
         self._by_hand.append((leases, action, int(delay_ms), reason))
         call_on(self._session.loop, self.take_by_hand)
 
@@ -377,6 +450,8 @@ class QueueReader:
             now_ms = self.now_ms()
             for lease in leases:
                 self._settle_one(lease, action, now_ms, delay_ms, reason)
+            if action == UNTOUCHED:
+                self._put_back_number = self.core.last_number
 
     def settle(self, lease: Lease, action: Action, now_ms: int, delay_ms: int = 0, reason: str = "") -> None:
         """Settle a job in the background, unless it is settled. If its lease is lost, the next commit raises that."""
@@ -460,6 +535,7 @@ class QueueReader:
         if self._source.gathered and self._separation.release(self._source, now_ms):
             self._on_jobs()
         if self._source.gathered:
+            self._separation.end_long_polls()
             self._set_timer(now_ms + RETRY_MS, now_ms)
         if now_ms >= self._resume_ms:
             self._begin_take(now_ms)
@@ -493,8 +569,9 @@ class QueueReader:
                 self._set_timer(now_ms + RETRY_MS, now_ms)
                 return
             sent = self.core.to_send(with_extensions=False)
-            self._take_waits = not sent
-            self._taking = self._spawn(self._take(ask, min(wait_ms, ask.most_wait_ms), sent), sent)
+            self._take_waits, wait_ms = not sent, min(wait_ms, ask.most_wait_ms)
+            self._long_until_ms = now_ms + wait_ms if self._take_waits and wait_ms > TAKE_WAIT_MS else 0
+            self._taking = self._spawn(self._take(ask, wait_ms, sent), sent)
 
     def _wanted(self, now_ms: int) -> tuple[int, int]:
         """Return how many jobs to take, and how long to wait for them."""
@@ -507,7 +584,7 @@ class QueueReader:
         if any(poll.jobs is None for poll in polls):
             count += min(POLL_RECORDS - 1, self.core.ahead(now_ms))
         wait_ms = max(poll.until_ms for poll in polls) - now_ms
-        return min(count, limits.MAX_TAKEN_JOBS), max(0, min(wait_ms, TAKE_WAIT_MS))
+        return min(count, limits.MAX_TAKEN_JOBS), max(0, min(wait_ms, *(poll.most_wait_ms for poll in polls)))
 
     def _on_jobs(self) -> None:
         self._notify()
@@ -526,7 +603,7 @@ class QueueReader:
         elif task is self._preparing:
             self._preparing = None
         else:
-            self._taking, self._take_waits, self._source.ask = None, False, None
+            self._taking, self._take_waits, self._long_until_ms, self._source.ask = None, False, 0, None
         self._notify()
         if task.cancelled():  # asyncio.run cancels all tasks at its end: start another only on demand
             self.core.on_failure(sent)
@@ -537,6 +614,7 @@ class QueueReader:
         self.plan()
 
     def _on_failure(self, sent: Sequence[Settlement], error: BaseException, *, is_settle: bool) -> None:
+        self.end_long_poll()
         if self._has_begun and isinstance(error, PenstockError) and may_pass(error):
             self.core.on_failure(sent)
             self._resume_ms = max(self._resume_ms, self.now_ms() + int(self._backoff.next_ms()))
@@ -630,11 +708,10 @@ class QueueReader:
 
     def _on_over(self, leases: Sequence[Lease]) -> None:
         by_hand = [lease for lease in leases if self._is_by_hand(lease)]
-        advice = "call done(), again() or give_up() in time, extend() it, or poll fewer"
         if again := [lease for lease in by_hand if not lease.is_last]:
-            _LOG.warning("%s was not settled within its lease, and comes again: %s", _some(again), advice)
+            self._log(logging.WARNING, self.wording.over, again)
         if last := [lease for lease in by_hand if lease.is_last]:
-            _LOG.error("%s was not settled within its last lease, and is given up: %s", _some(last), advice)
+            self._log(logging.ERROR, self.wording.last_over, last)
         if self._handlers is not None:
             for lease in leases:
                 self._handlers.on_ended(lease)
@@ -656,12 +733,15 @@ class QueueReader:
             if lease.is_settled:
                 self._note_unsettled(lease)
         if last := [one for one in leases if one.is_last and not (one.is_over and self._is_by_hand(one))]:
-            _LOG.error("the last lease of %s has ended, so no worker gets it again", _some(last))
+            self._log(logging.ERROR, self.wording.last_lost, last)
         if not_yet_logged := [lease for lease in leases if not (lease.is_over or lease.is_last)]:
-            _LOG.warning("the lease of %s has ended: another worker may get it", _some(not_yet_logged))
+            self._log(logging.WARNING, self.wording.lost, not_yet_logged)
         if self._handlers is not None:
             for lease in leases:
                 self._handlers.on_ended(lease)
+
+    def _log(self, level: int, text: str, leases: Sequence[Lease] = (), why: object = "") -> None:
+        _LOG.log(level, text, {"jobs": _some(leases) if leases else "", "queue": self.config.queue, "why": why})
 
     # -- waiting
 
@@ -677,7 +757,10 @@ class QueueReader:
         loop = self._session.loop
         watcher: asyncio.Future[None] = loop.create_future()
         self._watchers.append(watcher)
-        timer = loop.call_later(min(until_ms - self.now_ms(), TIMER_MS) / 1000, _wake, watcher)
+        now_ms = self.now_ms()
+        timer = loop.call_later(
+            (min(until_ms, max(now_ms + TIMER_MS, self._long_until_ms)) - now_ms) / 1000, _wake, watcher
+        )
         try:
             await watcher
         finally:

@@ -21,6 +21,8 @@ from penstock.v1 import queue_service_pb2 as pb
 STREAM_MS = 10_000
 """A stream gets requests for this long, and is then replaced. So it ends before a proxy that reloads cuts it, and a
 load balancer can choose another node."""
+STREAM_WAIT_S = 1
+"""A request that waits for more whole seconds is a call: a stream would serve too few of them to pay."""
 LATE_STEPS, LATE_STEP_S = 10, 0.02
 """After its timeout, a request waits so many steps more. If the event loop stood still, the answer may have arrived in
 time, and its jobs would lose a delivery. The steps are counted, not timed, because the loop may stand still again."""
@@ -48,6 +50,10 @@ class TakeStream:
         await end_tasks(self._drop())
 
     async def _take(self, connection: BrokerConnection, request: pb.TakeRequest, timeout: float) -> Any:  # noqa: ASYNC109  as in stubs
+        if request.wait.seconds > STREAM_WAIT_S:
+            self._drop()
+            self._connection = None
+            return await connection.queues.Take(request, timeout=timeout)
         is_current = connection is self._connection and self._now_ms() < self._until_ms
         if is_current and self._idle is not None and not self._idle.done():
             call, self._idle = self._idle, None

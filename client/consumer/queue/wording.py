@@ -1,0 +1,18 @@
+"""What a queue's worker logs about its jobs. Each kind of program has its own words, and its own remedies. Pure."""
+
+from typing import NamedTuple
+
+_IN_TIME = "call done(), again() or give_up() in time, extend() it, or poll fewer"
+
+
+class Wording(NamedTuple):
+    """Formats of log lines. They may name `jobs` and `queue`, and some `why`."""
+
+    over: str = f"%(jobs)s was not settled within its lease, and comes again: {_IN_TIME}"
+    last_over: str = f"%(jobs)s was not settled within its last lease, and is given up: {_IN_TIME}"
+    lost: str = "the lease of %(jobs)s has ended: another worker may get it"
+    last_lost: str = "the last lease of %(jobs)s has ended, so no worker gets it again"
+    given_up: str = "%(jobs)s is given up by the program: %(why)s"
+    used_up: str = "%(jobs)s is given up after its last delivery: %(why)s"
+    unsettled: str = "some jobs of queue %(queue)r may come again after their lease: %(why)s"
+    """The worker closes, and its settlements were not answered."""
