@@ -1,6 +1,7 @@
 """Measures Celery's tasks a second, and the time until a task starts, on Penstock and on Redis.
 
     python -m benchmarks.celery_tasks [--turns 6] [--tasks 600] [--callers 1 4] [--path DIR]
+    python -m benchmarks.celery_tasks --idle 30 [--turns 3] [--queues 20]
 
 It needs `redis-server`, and Linux. The brokers are one Redis with `appendfsync always`, one node, and three nodes. Each
 has a prefork worker with late acks and no result backend, and its tasks do nothing. All stay up and take turns, every
@@ -11,11 +12,15 @@ second time backwards, after a turn that is not counted. In each turn:
 2. One process calls --lone tasks, with a pause after each. The wait counts from before `delay()` to the task's start.
 
 The summary has the median and the range of the turns. A ratio compares the rates of one turn.
+
+With --idle, it measures only the CPU time of idle workers, for so many seconds in each turn. One worker has one queue,
+and the other has --queues. Both run at the same time, at one node, and rest for a turn before. That needs no Redis.
 """
 
 import argparse
 import statistics
 import tempfile
+import time
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
@@ -97,6 +102,28 @@ def measure(brokers: Mapping[str, Contender], asked: argparse.Namespace) -> dict
     return turns
 
 
+def measure_idle(folder: Path, asked: argparse.Namespace) -> Iterator[str]:
+    """Measure idle workers with one queue and with many, and return the lines of the summary."""
+    with ExitStack() as stack:
+        url, pids = f"penstock://{stack.enter_context(new_cluster(1, folder)).bootstrap}", []
+        for queues in (1, asked.queues):
+            one = stack.enter_context(site(f"{url}/with{queues}", Shape(1, asked.children, asked.prefetch, queues)))
+            one.call(1, 1)
+            pids.append(one.worker.pid)
+        _, *turns = [_idle_ms(pids, asked.idle) for _ in range(asked.turns + 1)]
+    yield "ms of CPU in a second, idle worker"
+    yield f"  1 queue: {_spread([one for one, _ in turns])}"
+    ratios = _spread([many / one for one, many in turns])
+    yield f"  {asked.queues} queues: {_spread([many for _, many in turns])}; over 1 queue {ratios}"
+
+
+def _idle_ms(pids: Sequence[int], seconds: float) -> list[float]:
+    clocks = [(~pid << 3) | 2 for pid in pids]  # Linux's CPU clock of a process, which is finer than /proc
+    before = [time.clock_gettime(clock) for clock in clocks]
+    time.sleep(seconds)
+    return [1000 * (time.clock_gettime(clock) - cpu_s) / seconds for clock, cpu_s in zip(clocks, before, strict=True)]
+
+
 def report(turns: Mapping[str, Sequence[Figures]]) -> Iterator[str]:
     """Return the lines of the summary."""
     for figure in turns[REDIS][0]:
@@ -123,12 +150,19 @@ def main() -> None:
     parser.add_argument("--callers", type=int, nargs="+", default=[1, 4])
     parser.add_argument("--children", type=int, default=4, help="of the worker's pool")
     parser.add_argument("--prefetch", type=int, default=4, help="Celery's worker_prefetch_multiplier")
+    parser.add_argument("--idle", type=float, default=0, metavar="SECONDS", help="measure idle workers instead")
+    parser.add_argument("--queues", type=int, default=20, help="of the second idle worker")
     parser.add_argument("--path", type=Path, default=None, help="directory on the disk to use")
     asked = parser.parse_args()
     if min(asked.turns, asked.children, *asked.callers) < 1 or asked.tasks < max(asked.callers) or asked.lone < 2:
         parser.error("it takes at least one turn, child and caller, a task for each caller, and two lone tasks")
+    if asked.idle < 0 or asked.queues < 2:
+        parser.error("--idle is not negative, and --queues is at least 2")
     with tempfile.TemporaryDirectory(prefix="penstock-bench-", dir=asked.path) as name:
         folder = Path(name)
+        if asked.idle:
+            print(*measure_idle(folder, asked), sep="\n")
+            return
         try:
             print(f"{check_disk(folder)}, a sync takes {sync_latency(folder).percentile(50):.2f} ms", flush=True)
             with contenders(folder, Shape(max(asked.callers), asked.children, asked.prefetch)) as brokers:

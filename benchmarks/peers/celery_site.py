@@ -37,6 +37,8 @@ class Shape(NamedTuple):
     """Of the worker's prefork pool."""
     prefetch: int
     """Celery's `worker_prefetch_multiplier`."""
+    queues: int = 1
+    """How many queues the worker consumes. Callers use the first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +81,7 @@ def site(broker: str, shape: Shape) -> Iterator[Site]:
         variables = {name: value for name, value in os.environ.items() if not name.startswith("CELERY_")}
         variables |= {"BROKER": broker, "LEDGER": ledger.name, "PREFETCH": str(shape.prefetch)}
         command = ["celery", "--quiet", f"--app={PROGRAM}", "worker", f"--concurrency={shape.children}"]
+        command.append(f"--queues={','.join(['celery', *(f'idle-{number}' for number in range(1, shape.queues))])}")
         worker = stack.enter_context(_process(command, variables | {"C_FORCE_ROOT": "1"}))
         yield Site(worker, [stack.enter_context(_process([PROGRAM], variables)) for _ in range(shape.callers)], ledger)
 
