@@ -184,6 +184,7 @@ class QueueContext:
         self.info = info
         self.coordinator = coordinator
         self.partitions = 0
+        self.priorities = 0  # the number of different priorities that the partitions have
         self.open_jobs = 0
         self.dying = 0
         self.scheduled = 0
@@ -232,6 +233,8 @@ class QueuePartition:
         self._coordinator = queue.coordinator
         self.topic_id = topic_id
         self.index = index
+        self.priority = 0
+        self.reserve = 0  # so many jobs may be open here even if the queue is full (rule 125)
         # The stored state:
         self.cursor = LOG_START
         self.cursor_epoch = NO_EPOCH  # the leader epoch of the record before the cursor
@@ -461,7 +464,9 @@ class QueuePartition:
     def is_full(self) -> bool:
         """Whether no further record may become open here. It leaves room for the other partitions (rule 57)."""
         queue, free_slots = self.queue, self.queue.info.settings.max_open - self.queue.open_jobs
-        return queue.is_full or (queue.partitions > 1 and len(self.entries) >= ROOM_FACTOR * free_slots)
+        if queue.is_full or (queue.partitions > 1 and len(self.entries) >= ROOM_FACTOR * free_slots):
+            return len(self.entries) >= self.reserve or self._coordinator.open_jobs >= self._coordinator.open_limit
+        return False
 
     @property
     def at_hand(self) -> int:

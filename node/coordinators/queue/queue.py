@@ -8,8 +8,7 @@ that it did not ask for have jobs. Dicts with None values are ordered sets.
 Rule numbers refer to docs/internals/replication-rules.md.
 """
 
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias
 
@@ -32,8 +31,9 @@ from penstock.node.coordinators.queue.partition import (
     QueueContext,
     QueuePartition,
 )
-from penstock.node.coordinators.queue.priorities import by_priority
+from penstock.node.coordinators.queue.priorities import Priorities, Ranking
 from penstock.node.coordinators.queue.reads import ReadPlanner
+from penstock.node.coordinators.queue.turns import Turns
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_QUEUE_PARTITIONS, MAX_QUEUE_TOPICS
 from penstock.protocol.reasons import Reason
@@ -81,10 +81,14 @@ class WorkerCall:
 class Selection:
     """The partitions from which some calls take jobs."""
 
-    __slots__ = ("members", "topic_ids", "used_ms", "waiting", "yielding")
+    __slots__ = ("is_held", "is_part", "members", "topic_ids", "used_ms", "waiting", "yielding")
 
-    def __init__(self, topic_ids: Iterable[bytes]) -> None:
-        self.topic_ids = frozenset(topic_ids)
+    def __init__(self, key: _SelectionKey) -> None:
+        self.topic_ids = frozenset((*key[0], *(topic_id for topic_id, _ in key[1])))
+        self.is_part = bool(key[1])
+        """Its calls are from members of a share group, which ask other nodes for other partitions."""
+        self.is_held = False
+        """Its jobs at hand are held back for those of a higher priority (rule 125)."""
         self.members: dict[QueuePartition, None] = {}
         self.waiting: dict[WorkerCall, None] = {}
         self.yielding: dict[WorkerCall, None] = {}
@@ -139,6 +143,8 @@ class Queue:
         self._selections: dict[_SelectionKey, Selection] = {}
         self._selected: dict[QueuePartition, dict[Selection, None]] = {}  # the selections that include each partition
         self.reads = ReadPlanner(self.context, partial(_is_awaited, self._selected))
+        self.priorities = Priorities(self.context, self.reads)
+        self._assigned: QueueInfo | None = None  # the settings whose priorities all partitions have
         self._awaited: dict[Selection, None] = {}  # the selections with waiting calls
         self._waiting = 0  # the number of waiting calls
         self._sending = 0  # the number of parcels being published
@@ -247,6 +253,7 @@ class Queue:
         partitions = self.partitions.setdefault(topic.topic_id, [])
         if len(partitions) == len(topic.partitions):
             return
+        self._assigned = None
         for index in range(len(partitions), len(topic.partitions)):
             partitions.append(QueuePartition(self.context, topic.topic_id, index))
             self.reads.add(partitions[-1])
@@ -263,6 +270,7 @@ class Queue:
     def _drop_partitions(self, topic_id: bytes) -> None:
         context = self.context
         for partition in self.partitions.pop(topic_id, ()):
+            self._assigned = None
             partition.clear()
             self.reads.remove(partition)
             for partitions in (context.dirty, context.offering, context.to_plan, context.to_sweep):
@@ -287,6 +295,7 @@ class Queue:
                 self._begin(topic, ())
         # The first 16 bytes of each key are the id of a dead-letter topic. The rows of deleted topics are dropped.
         self.retried = {key: end for key, end in self.retried.items() if end and key[0][:16] in image.topics}
+        self._assign_priorities()
 
     def release(self) -> None:
         """End the cycles of references through the partitions, so that a closed coordinator is freed at once."""
@@ -325,6 +334,8 @@ class Queue:
             self._answer(call)
             return
         call.selection = selection
+        if self.context.priorities > 1 and (member := self.priorities.member_of(request)) is not None:
+            member.on_call(request, selection.members)
         selection.waiting[call] = self._awaited[selection] = None
         self._waiting += 1
         wait_ms = request.wait_ms if request.yield_ms is None else min(request.wait_ms, request.yield_ms)
@@ -381,7 +392,7 @@ class Queue:
     def _select(self, key: _SelectionKey) -> Selection:
         selection = self._selections.get(key)
         if selection is None:
-            selection = Selection((*key[0], *(topic_id for topic_id, _ in key[1])))
+            selection = Selection(key)
         for topic_id in selection.topic_ids:
             if (topic := self._coordinator.image.topics.get(topic_id)) is not None:
                 self._check_source(topic)
@@ -419,6 +430,8 @@ class Queue:
 
     def _is_coming(self, selection: Selection) -> bool:
         """Whether jobs that exist already may soon be deliverable to a selection, as they are being read."""
+        if selection.is_held and selection.is_part:  # its members are to ask the other nodes
+            return False
         reads, members = self.reads, selection.members
         coming = (*reads.unknown, *reads.stocked, *self.context.offering)
         return any(partition in members and (reads.is_coming(partition) or partition.at_hand) for partition in coming)
@@ -439,51 +452,88 @@ class Queue:
         for partition in list(context.to_sweep):
             if partition.sweep():
                 del context.to_sweep[partition]
+        self._assign_priorities()
+        if context.priorities > 1:
+            self._serve_by_priority()
+            return
         for selection in list(self._awaited):
             if context.offering:
-                self._serve(selection)
+                self._serve(selection, self._give_by_turns)
 
-    def _serve(self, selection: Selection) -> None:
-        """Serve a selection: redeliveries go first, partitions take turns, and the calls share the jobs."""
+    def _assign_priorities(self) -> None:
+        """Apply the priorities to the partitions, if the settings or the partitions have changed."""
+        if self._assigned is self.info:
+            return
+        self._assigned = self.info
+        if self.info.priorities or self.context.priorities:
+            topics = {name: self.partitions.get(topic.topic_id) for name, topic in self.topics.items()}
+            self.priorities.assign({name: partitions for name, partitions in topics.items() if partitions})
+            for selection in self._selections.values():
+                selection.is_held = False
+
+    def _serve_by_priority(self) -> None:
+        self.priorities.begin_step()
+        selections = list(self._awaited)
+        for selection in selections:
+            self._serve(selection, self._give_by_priority)
+        for selection in selections[:-1]:
+            if selection.is_held and selection.waiting:  # a later one may have taken the jobs that it was held for
+                self._serve(selection, self._give_by_priority)
+
+    def _serve(self, selection: Selection, give: Callable[[Selection, list[QueuePartition]], None]) -> None:
         offering = self.context.offering
         partitions = [partition for partition in offering if partition in selection.members]
-        available = sum(partition.at_hand + partition.unread for partition in partitions)
-        jobs_per_call = -(-available // len(selection.waiting))  # rounded up
-        levels = [(deque(turns), turns) for turns in by_priority(self.context, partitions)]
-        while selection.waiting and self._coordinator.changes < 2 * STEP_CHANGES:
-            call = next(iter(selection.waiting))
-            request = call.request
-            lease = Lease(self._coordinator.new_number(), request.worker, self._lease_ms(call))
-            delivery = Delivery(lease, max(1, min(request.max_jobs, jobs_per_call)), request.max_bytes)
-            delivery.is_busy = request.is_busy
-            for redeliveries, turns in levels:
-                self._give_by_turns(redeliveries, partial(QueuePartition.give_ready, least_deliveries=1), delivery)
-                self._give_by_turns(turns, QueuePartition.give_turn, delivery)
-            if not (delivery.jobs or delivery.is_suspect):
-                break
-            self._answer(call, delivery)
-            if selection in self._awaited:
-                self._awaited[selection] = self._awaited.pop(selection)  # moves it behind the other selections
+        give(selection, partitions)
         for partition in partitions:
             if not partition.at_hand:
                 self.context.to_plan[partition] = None
                 if not partition.ahead:
                     del offering[partition]
 
-    def _give_by_turns(
-        self, turns: deque[QueuePartition], give: Callable[[QueuePartition, Delivery], bool], delivery: Delivery
-    ) -> None:
-        """Fill a delivery round-robin. A partition that has delivered goes last, and an exhausted one is removed."""
-        offering = self.context.offering
-        while turns and delivery.jobs_left > 0:
-            partition, before = turns[0], len(delivery.jobs)
-            has_more = give(partition, delivery)
-            if has_given := len(delivery.jobs) > before:
-                offering[partition] = offering.pop(partition)
-                turns.rotate(-1)
-            if has_more:
+    def _give_by_turns(self, selection: Selection, partitions: list[QueuePartition]) -> None:
+        turns = Turns(partitions, len(selection.waiting))
+        while selection.waiting and self._coordinator.changes < 2 * STEP_CHANGES:
+            call = next(iter(selection.waiting))
+            delivery = self._new_delivery(call, min(call.request.max_jobs, turns.jobs_per_call))
+            turns.give_again(delivery)
+            turns.give(delivery)
+            if not self._deliver(selection, call, delivery):
+                break
+
+    def _give_by_priority(self, selection: Selection, partitions: list[QueuePartition]) -> None:
+        selection.is_held = False
+        if not partitions:
+            return
+        ranking = Ranking(self.priorities, selection.members, len(selection.waiting), is_part=selection.is_part)
+        has_held = False
+        for call in list(selection.waiting):
+            if self._coordinator.changes >= 2 * STEP_CHANGES:
                 return
-            del turns[-1 if has_given else 0]
+            delivery, member = self._new_delivery(call, call.request.max_jobs), self.priorities.member_of(call.request)
+            is_held = ranking.fill(delivery, member)
+            if self._deliver(selection, call, delivery):
+                continue
+            has_held |= is_held
+            if member is None or not is_held:  # only the holds of members differ between calls
+                break
+            member.on_held(call.arrived_ms, self._coordinator.now_ms)
+        selection.is_held = has_held and self._coordinator.changes < 2 * STEP_CHANGES
+
+    def _new_delivery(self, call: WorkerCall, max_jobs: int) -> Delivery:
+        request = call.request
+        lease = Lease(self._coordinator.new_number(), request.worker, self._lease_ms(call))
+        delivery = Delivery(lease, max_jobs, request.max_bytes)
+        delivery.is_busy = request.is_busy
+        return delivery
+
+    def _deliver(self, selection: Selection, call: WorkerCall, delivery: Delivery) -> bool:
+        """Answer a call, unless the delivery has nothing for it. Return whether it was answered."""
+        if not (delivery.jobs or delivery.is_suspect):
+            return False
+        self._answer(call, delivery)
+        if selection in self._awaited:
+            self._awaited[selection] = self._awaited.pop(selection)  # moves it behind the other selections
+        return True
 
     def end_waits(self) -> None:
         """Answer the calls whose reads have found no jobs, or whose topics have jobs in other partitions."""
@@ -491,7 +541,7 @@ class Queue:
         for selection in [selection for selection in self._awaited if selection.yielding]:
             if self._is_coming(selection):
                 continue
-            is_elsewhere = any(
+            is_elsewhere = selection.is_held or any(
                 one.topic_id in selection.topic_ids and one not in selection.members and not one.is_full
                 for one in (*self.context.offering, *self.reads.stocked)
             )
@@ -503,6 +553,9 @@ class Queue:
         """Forget idle workers and selections, and allow refused parcels to be sent again."""
         now_ms = self._coordinator.now_ms
         self.workers = {worker: seen_ms for worker, seen_ms in self.workers.items() if now_ms - seen_ms < IDLE_MS}
+        if members := self.priorities.members:
+            for worker in members.keys() - self.workers.keys() - {call.request.worker for call in self.waiting_calls()}:
+                del members[worker]
         for key, selection in list(self._selections.items()):
             if not selection.waiting and now_ms - selection.used_ms >= IDLE_MS:
                 self._drop_selection(key)
@@ -575,4 +628,4 @@ class Queue:
 
 def _is_awaited(selected: dict[QueuePartition, dict[Selection, None]], partition: QueuePartition) -> bool:
     """Whether a call waits for jobs of a partition. As a method it would keep a deleted queue in memory."""
-    return any(selection.waiting for selection in selected.get(partition, ()))
+    return any(selection.waiting and not selection.is_held for selection in selected.get(partition, ()))

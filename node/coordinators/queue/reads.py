@@ -8,6 +8,7 @@ The "cache" is the memory for records that were read, which all queues of the no
 the queue's cursor passes it until its job is finished. A partition is "full" if no further record may become open.
 """
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from enum import Enum
 from typing import NamedTuple
@@ -21,11 +22,11 @@ BACKLOG_BYTES = 256 * 1024
 TAIL_BYTES = 64 * 1024
 """The sizes of a read of a partition's backlog, and of a long poll at the end of its log."""
 BACKLOG_READS = 4
-"""The maximum number of concurrent backlog reads of one queue."""
+"""The maximum number of concurrent backlog reads of one queue. A priority that has none may begin one more."""
 AHEAD_BYTES = 512 * 1024
 """Read-ahead for a partition stops while the records ahead of its cursor take this much memory."""
 QUEUE_AHEAD_BYTES = 8 * 1024 * 1024
-"""Above this, a queue reads only for calls that wait."""
+"""Above this, a queue reads only for calls that wait, and for priorities that have less than an equal part of it."""
 SPARED_BYTES = 1024 * 1024
 """A queue with waiting calls may keep this much in a full cache. With less it would parse one batch many times."""
 READY_JOBS = 2_000
@@ -61,6 +62,7 @@ class QueueRead(NamedTuple):
     is_backlog: bool = False
     """Only a backlog read may return a batch that is larger than `max_bytes`, or that expands a lot."""
     peeks: bool = False  # asks for the append time of the first batch
+    priority: int = 0  # the partition's when a backlog read began
 
 
 class ReadResult(NamedTuple):
@@ -90,6 +92,9 @@ class ReadPlanner:
         self._backlog: dict[QueuePartition, None] = {}
         """The partitions that wait for their turn at a backlog read."""
         self._backlog_reads = 0
+        self._priority_reads = Counter[int]()  # the same by priority
+        self.missed: set[int] = set()
+        """The priorities whose turn has come before their jobs were read. They are read as for a call that waits."""
         self._under_way: dict[tuple[QueuePartition, ReadKind], QueueRead] = {}
         self._failed: dict[QueuePartition, None] = {}
         """The partitions whose read has failed. They are not read until the next tick."""
@@ -127,6 +132,16 @@ class ReadPlanner:
             return partition.error is None and partition.first_lacking() is not None
         return partition.error is None and (partition in self.unknown or partition in self.stocked)
 
+    def has_jobs_to_read(self, partition: QueuePartition) -> bool:
+        """Whether a partition that can be read has jobs which are not in memory, or may have.
+
+        Unlike `is_coming`, it knows what this step has changed.
+        """
+        if partition.error is not None or partition in self._failed:
+            return False
+        has_unread = partition.unread or partition.end_offset is None or partition in self.unknown
+        return bool(has_unread and not partition.is_full) or partition.first_lacking() is not None
+
     # ---- planning
 
     def tick(self) -> list[QueueRead]:
@@ -154,14 +169,22 @@ class ReadPlanner:
         while queue.to_plan:
             planned, queue.to_plan = queue.to_plan, {}
             reads += [read for partition in planned if (read := self._plan(partition)) is not None]
-        coordinator = queue.coordinator
+        return reads + self._plan_backlog() if self._backlog else reads
+
+    def _plan_backlog(self) -> list[QueueRead]:
+        """Return the backlog reads to begin now, the highest priority first."""
+        reads, queue, coordinator = [], self._queue, self._queue.coordinator
         max_reads = BACKLOG_READS if coordinator.cached_bytes < coordinator.cache_limit else 1
-        may_read_ahead = coordinator.has_spare_cache and queue.ahead_bytes < QUEUE_AHEAD_BYTES
+        may_read_ahead, is_ranked = self._ahead_rule(), queue.priorities > 1
         turns: list[QueuePartition] = []
-        for partition in self._backlog:
+        for partition in sorted(self._backlog, key=lambda one: -one.priority) if is_ranked else self._backlog:
             if self._backlog_reads >= max_reads:
-                break
-            if (may_read_ahead or self._is_awaited(partition)) and (not partition.is_full or self._lacks(partition)):
+                if not is_ranked:
+                    break
+                if self._priority_reads[partition.priority]:
+                    continue
+            is_wanted = may_read_ahead(partition) or self._is_needed(partition)
+            if is_wanted and (not partition.is_full or self._lacks(partition)):
                 turns.append(partition)
                 if (read := self._of_backlog(partition)) is not None:  # else the next one has its turn
                     reads.append(self._begin(read))
@@ -169,6 +192,20 @@ class ReadPlanner:
             del self._backlog[partition]
             queue.to_plan[partition] = None  # it may need the other kind of read too
         return reads
+
+    def _ahead_rule(self) -> Callable[[QueuePartition], bool]:
+        """Return what tells whether a partition may be read although no call needs it yet."""
+        queue = self._queue
+        has_spare_cache, has_room = queue.coordinator.has_spare_cache, queue.ahead_bytes < QUEUE_AHEAD_BYTES
+        if has_room or not has_spare_cache or queue.priorities < 2:
+            return lambda _: has_spare_cache and has_room
+        ahead_bytes = Counter[int]()
+        for partition in queue.offering:
+            ahead_bytes[partition.priority] += partition.ahead_bytes
+        return lambda partition: ahead_bytes[partition.priority] < QUEUE_AHEAD_BYTES // queue.priorities
+
+    def _is_needed(self, partition: QueuePartition) -> bool:
+        return partition.priority in self.missed or self._is_awaited(partition)
 
     def _plan(self, partition: QueuePartition) -> QueueRead | None:
         if partition.unread or partition.first_lacking() is not None:
@@ -209,7 +246,8 @@ class ReadPlanner:
         else:
             return None
         self._backlog_reads += 1
-        return read._replace(is_backlog=True)
+        self._priority_reads[partition.priority] += 1
+        return read._replace(is_backlog=True, priority=partition.priority)
 
     def _following(self, partition: QueuePartition, kind: ReadKind, max_bytes: int, wait_ms: int) -> QueueRead:
         """Return a read that continues where the last one ended."""
@@ -232,6 +270,7 @@ class ReadPlanner:
         """Handle the result or the error of a read."""
         partition, queue = read.partition, self._queue
         self._backlog_reads -= read.is_backlog
+        self._priority_reads[read.priority] -= read.is_backlog
         if self._under_way.get((partition, read.kind)) is not read:
             return
         del self._under_way[partition, read.kind]
@@ -261,6 +300,8 @@ class ReadPlanner:
             self._failed[partition] = None
             return
         result = self._fitting(read, result)
+        if result.contents:
+            self.missed.discard(partition.priority)
         if read.kind is ReadKind.AGAIN:
             partition.take_again(result.contents, read.offset, result.next_offset)
         else:
@@ -271,7 +312,7 @@ class ReadPlanner:
         """Cut a result to the room in the cache. A call that waits gets a little in any case, so that none starves."""
         coordinator = self._queue.coordinator
         free_bytes = coordinator.cache_limit - coordinator.cached_bytes
-        is_needed = read.is_backlog and (coordinator.has_spare_cache or self._is_awaited(read.partition))
+        is_needed = read.is_backlog and (coordinator.has_spare_cache or self._is_needed(read.partition))
         if is_needed:
             free_bytes = max(free_bytes, TAIL_BYTES, SPARED_BYTES - self._queue.ahead_bytes)
         for count, content in enumerate(result.contents):

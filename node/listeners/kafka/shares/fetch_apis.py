@@ -99,11 +99,12 @@ def _demand(request: fetching.ShareFetchRequest, context: RequestContext) -> Dem
 
 def _fetched(request: ShareRequest, exchange: ShareExchange, image: MetadataImage) -> fetching.ShareFetchResponse:
     """Every partition that the request names is in the response, or clients take its acknowledgements as failed."""
-    jobs: dict[TopicPartition, list[Job]] = {}
+    # The partitions with jobs come first, in the order of the queue's priorities.
+    jobs: dict[TopicPartition, list[Job]] = {job[:2]: [] for job in exchange.jobs}
     for job in sorted(exchange.jobs, key=lambda job: job.offset):
-        jobs.setdefault(job[:2], []).append(job)
+        jobs[job[:2]].append(job)
     results, leaders = {}, set()
-    for partition in {**request.named, **exchange.fetch_refusals, **jobs}:
+    for partition in {**jobs, **request.named, **exchange.fetch_refusals}:
         refusal, partition_jobs = exchange.fetch_refusals.get(partition, NO_REFUSAL), jobs.get(partition, ())
         leader, topic = leader_after(refusal.code, image, *partition), image.topics.get(partition[0])
         leaders |= {leader} if leader else set()
