@@ -6,7 +6,7 @@ import org.apache.kafka.clients.consumer.*;
 /**
  * Runs share consumers until a file exists, and closes them. Each prints "took VALUE DELIVERIES" for what it gets.
  *
- * Arguments: server, group, topic, that file, and for each consumer ACKNOWLEDGEMENT_MODE,ACQUIRE_MODE. In explicit mode
+ * Arguments: server, group, topics, that file, and for each consumer ACKNOWLEDGEMENT_MODE,ACQUIRE_MODE. In explicit mode
  * a value says what to do: "bad" is rejected, "later" is released once, and "slow" is renewed for one and a half leases.
  */
 public class ShareWorkers {
@@ -28,7 +28,7 @@ public class ShareWorkers {
             consumer.setAcknowledgementCommitCallback((offsets, error) -> {
                 if (error != null) System.out.println("refused " + error);
             });
-            consumer.subscribe(List.of(topic));
+            consumer.subscribe(List.of(topic.split(",")));
             while (!Files.exists(stop)) {
                 for (ConsumerRecord<String, String> record : consumer.poll(Duration.ofMillis(200))) {
                     String delivery = record.value() + " " + record.deliveryCount().get();

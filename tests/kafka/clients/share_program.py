@@ -17,7 +17,7 @@ def kind_of(message):
 def work(server, group, topic, stop, mode):
     settings = {"bootstrap.servers": server, "group.id": group, "share.acknowledgement.mode": mode, "log_level": 2}
     with ShareConsumer(settings) as consumer:
-        consumer.subscribe([topic])
+        consumer.subscribe(topic.split(","))
         while not Path(stop).exists():
             for message in consumer.poll(0.2):
                 assert message.error() is None, message.error()

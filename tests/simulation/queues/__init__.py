@@ -19,7 +19,7 @@ from tests.violation import Violation
 __all__ = ["Result", "from_json", "plan_of", "run", "to_json"]
 
 
-def run(seed, plan=None, *, record=False):
+def run(seed, plan=None, *, record=False, make_world=World):
     """Run the world of a seed."""
     failure, log = None, logging.getLogger("penstock.node.coordinators.queue")
     with (
@@ -27,7 +27,7 @@ def run(seed, plan=None, *, record=False):
         mock.patch.object(log, "disabled", new=True),
         in_small(seed),
     ):
-        world = World(seed, record=record)
+        world = make_world(seed, record=record)
         try:
             world.play(plan_of(seed) if plan is None else plan)
         except Violation as violation:

@@ -204,12 +204,17 @@ class Audit:
             settings = info.settings
             for topic in change.topics:
                 self._topics[change.queue_id][topic.name] = topic.topic_id
-            opened = 0
+            opened = reserved = 0
+            reserve = max(1, settings.max_open // 10) if settings.priorities else 0  # rule 125
             for written in change.partitions:
                 account = self.account(change.queue_id, written.topic_id, written.partition)
-                opened += self._on_partition(account, written, settings, numbers)
+                more = self._on_partition(account, written, settings, numbers)
+                if len(account.entries) <= reserve:
+                    reserved += more
+                else:
+                    opened += more
             count = sum(len(account.entries) for account in self.accounts_of(change.queue_id, image))
-            if opened and count > settings.max_open:
+            if opened and count - reserved > settings.max_open:
                 self.breach("MaxOpen", f"queue {change.queue_id} has {count} open jobs of {settings.max_open}")
             self.facts["full queues"] += count >= settings.max_open
         if repeated := {number for number in numbers if (index, number) in self._numbers}:

@@ -63,10 +63,13 @@ def _check_partition(partition):
 
 
 def check_awake(core):
-    """After a step that leaves no work, no call waits for a job that is at hand, or that nobody has begun to read."""
+    """After a step that leaves no work, no call waits for a job that is at hand, or that nobody has begun to read.
+
+    The worlds with priorities check the selections that are held back.
+    """
     for queue in () if core.has_work else core.queues.values():
         reads = queue.reads
-        for partition in (one for selection in queue._awaited for one in selection.members):
+        for partition in (one for selection in queue._awaited if not selection.is_held for one in selection.members):
             is_full = partition.is_full
             open_ones = [entry.offset for entry in partition.entries.values() if partition._may_give(entry)]
             if any(offset in partition._contents for offset in open_ones) or (partition.ahead and not is_full):
@@ -81,6 +84,7 @@ def check_empty(core):
     _agree("NothingLeft", "(open_jobs, cached_bytes)", (core.context.open_jobs, core.context.cached_bytes), (0, 0))
     for queue in core.queues.values():
         kept = queue.workers, queue._selections, queue._selected, queue._refused, queue._sending, queue.context.parcels
+        kept += (queue.priorities.members,)
         reads = queue.reads.active, queue.reads.stocked, queue.reads._backlog, queue.reads._backlog_reads
         _agree("NothingLeft", "what a queue keeps", [one for one in (*kept, *reads) if one], [])
 

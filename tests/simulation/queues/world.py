@@ -57,6 +57,8 @@ def await_finish(audit, topics_of, run_for):
 class World:
     """Runs one seed. Each kind of action is a method, which gets chance of its own."""
 
+    topics = TOPICS
+
     def __init__(self, seed, *, record=False):
         self.options = options_of(seed)
         self.scheduler = Scheduler(seed, record=record)
@@ -147,14 +149,15 @@ class World:
 
     def _begin(self):
         rng, options = self.scheduler.rng("begin"), self.options
-        for name, count in ((TOPICS[0], options.partitions), (TOPICS[1], 1), (LETTERS, rng.choice((1, 2)))):
+        counts = dict.fromkeys(self.topics, 1) | {self.topics[0]: options.partitions, LETTERS: rng.choice((1, 2))}
+        for name, count in counts.items():
             self._make_topic(name, count)
         for number in range(options.queues):
             self._make_queue(rng, f"q{number}")
         self.nodes.append(Node(self, 1))
         for number in range(options.queues * options.workers):
             habits = Habits(
-                f"q{number % options.queues}", TOPICS, options.waits_ms, rng.random() < options.member_share
+                f"q{number % options.queues}", self.topics, options.waits_ms, rng.random() < options.member_share
             )
             self._start_worker(number, habits)
 
@@ -178,7 +181,7 @@ class World:
             self._make_topic(LETTERS, 1)
 
     def _finish(self):
-        await_finish(self.audit, lambda _: TOPICS, self._run_for)
+        await_finish(self.audit, lambda _: self.topics, self._run_for)
 
     # ---- calls
 
@@ -234,19 +237,25 @@ class World:
 
     def _make_queue(self, rng, name):
         image = self.audit.image
-        info = QueueInfo(name, image.version + 1, image.version + 1, draw_settings(rng, ordered=rng.random() < 0.5))
+        info = QueueInfo(name, image.version + 1, image.version + 1, self._settings(rng, ordered=rng.random() < 0.5))
         self._commit(queues={**image.queues, name: info})
+
+    def _settings(self, rng, *, ordered):
+        return draw_settings(rng, ordered=ordered)
+
+    def _any_topic(self, rng):
+        return self.topics[rng.random() < 0.25]
 
     def _any_queue(self, rng):
         return self.audit.image.queues[f"q{rng.randrange(self.options.queues)}"]
 
     def _any_place(self, rng):
-        topic = self.audit.image.topics[self.audit.image.topic_ids[TOPICS[rng.random() < 0.25]]]
+        topic = self.audit.image.topics[self.audit.image.topic_ids[self._any_topic(rng)]]
         return topic.topic_id, rng.randrange(len(topic.partitions))
 
     def _alter(self, rng):
         info = self._any_queue(rng)
-        info = replace(info, settings=draw_settings(rng, ordered=info.settings.ordered))
+        info = replace(info, settings=self._settings(rng, ordered=info.settings.ordered))
         self._commit(queues={**self.audit.image.queues, info.name: info})
 
     def _grow(self, rng):
@@ -254,7 +263,7 @@ class World:
         self._make_topic(topic.name, len(topic.partitions) + 1, topic.topic_id)
 
     def _recreate_topic(self, rng):
-        name = rng.choice(TOPICS)
+        name = rng.choice(self.topics)
         self._delete_topic(name)
         self._make_topic(name, rng.choice((1, 2)))
 

@@ -52,6 +52,7 @@ TABLES = {
     "copying": "tests.simulation.copying.mutants",
     "damage": "tests.simulation.damage.mutants",
     "queues": "tests.simulation.queues.mutants",
+    "ranked": "tests.simulation.queues.ranked.mutants",
     "tiering": "tests.simulation.tiering.mutants",
     "disasters": "tests.simulation.disasters.mutants",
     "mirror": "tests.simulation.mirror.mutants",

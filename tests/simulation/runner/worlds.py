@@ -86,6 +86,7 @@ KINDS = {
         Kind("members", "tests.simulation.members", seeds=2000, chunk=100, least=30),
         Kind("transactions", "tests.simulation.transactions", seeds=3000, chunk=100, least=60),
         Kind("queues", "tests.simulation.queues", seeds=1000, chunk=25, least=14),
+        Kind("ranked", "tests.simulation.queues.ranked", seeds=500, chunk=25, least=6),
         Kind("disasters", "tests.simulation.disasters", seeds=400, chunk=5, least=10),
         Kind("outcomes", "tests.simulation.outcomes", seeds=100, chunk=5, least=6),
         Kind("mirror", "tests.simulation.mirror", seeds=200, chunk=10, least=5),

@@ -17,7 +17,7 @@ func main() {
 	var workers sync.WaitGroup
 	for _, modes := range os.Args[5:] {
 		options := []kgo.Opt{
-			kgo.SeedBrokers(strings.Split(os.Args[1], ",")...), kgo.ShareGroup(os.Args[2]), kgo.ConsumeTopics(os.Args[3]),
+			kgo.SeedBrokers(strings.Split(os.Args[1], ",")...), kgo.ShareGroup(os.Args[2]), kgo.ConsumeTopics(strings.Split(os.Args[3], ",")...),
 			kgo.ShareAckCallback(func(_ *kgo.Client, results kgo.ShareAckResults) {
 				for _, result := range results {
 					if result.Err != nil {
