@@ -9,7 +9,8 @@ import threading
 import time
 from contextlib import suppress
 
-from penstock.client import PenstockError, Record, TopicPartition, blocking
+from penstock.client import PenstockError, Record, TopicPartition, UnknownTopicError, blocking
+from penstock.client.celery import timeouts
 from penstock.client.celery.cluster import BINDINGS, Cluster
 from penstock.client.celery.routes import Binding, Routes
 
@@ -50,6 +51,9 @@ class StoredBindings:
 
     def current(self) -> Routes:
         """Return the bindings, with every change that was durable before this call. It costs a round trip."""
+        if timeouts.current_ms() is not None:  # the reader would wait longer, and others for its lock
+            with suppress(UnknownTopicError):
+                self._cluster.admin.list_offsets(self._partition.topic)
         with self._lock:
             try:
                 self._catch_up()

@@ -6,10 +6,11 @@ process makes its own, and never touches its parent's.
 
 import os
 import threading
+from contextvars import ContextVar
 from functools import partial
 
 from penstock.client import AccessDeniedError, BufferFullError, PenstockError, UnknownTopicError
-from penstock.client.celery import messages
+from penstock.client.celery import backlog, messages, timeouts
 from penstock.client.celery.bindings import StoredBindings
 from penstock.client.celery.cluster import BINDINGS, BROADCAST, Cluster
 from penstock.client.celery.log import warn_once
@@ -46,8 +47,9 @@ class Broker:
         self.cluster.close()
 
     def connect(self) -> None:
-        """Check that the cluster answers, and accepts the credentials."""
-        self.cluster.make_topic(self.cluster.names.bindings, BINDINGS)
+        """Check that the cluster answers, and accepts the credentials. It follows `broker_for` in its thread."""
+        with timeouts.connecting(_asked_for.get(self.cluster.settings).attempt_ms()):
+            self.cluster.make_topic(self.cluster.names.bindings, BINDINGS)
 
     def declare(self, queue: str) -> None:
         """Create a shared queue if it is missing."""
@@ -87,7 +89,7 @@ class Broker:
         if bindings := [binding for binding in self.bindings.current().all() if binding.queue == queue]:
             for binding in bindings:
                 self.bindings.remove(binding)
-            self.cluster.purge(queue)
+            backlog.purge(self.cluster, queue, only_due=False)
 
     def publish(self, exchange: str, key: str, payload: Payload) -> None:
         """Send a message to all that are bound, and return when it is durable. Only events are not waited for."""
@@ -161,6 +163,8 @@ _LOADED_IN = os.getpid()
 """A worker loads the transport before it forks its first children, and connects only afterwards."""
 _brokers: dict[tuple[int, Settings], Broker] = {}
 """By the id of their process. Those of a parent are kept, because freeing them would call its gRPC."""
+_asked_for: ContextVar[Settings] = ContextVar("asked_for")
+"""The settings of a thread's latest connection. Those that share a broker may differ in their limits of time."""
 _locks: dict[int, threading.RLock] = {}
 """One for each process, since a thread of the parent may have held its lock at the fork."""
 
@@ -168,6 +172,7 @@ _locks: dict[int, threading.RLock] = {}
 def broker_for(settings: Settings) -> Broker:
     """Return this process's broker for these settings."""
     pid = os.getpid()
+    _asked_for.set(settings)
     if (pid, settings) not in _brokers:
         with _locks.setdefault(pid, threading.RLock()):
             if (pid, settings) not in _brokers:

@@ -10,6 +10,7 @@ import sys
 import time
 import uuid
 from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
 from functools import partial
 from multiprocessing.util import Finalize
 from typing import Any, NamedTuple
@@ -18,7 +19,7 @@ from kombu.exceptions import ChannelError
 from kombu.transport import virtual
 from kombu.transport.base import to_rabbitmq_queue_arguments
 
-from penstock.client.celery import messages
+from penstock.client.celery import backlog, messages, timeouts
 from penstock.client.celery.broker import Broker, broker_for
 from penstock.client.celery.feed import Outcome
 from penstock.client.celery.intake import Intake
@@ -26,7 +27,7 @@ from penstock.client.celery.log import LOG, warn_once
 from penstock.client.celery.mailboxes import Mailbox, is_mailbox
 from penstock.client.celery.messages import Payload
 from penstock.client.celery.routes import KINDS, Binding
-from penstock.client.celery.settings import Settings
+from penstock.client.celery.settings import Settings, has_few_retries
 from penstock.client.consumer.queue.jobs import Lease
 
 _HARMLESS_ARGUMENTS = frozenset({"x-queue-type", "x-queue-mode", "x-ha-policy"})
@@ -51,6 +52,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
     def __init__(self, connection: Any, **options: Any) -> None:
         super().__init__(connection, **options)
         self._settings: Settings = connection.settings
+        self._options: Mapping[str, Any] = connection.client.transport_options
         self._wake: Callable[[], None] = connection.bell.ring
         self._subscribed: dict[str, _Consumer] = {}
         """By tag. The one that has waited longest for a message is first."""
@@ -73,6 +75,11 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
             # Settlements are sent in the background, and a script may end without closing its connection.
             self._at_exit = Finalize(None, _close, [intake], exitpriority=1)
         return self._intakes[pid]
+
+    def _attempt(self, timeout_s: object = None) -> AbstractContextManager[None]:
+        """Limit the waits of a call. kombu copies the call's policy for retries to the transport options."""
+        limit_ms = timeouts.ms_of(timeout_s) or self._settings.attempt_ms(few_retries=has_few_retries(self._options))
+        return timeouts.attempt(limit_ms, may_be_retried=self._options.get("max_retries") != 0)
 
     def close(self) -> None:
         """Put back the messages that are not acknowledged, and wait until all settlements are durable."""
@@ -108,11 +115,12 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
     def queue_declare(self, queue: str | None = None, passive: bool = False, **options: Any) -> Any:
         """Create a queue if it is missing. With `passive`, count its messages instead, or raise ChannelError."""
         queue = queue or f"amq.gen-{uuid.uuid4()}"
-        if not passive:
-            self._new_queue(queue, **options)
-        elif not self._has_queue(queue):
-            raise ChannelError(f"NOT_FOUND - no queue {queue!r}", (50, 10), "Channel.queue_declare", "404")
-        return virtual.base.queue_declare_ok_t(queue, self._size(queue) if passive else 0, 0)
+        with self._attempt():
+            if not passive:
+                self._new_queue(queue, **options)
+            elif not self._has_queue(queue):
+                raise ChannelError(f"NOT_FOUND - no queue {queue!r}", (50, 10), "Channel.queue_declare", "404")
+            return virtual.base.queue_declare_ok_t(queue, self._size(queue) if passive else 0, 0)
 
     def _new_queue(self, queue: str, exclusive: bool = False, auto_delete: bool = False, **options: Any) -> None:
         arguments = options.get("arguments") or {}
@@ -131,15 +139,15 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
     def _has_queue(self, queue: str, **_: Any) -> bool:
         return self._broker.mailboxes.get(queue) is not None or self._broker.exists(queue)
 
-    def _size(self, queue: str) -> int:
+    def _size(self, queue: str, *, only_due: bool = True) -> int:
         if (box := self._broker.mailboxes.get(queue)) is None:
-            return self._broker.cluster.count(queue)
+            return backlog.count(self._broker.cluster, queue, only_due=only_due)
         self._broker.mailboxes.catch_up(box)
         return len(box.values)
 
     def _purge(self, queue: str) -> int:
         if (box := self._broker.mailboxes.get(queue)) is None:
-            return self._broker.cluster.purge(queue)
+            return backlog.purge(self._broker.cluster, queue, only_due=True)
         count = self._size(queue)
         box.values.clear()
         return count
@@ -148,7 +156,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
         """Remove a queue's bindings and messages, unless a condition forbids it."""
         if (if_unused or if_empty) and not self._has_queue(queue):
             return
-        if not (if_empty and self._size(queue)) and not (if_unused and self._is_used(queue)):
+        if not (if_empty and self._size(queue, only_due=False)) and not (if_unused and self._is_used(queue)):
             self._broker.delete(queue)
 
     def _is_used(self, queue: str) -> bool:
@@ -157,7 +165,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
 
     def queue_bind(self, queue: str, exchange: str | None = None, routing_key: str | None = "", **_: Any) -> None:
         """Bind a queue to an exchange, for all processes."""
-        self._broker.bind(self._binding(queue, exchange, routing_key))
+        with self._attempt():
+            self._broker.bind(self._binding(queue, exchange, routing_key))
 
     def queue_unbind(self, queue: str, exchange: str | None = None, routing_key: str | None = "", **_: Any) -> None:
         """Remove a binding."""
@@ -169,14 +178,15 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
 
     # -- publishing
 
-    def basic_publish(self, message: Payload, exchange: str | None, routing_key: str | None, **_: Any) -> None:
+    def basic_publish(self, message: Payload, exchange: str | None, routing_key: str | None, **options: Any) -> None:
         """Send a message. Returns when it is durable in each shared queue that gets it."""
         if message["properties"].get("expiration") and not messages.is_task(message):  # a worker drops expired tasks
             warn_once("the expiration of messages that are no tasks has no effect with Penstock")
         encoding = "utf-8" if isinstance(message["body"], str) else "base64"  # text stays readable in the console
         message["body"], message["properties"]["body_encoding"] = self.encode_body(message["body"], encoding)
         message["properties"]["delivery_info"].update(exchange=exchange, routing_key=routing_key)
-        self._broker.publish(exchange or "", routing_key or "", message)
+        with self._attempt(options.get("timeout") or options.get("confirm_timeout")):
+            self._broker.publish(exchange or "", routing_key or "", message)
 
     # -- consuming
 

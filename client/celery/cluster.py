@@ -1,11 +1,12 @@
 """One process's clients of a cluster, and the topics and queues that the transport creates there.
 
-Never changes a topic or a queue that exists, so an operator's settings stay, and never deletes one.
+Never changes a topic or a queue that exists, so an operator's settings stay, and never deletes one. Only
+`PriorityTopics` adds to a queue's settings.
 """
 
-from collections.abc import Mapping
-from contextlib import suppress
-from typing import Any
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack, suppress
+from typing import Any, NamedTuple
 
 from penstock.client import (
     QueueDescription,
@@ -15,6 +16,7 @@ from penstock.client import (
     UnknownTopicError,
     blocking,
 )
+from penstock.client.celery import timeouts
 from penstock.client.celery.names import Names
 from penstock.client.celery.settings import Settings
 
@@ -34,6 +36,13 @@ BROADCAST = _KEPT | {"retention_ms": BROADCAST_MS}
 BINDINGS = _KEPT | {"cleanup_policy": "compact"}
 
 
+class _Clients(NamedTuple):
+    """The clients with one timeout. Each starts with its first call."""
+
+    admin: blocking.Admin
+    producer: blocking.Producer[bytes, bytes]
+
+
 class Cluster:
     """A producer and an admin client, which threads may share. All calls may raise the client's errors."""
 
@@ -45,23 +54,45 @@ class Cluster:
         """
         self.settings = settings
         self.names = Names(settings.prefix)
-        self._credentials = credentials = settings.credentials()
-        timeout_ms = settings.publish_timeout_ms or (PUBLISH_TIMEOUT_MS if is_forked else None)
-        self.admin = blocking.Admin(settings.bootstrap, credentials=credentials, timeout_ms=timeout_ms)
-        self.producer: blocking.Producer[bytes, bytes] = blocking.Producer(
-            settings.bootstrap, credentials=credentials, delivery_timeout_ms=timeout_ms
-        )
+        self.on_described: Callable[[str, QueueDescription], None] = lambda _queue, _described: None
+        """Is given each result of `describe`."""
+        self._credentials = settings.credentials()
+        self._timeout_ms = settings.publish_timeout_ms or (PUBLISH_TIMEOUT_MS if is_forked else None)
+        self._clients = {self._timeout_ms: self._open(self._timeout_ms)}
+        """By their timeout."""
         self._topics: set[str] = set()
         """The topics that were seen to exist."""
-        self.admin.open()
-        self.producer.open()
+
+    def _open(self, timeout_ms: int | None) -> _Clients:
+        bootstrap, credentials = self.settings.bootstrap, self._credentials
+        clients = _Clients(
+            blocking.Admin(bootstrap, credentials=credentials, timeout_ms=timeout_ms),
+            blocking.Producer(bootstrap, credentials=credentials, delivery_timeout_ms=timeout_ms),
+        )
+        clients.admin.open()
+        clients.producer.open()
+        return clients
+
+    def _current(self) -> _Clients:
+        timeout_ms = timeouts.current_ms() or self._timeout_ms
+        return self._clients.get(timeout_ms) or self._clients.setdefault(timeout_ms, self._open(timeout_ms))
+
+    @property
+    def admin(self) -> blocking.Admin:
+        """The admin client with the timeout of the caller's attempt."""
+        return self._current().admin
+
+    @property
+    def producer(self) -> blocking.Producer[bytes, bytes]:
+        """The producer with the timeout of the caller's attempt."""
+        return self._current().producer
 
     def close(self) -> None:
         """Deliver what was sent, and close the clients."""
-        try:
-            self.producer.close()
-        finally:
-            self.admin.close()
+        with ExitStack() as stack:
+            for admin, producer in list(self._clients.values()):
+                stack.callback(admin.close)
+                stack.callback(producer.close)
 
     def consumer(self, **settings: Any) -> blocking.Consumer[bytes, bytes]:
         """Open a consumer, which the caller must close."""
@@ -81,7 +112,7 @@ class Cluster:
         try:
             self.admin.describe_topic(name)
         except UnknownTopicError:
-            with suppress(TopicExistsError):
+            with suppress(TopicExistsError), timeouts.changing():
                 self.admin.create_topic(name, partitions=1, config=config)
         self._topics.add(name)
 
@@ -99,27 +130,16 @@ class Cluster:
         for topic in topics:
             self.make_topic(topic, TASKS)
         self.make_topic(dead, DEAD)
-        try:
-            self.describe(queue)
-        except UnknownQueueError:
-            name, deliveries = self.names.queue(queue), self.settings.max_deliveries
-            with suppress(QueueExistsError):
-                self.admin.create_queue(name, topics, dead_letter_topic=dead, max_deliveries=deliveries)
+        name, deliveries = self.names.queue(queue), self.settings.max_deliveries
+        with timeouts.changing():
+            try:
+                self.admin.describe_queue(name)
+            except UnknownQueueError:
+                with suppress(QueueExistsError):
+                    self.admin.create_queue(name, topics, dead_letter_topic=dead, max_deliveries=deliveries)
 
     def describe(self, queue: str) -> QueueDescription:
-        """Describe one of kombu's queues."""
-        return self.admin.describe_queue(self.names.queue(queue))
-
-    def count(self, queue: str) -> int:
-        """Return how many messages wait, delayed ones included. The number may be a second old."""
-        summary = self.describe(queue).summary
-        if summary.error is not None:
-            raise summary.error
-        return 0 if summary.counts is None else summary.counts.waiting
-
-    def purge(self, queue: str) -> int:
-        """Drop the messages that wait, delayed ones included, and return their number."""
-        try:
-            return self.admin.purge_queue(self.names.queue(queue)).purged
-        except UnknownQueueError:
-            return 0
+        """Describe one of kombu's queues. A worker does so from time to time."""
+        described = self.admin.describe_queue(self.names.queue(queue))
+        self.on_described(queue, described)
+        return described

@@ -5,17 +5,20 @@ A setting that cannot be honoured is refused if ignoring it would be unsafe, and
 
 import os
 import ssl
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
 import grpc
+from kombu.transport import TRANSPORT_ALIASES
 from kombu.utils.url import url_to_parts
 
 from penstock.client import tls
+from penstock.client.celery import apps, timeouts
 from penstock.client.celery.log import warn_once
 from penstock.client.celery.names import PREFIX
 from penstock.client.celery.priorities import DEFAULT_STEPS, read_steps
+from penstock.client.celery.shared_warnings import warn_once_for_all
 
 SCHEME = "penstock"
 DEFAULT_PORT = 9092
@@ -25,9 +28,20 @@ OPTIONS = {"lease_ms": (1_000, 12 * 3_600_000), "max_deliveries": (1, 10_000), "
 _OPTIONS_OF_KOMBU = frozenset(
     {"max_retries", "interval_start", "interval_step", "interval_max", "connect_retries_timeout", "errback", "callback"}
 )
-_OPTIONS_OF_REDIS = frozenset({"priority_steps", "queue_order_strategy", "sep"})
+_OPTIONS_OF_REDIS = frozenset(
+    {"priority_steps", "queue_order_strategy", "sep", "socket_timeout", "socket_connect_timeout"}
+)
 """`sep` only spells the names of Redis's lists."""
 _STRATEGIES = ("round_robin", "priority", "sorted")
+_TIMEOUTS = ("socket_timeout", "socket_connect_timeout", "connect_retries_timeout")
+_DEFAULT_CONNECT_TIMEOUTS_S = (4, 5)
+"""Celery and kombu pass these as if the program had set them."""
+_DEFAULT_RETRIES = 3
+"""Celery's, which kombu copies to the transport options."""
+FEW_RETRIES_MS = 4_000
+"""The time for an attempt if a program has limited only their number. It is Celery's timeout for connecting."""
+_SCHEMES_OF_KAFKA = frozenset({"kafka", "confluentkafka"})
+"""A URL with one of these may name a node."""
 _TLS_KEYS = {"ca_certs": "ca", "certfile": "certificate", "keyfile": "key", "password": "key_password"}
 """The keys of `broker_use_ssl`, and the arguments of `tls` for them. For Redis, the keys begin with `ssl_`."""
 _TLS_VARIABLES = {
@@ -55,6 +69,16 @@ class Settings:
     """Redis's steps, ascending. Empty if the program has configured neither them nor `queue_order_strategy`."""
     queue_order_strategy: str = "round_robin"
     """As with Redis, "priority" prefers the queues that a worker names first, and "sorted" goes by their names."""
+    limit_ms: int | None = field(default=None, compare=False)
+    """How long an attempt to send may take by the program's limits for other brokers. None if it has set none."""
+
+    def attempt_ms(self, *, few_retries: bool = False) -> int | None:
+        """Return how long an attempt to send or to connect may take, or None for the clients' own timeouts.
+
+        The limits for other brokers do not bind a worker, where a retry that cannot be sent becomes a dead letter.
+        """
+        limit_ms = self.limit_ms or (FEW_RETRIES_MS if few_retries else None)
+        return self.publish_timeout_ms or (None if limit_ms is None or apps.is_worker() else limit_ms)
 
     def credentials(self) -> grpc.ChannelCredentials | None:
         """Read the files for TLS. Raises InvalidRequestError."""
@@ -66,12 +90,60 @@ def settings_of(connection: Any) -> Settings:
     urls = [url_to_parts(url if "://" in url else f"{SCHEME}://{url}") for url in connection.alt]
     if others := sorted({url.scheme for url in urls} - {SCHEME}):
         raise ValueError(f"all broker URLs must begin with {SCHEME}://, and one begins with {others[0]}://")
+    _refuse_other_broker(connection)
     addresses = {_address(url.hostname, url.port) for url in urls} or {_address(connection.hostname, connection.port)}
     prefix = _prefix([connection.virtual_host, *(url.path for url in urls)])
     token = next((url.password for url in urls if url.password), connection.password)
     options = _options(connection.transport_options)
     order = _order(connection.transport_options)
-    return Settings(tuple(sorted(addresses)), prefix, _tls_arguments(connection.ssl, token), **options, **order)
+    limit_ms = _limit_ms(connection, apps_of(addresses, prefix))
+    arguments = _tls_arguments(connection.ssl, token)
+    return Settings(tuple(sorted(addresses)), prefix, arguments, **options, **order, limit_ms=limit_ms)
+
+
+def apps_of(addresses: Collection[str], prefix: str) -> list[Any]:
+    """Return this process's apps of Celery that have one of these addresses as their broker, with this prefix."""
+
+    def is_meant(app: Any) -> bool:
+        urls = [url for url in apps.urls_of(app) if _address(url.hostname, url.port) in addresses]
+        paths = {(path or "").strip("/") for path in [app.conf.broker_vhost, *(url.path for url in urls)]} - {""}
+        return bool(urls) and prefix in (paths or {DEFAULT_PREFIX})
+
+    return list(filter(is_meant, apps.configured()))
+
+
+def has_few_retries(options: Mapping[str, Any]) -> bool:
+    """Return whether transport options allow fewer retries than Celery does by default."""
+    return isinstance(retries := options.get("max_retries"), int) and retries < _DEFAULT_RETRIES
+
+
+def _refuse_other_broker(connection: Any) -> None:
+    """Refuse a leftover URL beside `broker_transport`. kombu drops the scheme of a single URL, but its app has it."""
+    address = _address(connection.hostname, connection.port)
+    urls = [url for app in apps.configured() if app.conf.broker_transport for url in apps.urls_of(app)]
+    schemes = {url.scheme for url in urls if _address(url.hostname, url.port) == address}
+    others = TRANSPORT_ALIASES.keys() - _SCHEMES_OF_KAFKA - {SCHEME}
+    if schemes and schemes <= others and connection.port != DEFAULT_PORT:  # with that port, it has always worked
+        raise ValueError(
+            f"the broker URL begins with {min(schemes)}://, but broker_transport is Penstock's. Let the URL begin with "
+            f"{SCHEME}://, or remove broker_transport. The environment variable CELERY_BROKER_URL overrides the setting"
+        )
+
+
+def _limit_ms(connection: Any, own_apps: list[Any]) -> int | None:
+    """Return the shortest timeout that the program has set, or FEW_RETRIES_MS if it has limited only the retries."""
+    seconds = [connection.transport_options.get(name) for name in _TIMEOUTS]
+    is_set = any(apps.is_set(app, "broker_connection_timeout") for app in own_apps)
+    if is_set or connection.connect_timeout not in _DEFAULT_CONNECT_TIMEOUTS_S:
+        seconds.append(connection.connect_timeout)
+    limits_retries = any(map(_limits_retries, own_apps))
+    return min(filter(None, map(timeouts.ms_of, seconds)), default=FEW_RETRIES_MS if limits_retries else None)
+
+
+def _limits_retries(app: Any) -> bool:
+    policy = app.conf.task_publish_retry_policy if apps.is_set(app, "task_publish_retry_policy") else None
+    limits = [(options or {}).get("max_retries") for options in (policy, app.conf.broker_transport_options)]
+    return not app.conf.task_publish_retry or any(limit is not None for limit in limits)
 
 
 def _address(host: str | None, port: int | None) -> str:
@@ -94,12 +166,12 @@ def _order(given: Mapping[str, Any]) -> dict[str, Any]:
     if steps is None and strategy is None:
         return {}
     if strategy not in (None, *_STRATEGIES):
-        warn_once(f"queue_order_strategy is {strategy!r:.100}, not one of {', '.join(_STRATEGIES)}: using round_robin")
+        warn_once_for_all(f"queue_order_strategy is {strategy!r:.100}, not one of {', '.join(_STRATEGIES)}")
         strategy = None
     try:
         steps = DEFAULT_STEPS if steps is None else read_steps(steps)
     except ValueError as error:
-        warn_once(f"{error}: using the default steps")
+        warn_once_for_all(f"{error}: using the default steps")
         steps = DEFAULT_STEPS
     return {"priority_steps": steps, "queue_order_strategy": strategy or "round_robin"}
 

@@ -8,6 +8,7 @@ import pytest
 
 from penstock.client.celery.broker import close_brokers
 from penstock.client.celery.log import warn_once
+from penstock.client.celery.shared_warnings import LOGGED
 from penstock.client.local.cluster import DevCluster
 from tests.cluster.celery.messaging import Messaging, open_messaging
 from tests.cluster.celery.sites import Site, open_site
@@ -23,6 +24,7 @@ def node(start_cluster: Callable[..., DevCluster]) -> DevCluster:
 def _own_brokers() -> Iterator[None]:
     """The transport keeps its clients until the process ends."""
     warn_once.cache_clear()
+    LOGGED[:] = bytes(len(LOGGED))
     yield
     close_brokers()
 

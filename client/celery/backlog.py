@@ -1,0 +1,123 @@
+"""Counts and purges the tasks that wait in a queue. While it has workers, those that are not due are left out.
+
+That is as with Redis, where the workers hold them. A queue knows a task's delay only once it has opened its job, so the
+later records of a delayed topic are read here.
+"""
+
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+
+from penstock.client import (
+    QueueDescription,
+    QueuePartitionDescription,
+    Record,
+    TopicPartition,
+    UnknownQueueError,
+    UnknownTopicError,
+)
+from penstock.client.celery.cluster import Cluster
+from penstock.client.celery.log import LOG
+from penstock.client.celery.names import priority_of
+from penstock.protocol.limits import MAX_SETTLEMENTS, NOT_BEFORE_HEADER
+
+POLL_S = 0.1
+STALL_S = 30.0
+"""How long the reading of a topic may make no progress."""
+
+
+def count(cluster: Cluster, queue: str, *, only_due: bool) -> int:
+    """Return how many messages wait. With `only_due`, it is as many as `purge` would drop. It may be a second old."""
+    described = _described(cluster, queue)
+    waiting = 0 if described.summary.counts is None else described.summary.counts.waiting
+    for one in _delayed(cluster, queue, described) if only_due and described.workers else ():
+        unread_due = sum(1 for _ in _unread_due(cluster, one, one.end_offset or 0))
+        waiting -= one.counts.waiting - _open_due(one) - unread_due
+    return waiting
+
+
+def purge(cluster: Cluster, queue: str, *, only_due: bool) -> int:
+    """Drop the messages that wait, and return their number. `only_due` spares the others if the queue has workers."""
+    name = cluster.names.queue(queue)
+    try:
+        if not only_due or not (described := _described(cluster, queue)).workers:
+            return cluster.admin.purge_queue(name).purged
+        delayed = _delayed(cluster, queue, described)
+        ends, spared = cluster.admin.purge_queue(name, validate_only=True).below, {one.topic for one in delayed}
+        purged = cluster.admin.purge_queue(name, below=[end for end in ends if end.topic not in spared]).purged
+    except UnknownQueueError:
+        return 0
+    listed = cluster.admin.list_leases(name, all_open=True) if any(map(_open_due, delayed)) else []
+    due = {(job.topic, job.partition, job.offset) for job in listed if job.topic in spared and job.state == "waiting"}
+    end_of = {(end.topic, end.partition): end.offset for end in ends}
+    for one in delayed:
+        offsets = _unread_due(cluster, one, end_of.get((one.topic, one.partition), 0))
+        due.update((one.topic, one.partition, offset) for offset in offsets)
+    return purged + _drop(cluster, name, sorted(due, key=lambda job: job[2]))
+
+
+def _described(cluster: Cluster, queue: str) -> QueueDescription:
+    described = cluster.describe(queue)
+    if described.summary.error is not None:
+        raise described.summary.error
+    return described
+
+
+def _delayed(cluster: Cluster, queue: str, described: QueueDescription) -> list[QueuePartitionDescription]:
+    return [one for one in described.partitions if one.topic == cluster.names.delayed(queue, priority_of(one.topic))]
+
+
+def _open_due(partition: QueuePartitionDescription) -> int:
+    counts = partition.counts
+    return counts.open - counts.leased - counts.dying - counts.delayed
+
+
+def _unread_due(cluster: Cluster, described: QueuePartitionDescription, end: int) -> Iterator[int]:
+    """Yield the offsets below `end` of the records that are due, and that the queue has not opened yet."""
+    unread = described.counts.waiting - described.counts.delayed - _open_due(described)
+    start = (described.start_offset or 0) if described.end_offset is None else described.end_offset - unread
+    if start < end:
+        now_ms = time.time_ns() // 1_000_000
+        records = _records(cluster, TopicPartition(described.topic, described.partition), start, end)
+        yield from (record.offset for record in records if _due_ms(record) <= now_ms)
+
+
+def _records(cluster: Cluster, partition: TopicPartition, start: int, end: int) -> Iterator[Record[bytes, bytes]]:
+    reader, until_s = cluster.consumer(), time.monotonic() + STALL_S
+    try:
+        with suppress(UnknownTopicError):  # its tasks are gone
+            reader.assign({partition: start})
+            while reader.position(partition) < end:
+                if records := reader.poll(timeout=POLL_S):
+                    yield from (record for record in records if record.offset < end)
+                    until_s = time.monotonic() + STALL_S
+                elif time.monotonic() >= until_s:
+                    raise ConnectionError(f"topic {partition.topic!r} could not be read for {STALL_S:.0f} s")
+    finally:
+        reader.close()
+
+
+def _due_ms(record: Record[bytes, bytes]) -> int:
+    try:
+        return int(dict(record.headers).get(NOT_BEFORE_HEADER) or 0)
+    except ValueError:
+        return 0
+
+
+def _drop(cluster: Cluster, name: str, jobs: list[tuple[str, int, int]]) -> int:
+    """Drop jobs, whose offsets ascend. Only an open job can be dropped, and each one makes room for a later one."""
+    dropped, unreached = 0, 0
+    for first in range(0, len(jobs), MAX_SETTLEMENTS):
+        left, changed = jobs[first : first + MAX_SETTLEMENTS], 1
+        while left and changed:
+            outcomes = cluster.admin.change_jobs(name, "drop", left)
+            left = [one.job[:3] for one in outcomes if one.state == "unread"]
+            dropped += (changed := sum(one.changed for one in outcomes))
+        unreached += len(left)
+    if unreached:
+        LOG.warning(
+            "%d due tasks are not purged, since queue %r is full of delayed ones. Raise its limit with "
+            "`penstock queue alter %s --max-open N`, and purge again",
+            *(unreached, name, name),
+        )
+    return dropped
