@@ -7,7 +7,7 @@ from kombu.transport import TRANSPORT_ALIASES, virtual
 
 from penstock import __version__
 from penstock.client import OutcomeUnknownError, UnavailableError
-from penstock.client.celery import dead_letters, worker
+from penstock.client.celery import dead_letters, flower, tokens, worker
 from penstock.client.celery.bell import Bell
 from penstock.client.celery.broker import broker_for
 from penstock.client.celery.channel import Channel
@@ -42,6 +42,8 @@ class Transport(virtual.Transport):  # type: ignore[misc]  # kombu has no types
         """The index of the channel that is asked first for a message."""
         worker.adapt()
         dead_letters.adapt()
+        tokens.adapt()
+        flower.adapt(client)
 
     def driver_version(self) -> str:
         """Return Penstock's version."""
