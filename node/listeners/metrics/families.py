@@ -21,7 +21,7 @@ from penstock.node.listeners.metrics.partition_counts import (
     PartitionChangeCounter,
     problem_counts,
 )
-from penstock.node.listeners.metrics.queue_counts import QueueFigures
+from penstock.node.listeners.metrics.queue_counts import PriorityBacklog, QueueFigures
 from penstock.node.network.tls.credentials import CertificateFiles
 from penstock.node.partitions import Partition
 from penstock.node.partitions.scrub.scrubber import Scrubber
@@ -350,6 +350,17 @@ def queue_metrics(figures: QueueFigures, cache_limit: int) -> Iterator[Metric]:
     yield counter("penstock_queue_jobs", "Jobs that have left a queue", (*_QUEUE, "outcome"), ended)
     expired = [(key, one.counts.expired) for key, one in queues]
     yield counter("penstock_queue_expired_leases", "Leases that ran out", _QUEUE, expired)
+    yield from _priority_metrics(figures.priorities)
+
+
+def _priority_metrics(backlogs: Sequence[PriorityBacklog]) -> Iterator[Metric]:
+    labels, rows = (*_QUEUE, "priority"), [((one.queue, one.priority), one) for one in backlogs]
+    text = "Jobs of a priority that are neither leased nor given up"
+    yield gauge("penstock_queue_priority_waiting_jobs", text, labels, [(key, one.waiting) for key, one in rows])
+    text = "Waiting jobs of a priority that are known not to be due"
+    yield gauge("penstock_queue_priority_delayed_jobs", text, labels, [(key, one.delayed) for key, one in rows])
+    text, ages = "Age of the oldest unsettled job of a priority", [(key, one.oldest_age_ms / 1000) for key, one in rows]
+    yield gauge("penstock_queue_priority_oldest_job_seconds", text, labels, ages)
 
 
 # ---- tiers

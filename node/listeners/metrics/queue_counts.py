@@ -15,14 +15,46 @@ from penstock.node.coordinators.queue.local_coordinators import LocalQueueCoordi
 from penstock.node.process.scheduling import LoopWorkBudget
 from penstock.node.services.health.selection import Backlog, Urgency, choose
 from penstock.raft.metadata.image import MetadataImage, queues_index
+from penstock.raft.metadata.queues import QueueInfo
 from penstock.v1 import queue_service_pb2 as pb
 
 MAX_QUEUES = 1_000
 """How many queues have their jobs shown. A round counts as many of the others."""
+MAX_PRIORITIES = 16
+"""How many priorities of a queue are shown, the highest first. The others are counted together as "lower"."""
 ROUND_PARTITIONS = 20_000
 """A round counts no further queue once it has counted this many partitions."""
 QUEUE_ITEMS, PARTITION_ITEMS, JOBS_PER_ITEM = 20, 3, 50
 """The estimated work for counting a queue, in the items of LoopWorkBudget."""
+
+
+class PriorityBacklog(NamedTuple):
+    """The jobs of one priority of a queue."""
+
+    queue: str
+    priority: str
+    waiting: int
+    delayed: int
+    oldest_age_ms: int
+
+
+def priority_backlogs(info: QueueInfo, partitions: Sequence[pb.QueuePartition]) -> list[PriorityBacklog]:
+    """Sum up the counts of a queue's partitions by priority, the highest first."""
+    priorities = sorted({info.priorities.get(one.topic, 0) for one in partitions}, reverse=True)
+    labels = {priority: str(priority) if rank < MAX_PRIORITIES else "lower" for rank, priority in enumerate(priorities)}
+    counts: dict[str, list[pb.QueueCounts]] = {label: [] for label in labels.values()}
+    for one in partitions:
+        counts[labels[info.priorities.get(one.topic, 0)]].append(one.counts)
+    return [
+        PriorityBacklog(
+            info.name,
+            label,
+            waiting=sum(one.waiting for one in some),
+            delayed=sum(one.delayed for one in some),
+            oldest_age_ms=max(one.oldest_age.ToMilliseconds() for one in some),
+        )
+        for label, some in counts.items()
+    ]
 
 
 class QueueFigures(NamedTuple):
@@ -33,6 +65,8 @@ class QueueFigures(NamedTuple):
     cached_bytes: int = 0
     shown: Sequence[pb.QueueSummary] = ()
     """The summaries of the queues that are shown, sorted by name. Their only setting is `max_open`."""
+    priorities: Sequence[PriorityBacklog] = ()
+    """Only of the shown queues that have priorities."""
 
 
 class _Counted(NamedTuple):
@@ -41,12 +75,17 @@ class _Counted(NamedTuple):
     summary: pb.QueueSummary
     backlog: Backlog
     urgency: Urgency
+    priorities: Sequence[PriorityBacklog]
 
 
-def _counted(summary: pb.QueueSummary, former: _Counted | None) -> _Counted:
+def _counted(info: QueueInfo, description: pb.DescribeQueueResponse, former: _Counted | None) -> _Counted:
+    summary = pb.QueueSummary()
+    summary.CopyFrom(description.summary)  # a part of a message would keep all its partitions in memory
+    summary.settings.max_open = info.settings.max_open
     size, age_s = summary.counts.waiting - summary.counts.delayed, summary.counts.oldest_age.seconds
     backlog = Backlog(size, age_s) if former is None else former.backlog.then(size, age_s)
-    return _Counted(summary, backlog, backlog.urgency(has_members=summary.workers > 0))
+    urgency = backlog.urgency(has_members=summary.workers > 0)
+    return _Counted(summary, backlog, urgency, priority_backlogs(info, description.partitions))
 
 
 class QueueCountMonitor:
@@ -76,8 +115,9 @@ class QueueCountMonitor:
         chosen = sorted(self._chosen)
         await self._count(image, {name: coordinators[name] for name in chosen}, pace)
         cached_bytes = sum(one.core.context.cached_bytes for one in self._coordinators.all())
-        shown = [counted[ids[name]].summary for name in chosen if ids[name] in counted]
-        self.figures = QueueFigures(len(coordinators), cached_bytes, shown)
+        shown = [counted[ids[name]] for name in chosen if ids[name] in counted]
+        priorities = [backlog for one in shown for backlog in one.priorities]
+        self.figures = QueueFigures(len(coordinators), cached_bytes, [one.summary for one in shown], priorities)
 
     def left_out(self) -> int:
         """Return how many of this node's queues have no metrics, also while nobody reads them."""
@@ -103,8 +143,10 @@ class QueueCountMonitor:
             partitions_left -= partitions
             await pace.admit(QUEUE_ITEMS + PARTITION_ITEMS * partitions + queue.context.open_jobs // JOBS_PER_ITEM)
             former = counted.pop(queue_id, None)
-            if (summary := self._summary(coordinator, names_by_id[queue_id])) is not None:
-                counted[queue_id] = _counted(summary, former)
+            info = self._image().queues.get(names_by_id[queue_id])
+            if info is not None and coordinator.state is CoordinatorState.ACTIVE:  # it may have moved or gone meanwhile
+                description = administration.description(coordinator, info.name, with_details=bool(info.priorities))
+                counted[queue_id] = _counted(info, description, former)
 
     async def _own(self, image: MetadataImage, pace: LoopWorkBudget) -> dict[str, QueueCoordinator]:
         """Return the coordinators that serve on this node, by the names of their queues."""
@@ -118,12 +160,3 @@ class QueueCountMonitor:
                 if (coordinator := serving.get(queues_index(name, len(topic.partitions)))) is not None:
                     coordinators[name] = coordinator
         return coordinators
-
-    def _summary(self, coordinator: QueueCoordinator, name: str) -> pb.QueueSummary | None:
-        """Return None if the queue has moved or was deleted since the round began."""
-        info = self._image().queues.get(name)
-        if info is None or coordinator.state is not CoordinatorState.ACTIVE:
-            return None
-        summary = administration.description(coordinator, name, with_details=False).summary
-        summary.settings.max_open = info.settings.max_open
-        return summary

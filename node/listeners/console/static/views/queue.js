@@ -27,6 +27,11 @@ const PARTITION_COLUMNS = [
   ...COUNT_COLUMNS,
   { name: "Reading", sort: (row) => (row.error ? 0 : 1), cell: (row) => (row.error ? h("span", { title: row.error.message }, badge("fails", "bad")) : "ok") },
 ];
+const PRIORITY_COLUMNS = [
+  { name: "Priority", class: "number", sort: (row) => row.priority, cell: (row) => row.priority },
+  { name: "Topics", class: "name", cell: (row) => h("span", {}, row.topics.flatMap((topic, index) => [index ? ", " : "", topicLink(topic)])) },
+  ...COUNT_COLUMNS,
+];
 const LEASE_COLUMNS = [
   ...PLACE_COLUMNS,
   { name: "Offset", class: "number", sort: (lease) => Number(lease.offset), cell: (lease) => recordLink(lease, lease.offset) },
@@ -43,6 +48,8 @@ export async function showQueue(main, state) {
   const [stale, troubles] = [h("div", { class: "troubles" }), h("div", { class: "troubles" })];
   const [tiles, settings, moreLeases] = [h("div", { class: "tiles" }), h("div", { class: "scrolling" }), h("p", { class: "muted" })];
   const partitions = new Table(`Partitions of ${name}`, PARTITION_COLUMNS, { none: "The queue has no topic yet, or none that you may see." });
+  const priorities = new Table(`Priorities of ${name}`, PRIORITY_COLUMNS);
+  const prioritiesPart = h("div", { hidden: true }, h("h2", {}, "Priorities"), priorities.element);
   const workers = new Table(`Workers of ${name}`, workerColumns(name), { none: "No worker holds a job, or has called in the last 10 seconds." });
   const leases = new Table(`Leases of ${name}`, LEASE_COLUMNS);
   let drawn = ""; // the troubles that are shown: screen readers would say them again
@@ -57,6 +64,9 @@ export async function showQueue(main, state) {
     drawn = texts.join();
     drawTiles(tiles, answer);
     drawSettings(settings, answer.summary);
+    const levels = byPriority(answer);
+    prioritiesPart.hidden = !levels.length;
+    priorities.update(levels);
     partitions.update(answer.partitions);
     workers.update(answer.workers);
     const isHidden = Number(answer.summary.counts.leased) > 0 && answer.partitions.every((row) => !Number(row.counts.leased));
@@ -73,7 +83,7 @@ export async function showQueue(main, state) {
     const leasesTitle = h("h2", {}, "Leases");
     fill(
       main,
-      heading(name, actions(summary, rights, () => load().catch(() => {}))), stale, troubles, tiles,
+      heading(name, actions(summary, rights, () => load().catch(() => {}))), stale, troubles, tiles, prioritiesPart,
       h("h2", {}, "Partitions"), partitions.element,
       h("h2", {}, "Workers"), workers.element,
       leasesTitle, whose, leases.element, moreLeases,
@@ -94,6 +104,20 @@ function actions({ queue, settings }, rights, changed) {
       ? [letters ? button("Retry", () => retryJobs(queue, changed)) : null, button("Purge", () => purgeQueue(queue, changed)), button("Delete", () => removeQueue(queue))]
       : null,
   ];
+}
+
+/** Return a row for each priority, the highest first, with the sums of its partitions. A queue without any has none. */
+function byPriority({ summary, partitions }) {
+  const given = new Map(Object.entries(summary.settings.priorities ?? {}));
+  if (!given.size) return [];
+  const priorityOf = (topic) => given.get(topic) ?? 0;
+  const topics = [...new Set([...given.keys(), ...summary.topics])].sort();
+  return [...new Set(topics.map(priorityOf))].sort((one, other) => other - one).map((priority) => {
+    const all = partitions.filter((row) => priorityOf(row.topic) === priority).map((row) => row.counts);
+    const sums = ["waiting", "put_back", "leased", "done", "given_up"].map((field) => [field, all.reduce((sum, one) => sum + Number(one[field]), 0)]);
+    const [oldest] = all.map((one) => one.oldest_age).filter(Boolean).sort((one, other) => milliseconds(other) - milliseconds(one));
+    return { priority, topics: topics.filter((topic) => priorityOf(topic) === priority), counts: { ...Object.fromEntries(sums), oldest_age: oldest } };
+  });
 }
 
 function workerColumns(queue) {
@@ -154,6 +178,14 @@ function drawTiles(element, { summary, workers }) {
   );
 }
 
+function prioritySettings({ priorities, lower_priority_percent: percent, include_priority_topics: includes }) {
+  if (!Object.keys(priorities ?? {}).length && !percent && !includes) return [];
+  return [
+    ["lower_priority_percent", count(percent), "The least share of the jobs that goes to lower priorities while they wait"],
+    ["include_priority_topics", includes ? "yes" : "no", "Whether workers also get the topics with a priority that they have not named"],
+  ];
+}
+
 function drawSettings(element, { settings, counts, coordinator }) {
   const start = settings.start === "QUEUE_START_BY_DURATION" ? `${exactDuration(settings.start_duration ?? "0s")} back` : word(settings.start, "QUEUE_START_");
   const rows = [
@@ -163,6 +195,7 @@ function drawSettings(element, { settings, counts, coordinator }) {
     ["ordered", settings.ordered ? "yes" : "no", "Whether a job waits for earlier ones with its key"],
     ["start", start, "Where the queue begins in a topic that is new to it"],
     ["max_open", count(settings.max_open), `The queue is full at this many open jobs. It now has ${count(counts.open)}`],
+    ...prioritySettings(settings),
     ["coordinator", coordinator === undefined ? "none" : `node ${coordinator}`, "The node that hands out the jobs, chosen by the cluster"],
   ].map(([name, value, text]) => h("tr", {}, h("th", { scope: "row", class: "mono" }, name), h("td", {}, value), h("td", { class: "wide muted" }, text)));
   const head = h("tr", {}, ["Setting", "Value", "Meaning"].map((name) => h("th", { scope: "col" }, name)));
