@@ -5,8 +5,9 @@ is leased, put back, delayed or waiting for its key, and "settled" once it is do
 is written to the dead-letter topic, if there is one, as a "dead letter". See docs/queue-concepts.md.
 """
 
+import copy
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Literal, NamedTuple, TypeAlias
 
 from penstock.client.admin.calls import PAGE_SIZE, AdminCaller
@@ -51,6 +52,26 @@ class QueueSettings:
     """The least share of the jobs that goes to lower priorities while they wait."""
     include_priority_topics: bool = False
     """Workers also get the jobs of topics in `priorities` that they have not named, if they may read them."""
+
+
+PRIORITY_SETTINGS = ("priorities", "lower_priority_percent", "include_priority_topics")
+"""The settings that need feature level 23. Their defaults are all false."""
+
+
+def has_priorities(settings: Mapping[str, Any]) -> bool:
+    """Return whether any of PRIORITY_SETTINGS differs from its default, given fields of QueueSettings."""
+    return any(settings.get(name) for name in PRIORITY_SETTINGS)
+
+
+def without_priorities(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of QueueSettings that version 0.20 has."""
+    return {name: value for name, value in settings.items() if name not in PRIORITY_SETTINGS}
+
+
+def settings_fields(settings: QueueSettings) -> dict[str, Any]:
+    """Return settings as output and backups have them: with PRIORITY_SETTINGS only if the queue uses one of them."""
+    values = asdict(settings)
+    return values if has_priorities(values) else without_priorities(values)
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,8 +245,10 @@ def settings_message(**settings: Any) -> pb.QueueSettings:
     for name, (least, most) in _RANGES.items():
         if name in given:
             _check_number(name, given[name], least, most)
-    for topic, priority in given.get("priorities", {}).items():
-        _check_number(f"the priority of topic {topic!r}", priority, -limits.MAX_PRIORITY, limits.MAX_PRIORITY)
+    if "priorities" in given:
+        given["priorities"] = _checked_priorities(given["priorities"])
+    if not isinstance(includes := given.get("include_priority_topics", False), bool):
+        raise invalid(f"include_priority_topics is {includes!r}, not True or False")
     if "start" in given:
         one_of("start", given["start"], _STARTS)
         if (given["start"] == "by_duration") != ("start_duration_ms" in given):
@@ -236,6 +259,18 @@ def settings_message(**settings: Any) -> pb.QueueSettings:
     for name, ms in durations.items():
         getattr(message, name).FromMilliseconds(ms)
     return message
+
+
+def _checked_priorities(priorities: object) -> dict[str, int]:
+    if not isinstance(priorities, Mapping):
+        raise invalid(f"priorities is a {type(priorities).__name__}, not a mapping like {{'resets': 10}}")
+    for topic, priority in priorities.items():
+        if not isinstance(topic, str):
+            raise invalid(f"priorities has the key {topic!r:.100}, not the name of a topic as in {{'resets': 10}}")
+        if problem := limits.topic_name_problem(topic):
+            raise invalid(f"a priority needs the name of a topic: {problem}")
+        _check_number(f"the priority of topic {topic!r}", priority, -limits.MAX_PRIORITY, limits.MAX_PRIORITY)
+    return dict(priorities)
 
 
 def _check_number(name: str, value: object, least: int, most: int) -> None:
@@ -323,7 +358,7 @@ async def create_queue(
 ) -> QueueSettings:
     """See `Admin.create_queue`."""
     request = pb.CreateQueueRequest(queue=name, settings=settings, topics=_names(topics), validate_only=validate_only)
-    return _settings((await operate(caller, "CreateQueue", request)).settings)
+    return await submit_settings(caller, request)
 
 
 async def alter_queue(
@@ -331,7 +366,25 @@ async def alter_queue(
 ) -> QueueSettings:
     """See `Admin.alter_queue`."""
     request = pb.AlterQueueRequest(queue=name, settings=settings, validate_only=validate_only)
-    return _settings((await operate(caller, "AlterQueue", request, repeatable=True)).settings)
+    return await submit_settings(caller, request)
+
+
+async def submit_settings(caller: AdminCaller, request: pb.CreateQueueRequest | pb.AlterQueueRequest) -> QueueSettings:
+    """Create or alter a queue. Raises UNSUPPORTED, before any change, if a node is too old for its priorities.
+
+    Such a node would ignore them, so a dry run goes first. A newer node refuses that while the cluster has an old one.
+    """
+    asked, method = request.settings, type(request).__name__.removesuffix("Request")
+    is_new = any(asked.priorities.values()) or asked.lower_priority_percent or asked.include_priority_topics
+    if is_new and not request.validate_only:
+        dry_run = copy.deepcopy(request)
+        dry_run.validate_only = True
+        await submit_settings(caller, dry_run)
+    answer = await operate(caller, method, request, repeatable=method == "AlterQueue")
+    if is_new and not answer.settings.HasField("lower_priority_percent"):
+        text = f"queue {request.queue!r} cannot have priorities until all nodes run version 0.21: upgrade them first"
+        raise PenstockError(Reason.UNSUPPORTED, text)
+    return _settings(answer.settings)
 
 
 async def delete_queue(caller: AdminCaller, name: str, *, force: bool, validate_only: bool) -> None:

@@ -335,7 +335,7 @@ class _PreviewJob:
         problem = await self._queues.follow((), {one.source_name: one.name for one in result.topics})
         result.obstacles += filter(None, [*self._queues.left_out, problem])
         result.groups = sorted([*result.groups, *self._queues.there])
-        result.notes += self._queues.notes
+        result.notes += [*self._queues.notes, *self._queues.warnings]
         return sorted(self._queues.there)
 
     async def add_retention(self) -> None:

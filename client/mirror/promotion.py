@@ -442,7 +442,7 @@ class PromotionJob:
         if self._options.with_groups:
             await self._persist(lambda: self._queues.follow(topics, planned), "queues are not copied", "Try again")
             _refuse([f"{one}. --exclude-group leaves it out" for one in self._queues.left_out if one != OLD_TARGET])
-            notes = (*self._queues.left_out, *self._queues.notes)
+            notes = (*self._queues.left_out, *self._queues.notes, *self._queues.warnings)
             self.result.notes += [one for one in notes if one not in self.result.notes]
 
     async def _copy_queues(self) -> None:

@@ -20,10 +20,10 @@ from dataclasses import asdict, dataclass, replace
 from itertools import pairwise
 from typing import NamedTuple
 
-from penstock.client.admin.queues import QueueSettings, QueueSummary
+from penstock.client.admin.queues import QueueSettings, QueueSummary, has_priorities, without_priorities
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.plans.queue_plan import LOG_START, PAGE_JOBS, pages_of
+from penstock.client.backup.plans.queue_plan import LOG_START, PAGE_JOBS, lacks_priorities, pages_of, renamed_priorities
 from penstock.client.errors import UnknownQueueError
 from penstock.client.mirror.ends import OutputBarrier
 from penstock.client.mirror.errors import MirrorError
@@ -43,6 +43,8 @@ from penstock.v1 import queue_service_pb2 as pb
 OLD_TARGET = "queues do not follow until all nodes of this cluster are upgraded"
 ONLY_HERE = "is only here. If it reads a copy, it gives all of its jobs: delete it if it is old"
 SAME_CLUSTER = "does not follow within one cluster. In the copy it begins where its setting `start` says"
+PRIORITIES_ASKED_MS = 60_000
+"""A target that is too old for priorities is asked again after this time."""
 
 Names = Mapping[str, str]
 """The names of topics in one cluster, by their names in the other."""
@@ -206,6 +208,15 @@ class _TopicCopies:
     """The names here of those that are no longer mirrored."""
     ends: Mapping[TopicPartition, int]
     """The high watermarks here, of the partitions whose logs at the source are known to continue their copies."""
+    present: frozenset[str]
+    """The names of all topics here."""
+
+    def settings_here(self, settings: QueueSettings) -> QueueSettings:
+        """Return a queue's settings with the topics' names here. A topic that is no copy gets no priority."""
+        names, letters = self.names, settings.dead_letter_topic or ""
+        own = {topic: one for topic, one in settings.priorities.items() if topic in names or topic not in self.present}
+        priorities = renamed_priorities(own, {**names, **self.followed})
+        return replace(settings, dead_letter_topic=names.get(letters, letters) or None, priorities=priorities)
 
 
 @dataclass(frozen=True, slots=True)
@@ -253,6 +264,7 @@ def _topic_copies(followed: Names, present: Mapping[str, TargetTopic], barrier: 
         names=names,
         promoted=frozenset(name for name in names.values() if name in present and not present[name].mirror),
         ends={partition: copy.end for partition, copy in barrier.copies.items() if copy.bounds},
+        present=frozenset(present),
     )
 
 
@@ -292,6 +304,8 @@ class QueueFollower:
         """Queues that have workers at the source."""
         self.notes: list[str] = []
         """Notes on queues that are not copied, and do not block a promotion."""
+        self.warnings: list[str] = []
+        """Sentences on queues that are copied without some of their settings."""
         self._source = source
         self._target = target
         self._queue_selection = own
@@ -305,13 +319,16 @@ class QueueFollower:
         """This round's other errors."""
         self._tokens: dict[str, str] = {}
         """The tokens that allow this round to write, by the topics' names here. A dry run has none."""
+        self._takes_priorities = False
+        self._ask_again_ms = 0
+        """When to ask the target again whether it takes priorities, if it did not."""
 
     async def follow(self, topics: Collection[TargetTopic], planned: Names | None = None) -> str:
         """Copy the queues of `topics`, in one round. Return why that is incomplete, or "".
 
         A dry run passes no `topics`, but `planned`: the topics' names here, by their names at the source.
         """
-        self._refusals, self._temporary_errors = set(), []
+        self._refusals, self._temporary_errors, self.warnings = set(), [], []
         read_ms = self._target.clock.monotonic_ms()
         self._tokens = {topic.name: topic.setting.token for topic in topics}
         names = planned or {topic.setting.origin.topic: topic.name for topic in topics}
@@ -323,6 +340,7 @@ class QueueFollower:
                 else:
                     read_ms = await self._follow(self._source, names, topics, read_ms)
             self.left_out = []  # not reached after an error: a round that broke off does not clear earlier refusals
+        self.warnings.sort()
         if self._refusals:
             self.left_out = sorted(self._refusals)
         if self._temporary_errors:
@@ -410,7 +428,23 @@ class QueueFollower:
                 raise PenstockError(Reason.QUEUE_EXISTS, f"another queue of its name reads topic {min(foreign)} here")
             is_live = queue.here is not None and not copies.promoted.isdisjoint(queue.here.topics)
             progress = queue.progress_to_write(copies.ends)
-            await self._copy(queue.there, queue.here, progress, copies.names, is_live=is_live)
+            settings = await self._supported(queue, copies.settings_here(queue.there.settings))
+            await self._copy(
+                replace(queue.there, settings=settings), queue.here, progress, copies.names, is_live=is_live
+            )
+
+    async def _supported(self, queue: _QueueCopy, settings: QueueSettings) -> QueueSettings:
+        """Return the settings without the priorities if the target is too old for them, and warn of that."""
+        values, now_ms = asdict(settings), self._target.clock.monotonic_ms()
+        if not has_priorities(values):
+            return settings
+        if not self._takes_priorities and now_ms >= self._ask_again_ms:
+            self._takes_priorities = await self._target.takes_priorities(queue.name, exists=queue.here is not None)
+            self._ask_again_ms = now_ms + PRIORITIES_ASKED_MS
+        if self._takes_priorities:
+            return settings
+        self.warnings.append(f"queue {queue.name!r} is copied {lacks_priorities(values)}")
+        return QueueSettings(**without_priorities(values))
 
     async def _copy(
         self, queue: QueueSummary, here: QueueSummary | None, progress: Progress, names: Names, *, is_live: bool
@@ -419,9 +453,7 @@ class QueueFollower:
 
         The progress goes first: a queue that is in use here refuses it, and a new one must not start at the log end.
         """
-        is_dry_run = not self._tokens
-        dead_letter_topic = queue.settings.dead_letter_topic or ""
-        settings = replace(queue.settings, dead_letter_topic=names.get(dead_letter_topic, dead_letter_topic) or None)
+        is_dry_run, settings = not self._tokens, queue.settings
         if here is None:
             await self._create(queue.name, settings, is_dry_run=is_dry_run)
             if is_dry_run:  # the queue was not created, so there is nothing to check the other calls against
@@ -435,6 +467,7 @@ class QueueFollower:
             changes = asdict(settings)
             del changes["ordered"]  # it cannot be altered
             changes["dead_letter_topic"] = settings.dead_letter_topic or ""  # None would leave it as it is
+            changes["priorities"] = dict.fromkeys(here.settings.priorities if here else (), 0) | changes["priorities"]
             await self._target.alter_queue_copy(queue.name, validate_only=is_dry_run, **changes)
 
     async def _create(self, name: str, settings: QueueSettings, *, is_dry_run: bool) -> None:

@@ -484,6 +484,8 @@ class MirrorRunner:
             self._coverage.offsets_ms = min(follower.complete_ms, queues.complete_ms)
             self._leave_out("groups", left_out := follower.left_out + queues.left_out)
             self._messages.say("left out", "", "\n".join(left_out))
+            if queues.warnings or not why:  # a round that broke off says nothing about them
+                self._messages.say("queues", "", "\n".join(queues.warnings))
             for partition in copier.partitions():
                 partition.core.offsets_trouble = trouble
             await self._target.clock.sleep_ms(OFFSETS_MS)

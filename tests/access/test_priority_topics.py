@@ -1,10 +1,13 @@
 """The topics with a priority that a queue gives to workers which have not named them, on a node with access control."""
 
+import copy
+import json
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from penstock.client import blocking
+from penstock.protocol.limits import MAX_QUEUE_TOPICS
 from penstock.v1 import queue_service_pb2 as pb
 from tests.access.test_queues import node, site
 from tests.cluster.queues.queueing import PATIENCE_S, seconds
@@ -105,3 +108,53 @@ def test_a_queue_begins_in_the_included_topics_that_whoever_sets_them_may_read(s
     site.stub.AlterQueue(pb.AlterQueueRequest(queue=site.queue, settings=settings), timeout=PATIENCE_S, metadata=[olga])
     assert topics_of(site) == [site.topic, urgent]
     site.jobs.until(waiting=8)
+
+
+def test_priorities_are_shown_only_for_the_topics_that_a_user_may_describe_and_others_stay(site):
+    site.admin.create_queue(site.queue, [site.topic], priorities={site.topic: 1, "secret": 2})
+    site.grant_operator()
+    site.shell("acl", "add", site.olga, "--describe", f"queue:{site.queue}")
+    assert site.operate("alter", "--priority", "hers=3")["settings"]["priorities"] == {site.topic: 1, "hers": 3}
+    assert site.operate("describe")["queues"][0]["settings"]["priorities"] == {site.topic: 1}
+    assert site.shell("queue", "list", *site.as_olga)["queues"][0]["settings"]["priorities"] == {site.topic: 1}
+    site.shell("acl", "add", site.olga, "--describe", "cluster")  # as backups and mirrors have it
+    assert site.operate("describe")["queues"][0]["settings"]["priorities"] == {site.topic: 1, "hers": 3, "secret": 2}
+
+
+def test_the_audit_log_has_the_changed_priorities_up_to_a_limit(site, node):
+    def last_change():
+        lines = map(json.loads, (node.data_dir(1) / "audit.log").read_text().splitlines())
+        return [line for line in lines if line["event"] == "change"][-1]["settings"]
+
+    site.admin.create_queue(site.queue)
+    site.admin.alter_queue(site.queue, priorities={f"t{number}": 1 for number in range(1000)})
+    assert last_change()[100:] == [{"name": "more_priorities", "new": 900}]
+    site.admin.alter_queue(site.queue, priorities={"t7": 0})
+    assert last_change() == [{"name": "priority", "topic": "t7", "old": 1, "new": 0}]
+
+
+def test_finished_retention_keeps_the_jobs_of_an_included_topic_before_any_worker_has_come(site):
+    urgent = filled(site, "urgent", 3, {"finished_retention_ms": 0})
+    site.admin.create_queue(site.queue, priorities={urgent: 1}, include_priority_topics=True)
+    other = copy.copy(site.jobs)
+    other.queue, other.topic = f"{site.queue}-other", urgent
+    other.settle(other.take(3))
+    site.jobs.settle(site.jobs.call("Take", topics=[urgent], wait=seconds(45)).jobs)
+    wait_until(lambda: site.admin.list_offsets(urgent, "earliest"), lambda starts: starts[0].offset == 1)
+    assert site.admin.purge_queue(site.queue).purged == 2
+
+
+@pytest.mark.nightly
+def test_a_topic_beyond_the_limits_of_the_queue_is_left_out(site):
+    first, second = filled(site, "first"), filled(site, "second")
+    site.admin.create_queue(site.queue, [site.topic])
+    for number in range(MAX_QUEUE_TOPICS - 2):  # a deleted topic keeps its place
+        site.admin.create_topic(name := f"{site.queue}-{number}", 1)
+        site.admin.reset_queue(site.queue, "earliest", topics=[name])
+        site.admin.delete_topic(name)
+    site.admin.alter_queue(site.queue, priorities={first: 2, "late": 1}, include_priority_topics=True)
+    site.admin.alter_queue(site.queue, priorities={second: 1})
+    site.admin.create_topic("late", 1)
+    site.grant_worker()
+    let_read(site, site.mailer, "*")
+    assert drain(site, 8) == [first] * 2 + [site.topic] * 6

@@ -342,14 +342,25 @@ class BackupAdmin(Admin):
         request = queue_pb.CreateQueueRequest(
             queue=name, settings=queues.settings_message(**settings), validate_only=validate_only, is_copy=True
         )
-        await queues.operate(self._caller, "CreateQueue", request)
+        await queues.submit_settings(self._caller, request)
 
     async def alter_queue_copy(self, name: str, *, validate_only: bool = False, **settings: Any) -> None:
         """Like `alter_queue`, but no quota refuses it."""
         request = queue_pb.AlterQueueRequest(
             queue=name, settings=queues.settings_message(**settings), validate_only=validate_only, is_copy=True
         )
-        await queues.operate(self._caller, "AlterQueue", request, repeatable=True)
+        await queues.submit_settings(self._caller, request)
+
+    async def takes_priorities(self, queue: str, *, exists: bool) -> bool:
+        """Return whether all nodes are new enough for a queue to have priorities. It changes nothing."""
+        try:
+            submit = self.alter_queue_copy if exists else self.create_queue_copy
+            await submit(queue, validate_only=True, include_priority_topics=True)
+        except PenstockError as error:
+            if error.reason is not Reason.UNSUPPORTED:
+                raise
+            return False
+        return True
 
     async def prefix_quotas(self) -> quota_pb.ListPrefixQuotasResponse:
         """Return the quotas of prefixes with their origins. Raises UnknownCallError before version 0.21."""

@@ -5,11 +5,11 @@ What cannot be read is saved as the former backup has it. Rules are numbered as 
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, replace
+from dataclasses import replace
 from typing import Any
 
 from penstock.client.admin.descriptions import TopicDescription
-from penstock.client.admin.queues import QueueSummary
+from penstock.client.admin.queues import QueueSummary, settings_fields
 from penstock.client.backup.calls.leaders import BackupLeaders, logs_of
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.create import positions
@@ -82,7 +82,9 @@ class PositionSaver:
 
         async def read(queue: QueueSummary) -> None:
             with suppress(UnknownQueueError):  # it was deleted meanwhile
-                await save(queue.name, asdict(queue.settings), await self._cluster.read_queue_state(queue.name))
+                await save(
+                    queue.name, settings_fields(queue.settings), await self._cluster.read_queue_state(queue.name)
+                )
 
         try:
             listed = await self._cluster.list_queues()

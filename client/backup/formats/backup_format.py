@@ -16,6 +16,7 @@ from typing import Any, NamedTuple, TypeVar
 import google_crc32c
 from google.protobuf.message import DecodeError
 
+from penstock.client.admin.queues import PRIORITY_SETTINGS, has_priorities, without_priorities
 from penstock.client.backup.errors import DamagedObjectError
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.batch import InvalidBatchError
@@ -167,6 +168,8 @@ _OPTIONAL = (
     *(("clusters", ()), ("omitted", None), ("earlier", ()), ("taken_over", "")),
 )
 """The fields that are left out while they have these values, because earlier formats do not have them."""
+_PRIORITIES_LACKING = "its priorities (restore with version 0.21 to keep them)"
+"""Stored among a queue's `other_topics`, which a restore of version 0.20 names as what the queue comes back without."""
 _Entry = TypeVar("_Entry")
 FOLDER = "backups/"
 SUFFIX = ".json"
@@ -242,7 +245,7 @@ class QueueBackup:
 
     name: str
     settings: Mapping[str, Any]
-    """The fields of QueueSettings."""
+    """The fields of QueueSettings, as `settings_fields` returns them."""
     topics: tuple[str, ...]
     """The topics in the backup that the queue has begun to read."""
     other_topics: tuple[str, ...]
@@ -337,8 +340,20 @@ def backup_at(path: str) -> str | None:
 def encode_manifest(manifest: BackupManifest) -> bytes:
     """Serialize a manifest as JSON, with its format number and checksum."""
     fields = asdict(manifest, dict_factory=lambda pairs: dict(one for one in pairs if one not in _OPTIONAL))
+    if manifest.queues:
+        fields["queues"] = [_stored_queue(one) for one in fields["queues"]]
     backup = _text(fields | {"requires": ["catalog"]} if manifest.catalog else fields)
     return f'{{"format":{_format_of(manifest)},"sha256":"{name_of(backup.encode())}","backup":{backup}}}\n'.encode()
+
+
+def _stored_queue(queue: dict[str, Any]) -> dict[str, Any]:
+    """Move the settings of priorities to a field of their own, since version 0.20 fails at a setting that it lacks."""
+    settings = queue["settings"]
+    stored = queue | {"settings": without_priorities(settings)}
+    if has_priorities(settings):
+        stored["priority_settings"] = {name: settings[name] for name in PRIORITY_SETTINGS}
+        stored["other_topics"] = [*queue["other_topics"], _PRIORITIES_LACKING]
+    return stored
 
 
 def _format_of(manifest: BackupManifest) -> int:
@@ -390,7 +405,9 @@ def _manifest(backup: dict[str, Any]) -> BackupManifest:
 
 
 def _queue(queue: dict[str, Any]) -> QueueBackup:
-    return _entry(QueueBackup, queue, topics=tuple(queue["topics"]), other_topics=tuple(queue["other_topics"]))
+    settings = queue["settings"] | queue.get("priority_settings", {})
+    other_topics = tuple(one for one in queue["other_topics"] if one != _PRIORITIES_LACKING)
+    return _entry(QueueBackup, queue, settings=settings, topics=tuple(queue["topics"]), other_topics=other_topics)
 
 
 def _topic(topic: dict[str, Any]) -> TopicBackup:

@@ -15,12 +15,18 @@ from dataclasses import asdict
 from typing import Any, NamedTuple
 
 from penstock.client.admin.descriptions import TopicDescription
-from penstock.client.admin.queues import QueueSummary
+from penstock.client.admin.queues import QueueSummary, has_priorities, settings_fields, without_priorities
 from penstock.client.admin.topic_config import config_message, config_of, reset_names
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.backup.errors import BackupError
 from penstock.client.backup.formats.backup_format import BackupManifest, QueueBackup
-from penstock.client.backup.plans.queue_plan import pages_of, restored_partitions, restored_retries
+from penstock.client.backup.plans.queue_plan import (
+    lacks_priorities,
+    pages_of,
+    renamed_priorities,
+    restored_partitions,
+    restored_retries,
+)
 from penstock.client.backup.plans.restore_options import RestoreOptions
 from penstock.client.backup.plans.restore_plan import TopicToRestore
 from penstock.client.errors import QueueExistsError, TopicExistsError
@@ -145,12 +151,23 @@ class QueueRestore:
         return [target for target in self._found if target.topic.name in saved.topics]
 
     def _settings_of(self, saved: QueueBackup) -> dict[str, Any]:
-        """Return the settings, with the new name of the dead-letter topic (`dlq`)."""
+        """Return the settings, with the new names of the dead-letter topic (`dlq`) and the topics with priorities."""
         dlq, renames = saved.settings["dead_letter_topic"], self._options.renames
         # An earlier run may have restored it under its new name, and this one skips it.
         new_names = {old: new for old, new in renames.items() if new in self._present}
         new_names |= {target.topic.name: target.name for target in self._found}
-        return {**saved.settings, "dead_letter_topic": new_names.get(dlq, dlq)}
+        settings = {**saved.settings, "dead_letter_topic": new_names.get(dlq, dlq)}
+        if "priorities" in settings:
+            settings["priorities"] = renamed_priorities(settings["priorities"], new_names)
+        return settings
+
+    async def _new_settings(self, saved: QueueBackup) -> dict[str, Any]:
+        """Return the settings of a queue that is to be created, as far as the cluster's version has them."""
+        settings = self._settings_of(saved)
+        if not has_priorities(settings) or await self._cluster.takes_priorities(saved.name, exists=False):
+            return settings
+        self._notes.append(f"queue {saved.name!r} comes back {lacks_priorities(settings)}")
+        return without_priorities(settings)
 
     def _plan_existing(self, saved: QueueBackup, queue: QueueSummary) -> None:
         """Plan for an existing queue.
@@ -172,11 +189,11 @@ class QueueRestore:
             raise _refusal(saved.name, "it has workers: stop them, and wait until their leases have ended")
         if gets_state:
             self._planned.append(_QueueToRestore(saved, topics, None, bool(other_topics)))
-        if (topics or not saved.topics) and asdict(queue.settings) != self._settings_of(saved):
+        if (topics or not saved.topics) and settings_fields(queue.settings) != self._settings_of(saved):
             self._notes.append(f"queue {saved.name!r} exists, and keeps its settings, which differ from the backup's")
 
     async def _plan_new(self, saved: QueueBackup, manifest: BackupManifest) -> None:
-        settings, topics = self._settings_of(saved), self._topics_of(saved)
+        settings, topics = await self._new_settings(saved), self._topics_of(saved)
         dlq = settings["dead_letter_topic"]
         restored = next((target for target in self._found if target.name == dlq), None)
         # A node can validate only a dead-letter topic that exists, and has its final settings.

@@ -17,15 +17,25 @@ from penstock.client import (
     QueueSettings,
     UnknownQueueError,
 )
+from penstock.client.admin.queues import settings_fields
 from penstock.client.cli.common.arguments import confirm, confirm_if_typed, delete_each, each, finish, with_errors
 from penstock.client.cli.common.output import EXIT_OK, OutputTable, ask, say, show
 from penstock.client.cli.common.times import parse_duration
+from penstock.client.cli.queues.priorities import (
+    IncludePriorityTopics,
+    LowerPriorityPercent,
+    Priorities,
+    priority_options,
+    warn_of_unread,
+)
 from penstock.client.cli.queues.queue_text import (
     PARTITION_COLUMNS,
     exact_duration,
     head_lines,
     leases_table,
     partitions_table,
+    priorities_table,
+    priority_backlogs,
     queue_document,
     queues_table,
     settings_line,
@@ -144,6 +154,7 @@ def _shown(settings: Settings, queues: Sequence[QueueDescription]) -> list[Outpu
     parts: list[OutputTable | str] = []
     for one in queues:
         parts += [*([""] if parts else []), *head_lines(one.summary)]
+        parts += [priorities_table(backlogs)] if (backlogs := priority_backlogs(one)) else []
         parts += [workers_table(one.workers)] if one.workers else []
         parts += [partitions_table(one.partitions, exact=False)] if one.partitions else []
     return parts
@@ -227,7 +238,7 @@ def _start_option(text: str | None) -> dict[str, Any]:
 
 
 def _show_settings(settings: Settings, name: str, queue_settings: QueueSettings, verb: str) -> int:
-    document = {"queue": name, "settings": asdict(queue_settings), "dry_run": settings.dry_run}
+    document = {"queue": name, "settings": settings_fields(queue_settings), "dry_run": settings.dry_run}
     lines = f"queue {printable(name)} {verb}", settings_line(queue_settings)
     show(settings, document, *([settings_table(queue_settings)] if settings.format is Format.TSV else lines))
     return EXIT_OK
@@ -250,6 +261,9 @@ def create(  # noqa: PLR0913  the options of the command
     ] = False,
     start: Start = None,
     max_open: MaxOpen = None,
+    priority: Priorities = None,
+    lower_priority_percent: LowerPriorityPercent = None,
+    include_priority_topics: IncludePriorityTopics = None,
     if_not_exists: Annotated[bool, typer.Option("--if-not-exists", help="Leave a queue that exists as it is.")] = False,
 ) -> int:
     """Create a queue. Otherwise its first worker does.
@@ -263,6 +277,7 @@ def create(  # noqa: PLR0913  the options of the command
     """
     numbers = {"lease_ms": lease_option(lease), "max_deliveries": max_deliveries, "max_open": max_open}
     changes: dict[str, Any] = {**numbers, **_start_option(start), "dead_letter_topic": dead_letter_topic}
+    changes |= priority_options(priority, lower_priority_percent, include_priority_topics)
 
     async def once(admin: Admin) -> int:
         try:
@@ -273,6 +288,9 @@ def create(  # noqa: PLR0913  the options of the command
             if not if_not_exists:
                 raise
             return _show_settings(settings, name, (await admin.describe_queue(name)).summary.settings, "exists")
+        await warn_of_unread(
+            admin, name, changes["priorities"], created, planned=(topic or []) if settings.dry_run else None
+        )
         return _show_settings(settings, name, created, "could be created" if settings.dry_run else "created")
 
     return ask_about_queues(settings, once)
@@ -291,11 +309,16 @@ def alter(  # noqa: PLR0913  the options of the command
     ] = False,
     start: Start = None,
     max_open: MaxOpen = None,
+    priority: Priorities = None,
+    lower_priority_percent: LowerPriorityPercent = None,
+    include_priority_topics: IncludePriorityTopics = None,
 ) -> int:
     """Change settings of a queue, also while it has workers. The others stay.
 
     \b
-    Example: penstock queue alter mailing --lease 2m --max-deliveries 10
+    Examples:
+      penstock queue alter mailing --lease 2m --max-deliveries 10
+      penstock queue alter mailing --priority resets=10 --priority newsletters=-1
     """
     if no_dead_letter_topic and dead_letter_topic is not None:
         raise typer.BadParameter("--dead-letter-topic and --no-dead-letter-topic cannot be used together")
@@ -304,6 +327,7 @@ def alter(  # noqa: PLR0913  the options of the command
     numbers = {"lease_ms": lease_option(lease), "max_deliveries": max_deliveries, "max_open": max_open}
     new_topic = "" if no_dead_letter_topic else dead_letter_topic
     changes: dict[str, Any] = {**numbers, **_start_option(start), "dead_letter_topic": new_topic}
+    changes |= priority_options(priority, lower_priority_percent, include_priority_topics)
     if all(value is None for value in changes.values()):
         raise typer.BadParameter("nothing to change: give a setting, as in `--lease 2m`")
 
@@ -315,6 +339,7 @@ def alter(  # noqa: PLR0913  the options of the command
             if not settings.dry_run:
                 confirm_if_typed(settings, "Change the dead-letter topic?")
         queue_settings = await admin.alter_queue(name, validate_only=settings.dry_run, **changes)
+        await warn_of_unread(admin, name, changes["priorities"], queue_settings)
         return _show_settings(settings, name, queue_settings, "could be altered" if settings.dry_run else "altered")
 
     return ask_about_queues(settings, once)

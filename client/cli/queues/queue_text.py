@@ -8,7 +8,7 @@ failed too often is "given up", and is "dying" until its record in the dead-lett
 
 from collections.abc import Sequence
 from dataclasses import asdict, fields
-from typing import Any
+from typing import Any, NamedTuple
 
 from penstock.client import (
     JobLease,
@@ -21,6 +21,7 @@ from penstock.client import (
     QueueSummary,
     QueueWorker,
 )
+from penstock.client.admin.queues import settings_fields
 from penstock.client.cli.common.acl_text import hint
 from penstock.client.cli.common.output import Cell, OutputTable, error_document
 from penstock.client.cli.common.times import duration_text, time_text
@@ -31,9 +32,12 @@ from penstock.protocol.reasons import Reason
 COUNT_COLUMNS = ("waiting", "taken", "put_back", "delayed", "done", "given_up", "oldest")
 QUEUE_COLUMNS = ("queue", "topics", "workers", *COUNT_COLUMNS, "note")
 PARTITION_COLUMNS = ("topic", "partition", "start", "end", *COUNT_COLUMNS, "note")
+PRIORITY_COLUMNS = ("priority", "topics", *COUNT_COLUMNS)
 LEASE_COLUMNS = ("worker", "topic", "partition", "offset", "deliveries", "remaining")
 TOPICS_SHOWN = 3
 """How many topics a row of the human-readable list shows."""
+PRIORITIES_SHOWN = 10
+"""How many priorities the line of settings shows."""
 _UNITS = (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1))
 
 
@@ -53,6 +57,37 @@ def _count_cells(counts: QueueCounts | None, *, exact: bool) -> Sequence[Cell]:
     return (*numbers, _duration(counts.oldest_age_ms, exact=exact))
 
 
+def _topics_cell(topics: Sequence[str], *, exact: bool) -> Cell:
+    shown = topics if exact else topics[:TOPICS_SHOWN]
+    return ",".join(shown) + (f" and {len(topics) - len(shown)} more" if shown != topics else "") or None
+
+
+class PriorityBacklog(NamedTuple):
+    """The topics of a queue that have one priority, with the sums of their counts."""
+
+    priority: int
+    topics: list[str]
+    counts: QueueCounts
+
+
+def priority_backlogs(queue: QueueDescription) -> list[PriorityBacklog]:
+    """Return the backlog of each priority, the highest first. A queue without priorities has none."""
+    priorities = queue.summary.settings.priorities
+    topics: dict[int, list[str]] = {}
+    for topic in sorted({*priorities, *queue.summary.topics}) if priorities else ():
+        topics.setdefault(priorities.get(topic, 0), []).append(topic)
+    counts: dict[int, list[QueueCounts]] = {}
+    for one in queue.partitions:
+        counts.setdefault(priorities.get(one.topic, 0), []).append(one.counts)
+    return [PriorityBacklog(one, topics[one], _summed(counts.get(one, ()))) for one in sorted(topics, reverse=True)]
+
+
+def _summed(counts: Sequence[QueueCounts]) -> QueueCounts:
+    names = (one.name for one in fields(QueueCounts) if one.name != "oldest_age_ms")
+    oldest_ms = max((one.oldest_age_ms for one in counts if one.oldest_age_ms is not None), default=None)
+    return QueueCounts(**{name: sum(getattr(one, name) for one in counts) for name in names}, oldest_age_ms=oldest_ms)
+
+
 # ---- Tables. With `exact` they are for programs: lists of names are complete, and times are in ms.
 
 
@@ -60,10 +95,8 @@ def queues_table(queues: Sequence[QueueSummary], *, exact: bool) -> OutputTable:
     """Return a table with a row for each queue."""
     rows: list[Sequence[Cell]] = []
     for one in queues:
-        shown = one.topics if exact else one.topics[:TOPICS_SHOWN]
-        topics = ",".join(shown) + (f" and {len(one.topics) - len(shown)} more" if shown != one.topics else "")
-        workers = None if one.counts is None else one.workers
-        rows.append((one.name, topics or None, workers, *_count_cells(one.counts, exact=exact), _note(one)))
+        topics, workers = _topics_cell(one.topics, exact=exact), None if one.counts is None else one.workers
+        rows.append((one.name, topics, workers, *_count_cells(one.counts, exact=exact), _note(one)))
     return OutputTable(QUEUE_COLUMNS, rows)
 
 
@@ -91,6 +124,15 @@ def partitions_table(partitions: Sequence[QueuePartitionDescription], *, exact: 
     return OutputTable(PARTITION_COLUMNS, rows)
 
 
+def priorities_table(backlogs: Sequence[PriorityBacklog]) -> OutputTable:
+    """Return a table for people, with a row for each priority."""
+    rows = [
+        (one.priority, _topics_cell(one.topics, exact=False), *_count_cells(one.counts, exact=False))
+        for one in backlogs
+    ]
+    return OutputTable(PRIORITY_COLUMNS, rows)
+
+
 def workers_table(workers: Sequence[QueueWorker]) -> OutputTable:
     """Return a table for people, with a row for each worker."""
     rows = [(one.worker, one.leased, _duration(one.idle_ms, exact=False)) for one in workers]
@@ -111,11 +153,30 @@ def leases_table(leases: Sequence[JobLease], *, exact: bool, every: bool = False
 
 def settings_table(settings: QueueSettings) -> OutputTable:
     """Return the settings for programs."""
-    values = asdict(settings) | {"ordered": str(settings.ordered).lower()}
+    values = settings_fields(settings)
+    values |= {name: str(value).lower() for name, value in values.items() if isinstance(value, bool)}
+    if "priorities" in values:
+        values["priorities"] = ",".join(_priority_words(settings)) or None
     return OutputTable(tuple(values), [tuple(values.values())])
 
 
 # ---- Lines for people.
+
+
+def _priority_words(settings: QueueSettings) -> list[str]:
+    """Return the priorities as --priority takes them, the highest first."""
+    return [f"{topic}={priority}" for topic, priority in sorted(settings.priorities.items(), key=lambda one: -one[1])]
+
+
+def _priority_facts(settings: QueueSettings) -> list[str]:
+    words, percent = _priority_words(settings), settings.lower_priority_percent
+    more = f" and {len(words) - PRIORITIES_SHOWN:,} more" if len(words) > PRIORITIES_SHOWN else ""
+    facts = (
+        (words, f"priorities {' '.join(words[:PRIORITIES_SHOWN])}{more}"),
+        (percent, f"{percent}% for lower priorities"),
+        (settings.include_priority_topics, "includes priority topics"),
+    )
+    return [text for is_set, text in facts if is_set]
 
 
 def settings_line(settings: QueueSettings) -> str:
@@ -128,6 +189,7 @@ def settings_line(settings: QueueSettings) -> str:
         "ordered by key" if settings.ordered else "not ordered",
         f"start {settings.start if ago_ms is None else '-' + exact_duration(ago_ms)}",
         f"max open {settings.max_open:,}",
+        *_priority_facts(settings),
     ]
     return "  " + ", ".join(facts)
 
@@ -219,7 +281,7 @@ def summary_document(queue: QueueSummary) -> dict[str, Any]:
         "full": queue.full,
         "warnings": list(queue.warnings),
         **_count_fields(queue.counts),
-        "settings": asdict(queue.settings),
+        "settings": settings_fields(queue.settings),
     }
     return _with_errors(
         document, dead_letter_error=queue.dead_letter_error, write_error=queue.write_error, error=queue.error
@@ -227,9 +289,13 @@ def summary_document(queue: QueueSummary) -> dict[str, Any]:
 
 
 def queue_document(queue: QueueDescription) -> dict[str, Any]:
-    """Return a queue as a JSON object, with its workers and partitions."""
+    """Return a queue as a JSON object, with its workers and partitions, and its priorities if it has any."""
+    backlogs = [
+        {"priority": one.priority, "topics": one.topics, **asdict(one.counts)} for one in priority_backlogs(queue)
+    ]
     return {
         **summary_document(queue.summary),
+        **({"priorities": backlogs} if backlogs else {}),
         "workers": [asdict(one) for one in queue.workers],
         "partitions": [_partition_document(one) for one in queue.partitions],
     }

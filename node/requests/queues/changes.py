@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from weakref import WeakValueDictionary
 
 from penstock.internal.v1 import controller_pb2
@@ -12,7 +12,7 @@ from penstock.node.cluster.controller import ControllerClient
 from penstock.node.cluster.forwarding import after_write
 from penstock.node.cluster.metadata_propagation import MetadataPropagationWaiter
 from penstock.node.coordinators.queue.local_coordinators import LocalQueueCoordinators
-from penstock.node.guard.access.audit import note_settings
+from penstock.node.guard.access.audit import MAX_USER_DETAILS, note_settings
 from penstock.node.guard.access.authorizer import CallerPermissions
 from penstock.node.process.clock import loop_s
 from penstock.node.process.log_output import RateLimitedLogger
@@ -36,6 +36,9 @@ _REASONS = {
     metadata.REFUSAL_MALFORMED: Reason.INVALID_ARGUMENT,
     metadata.REFUSAL_INVALID: Reason.INVALID_ARGUMENT,
 }
+_TABLES = frozenset({"kept", "priorities"})
+_UNLOGGED_DEFAULTS = {"lower_priority_percent": 0, "include_priority_topics": False}
+"""The audit log does not name these for a new queue."""
 
 Change = Callable[[QueueSettings], QueueSettings]
 
@@ -43,8 +46,18 @@ Change = Callable[[QueueSettings], QueueSettings]
 def _note(old: QueueSettings | None, new: QueueSettings) -> None:
     """Add the changes to the audit log, except the settings kept for Kafka without effect, which may be any text."""
     old_settings = {} if old is None else old._asdict()
-    changed = {key: value for key, value in new._asdict().items() if key != "kept" and value != old_settings.get(key)}
+    before = old_settings or _UNLOGGED_DEFAULTS
+    changed = {key: value for key, value in new._asdict().items() if key not in _TABLES and value != before.get(key)}
     note_settings(old_settings, changed)
+    _note_priorities({} if old is None else dict(old.priorities), dict(new.priorities))
+
+
+def _note_priorities(old: Mapping[str, int], new: Mapping[str, int]) -> None:
+    changed = sorted(topic for topic in {*old, *new} if old.get(topic) != new.get(topic))
+    for topic in changed[:MAX_USER_DETAILS]:
+        note_settings({"priority": old.get(topic, 0)}, {"priority": new.get(topic, 0)}, topic=topic)
+    if len(changed) > MAX_USER_DETAILS:
+        note_settings({}, {"more_priorities": len(changed) - MAX_USER_DETAILS})
 
 
 class QueueChanges:

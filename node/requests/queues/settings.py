@@ -2,7 +2,9 @@
 
 from google.protobuf.duration_pb2 import Duration
 
+from penstock.node.coordinators.queue.operations import check_count
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_QUEUE_TOPICS
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.queues import QueueSettings, name_of_group, name_problem
@@ -45,6 +47,7 @@ def changed_by(message: v1.QueueSettings, settings: QueueSettings) -> QueueSetti
     if message.HasField("start_duration"):
         given["start_duration_ms"] = ms_of(message.start_duration)
         given.setdefault("start", v1.QUEUE_START_BY_DURATION)
+    check_count("priorities", len(message.priorities), 2 * MAX_QUEUE_TOPICS)  # it may replace them all
     priorities = dict(settings.priorities) | dict(message.priorities)
     return settings._replace(**given, priorities=tuple(sorted(one for one in priorities.items() if one[1])))
 

@@ -1,0 +1,188 @@
+"""The priorities of a queue in the command line, the Python client, backups and mirrors, on real nodes."""
+
+import json
+from dataclasses import replace
+
+import grpc
+import pytest
+
+from penstock.client import InvalidRequestError, PenstockError, blocking
+from penstock.client.admin import queues
+from penstock.client.mirror import queues as mirror_queues
+from penstock.protocol.reasons import Reason
+from tests.cluster.mirrors import test_mirror_jobs
+from tests.cluster.mirrors.test_mirror_queues import has_settings
+from tests.cluster.queues.operating_queues import Jobs, Shell
+from tests.waiting import poll_until
+
+pytestmark = pytest.mark.long
+clusters, sites = test_mirror_jobs.clusters, test_mirror_jobs.sites
+
+
+@pytest.fixture
+def admin(clusters):
+    with blocking.Admin(clusters[0].bootstrap) as opened:
+        yield opened
+
+
+@pytest.fixture
+def shell(capsys, clusters):
+    return Shell(capsys, clusters[0].bootstrap)
+
+
+@pytest.fixture
+def jobs(clusters, admin):
+    """A queue with three jobs, and a topic `urgent` with two that it does not read yet."""
+    with grpc.insecure_channel(clusters[0].bootstrap) as channel:
+        made = Jobs(clusters[0].bootstrap, channel).create(admin, 3)
+        made.urgent = f"{made.queue}-urgent"
+        admin.create_topic(made.urgent, 2)
+        with blocking.Producer(made.bootstrap) as producer:
+            for partition in range(2):
+                producer.send(made.urgent, b"now", partition=partition)
+        yield made
+
+
+@pytest.fixture
+def old_nodes(monkeypatch):
+    """While `old_nodes` is not empty, requests and answers lose the fields that a node of version 0.20 lacks."""
+    operate, is_old = queues.operate, []
+
+    async def without_new_fields(caller, method, request, **options):
+        if not is_old or method not in {"CreateQueue", "AlterQueue"}:
+            return await operate(caller, method, request, **options)
+        request = type(request).FromString(request.SerializeToString())
+        for name in queues.PRIORITY_SETTINGS:
+            request.settings.ClearField(name)
+        answer = await operate(caller, method, request, **options)
+        for name in queues.PRIORITY_SETTINGS:
+            answer.settings.ClearField(name)
+        return answer
+
+    monkeypatch.setattr(queues, "operate", without_new_fields)
+    return is_old
+
+
+def test_describe_shows_the_backlog_of_each_priority_and_nothing_new_without_any(shell, jobs):
+    def texts():
+        return "".join(shell.text("queue", "describe", jobs.queue, "--format", form)[0] for form in ("json", "table"))
+
+    assert "priorit" not in texts().lower()
+    words = "--priority", f"{jobs.urgent}=10", "--lower-priority-percent", 5, "--include-priority-topics"
+    out, err = shell.text("queue", "alter", jobs.queue, *words)
+    assert out.endswith(f"priorities {jobs.urgent}=10, 5% for lower priorities, includes priority topics\n")
+    assert "warning" not in err
+    jobs.until(waiting=5)
+    backlogs = shell("queue", "describe", jobs.queue)["queues"][0]["priorities"]
+    assert [(one["priority"], one["topics"], one["waiting"]) for one in backlogs] == [
+        (10, [jobs.urgent], 2),
+        (0, [jobs.topic], 3),
+    ]
+    assert ["10", jobs.urgent, "2"] in [line.split()[:3] for line in texts().splitlines()]
+    assert shell("queue", "alter", jobs.queue, "--lease", "1m")["settings"]["priorities"] == {jobs.urgent: 10}
+    words = "--priority", f"{jobs.urgent}=0", "--lower-priority-percent", 0, "--no-include-priority-topics"
+    shell("queue", "alter", jobs.queue, *words)
+    assert "priorit" not in texts().lower()
+
+
+@pytest.mark.parametrize("words", [("alter",), ("alter", "--dry-run"), ("create",), ("create", "--dry-run")])
+def test_a_priority_without_effect_gets_a_warning(shell, jobs, words):
+    target = [jobs.queue] if words[0] == "alter" else [f"{jobs.queue}-new", "--topic", jobs.topic]
+    options = [f"--priority={topic}=1" for topic in (jobs.topic, jobs.urgent, "typo")]
+    _, unread, missing = shell.text("queue", *words, *target, *options)[1].splitlines()
+    assert f"does not read topic {jobs.urgent} yet" in unread
+    assert "topic typo has a priority, but does not exist" in missing
+
+
+@pytest.mark.parametrize("words", ["a", "a=", "a=1.5", "a=1001", "=1", "a/b=1", "a=1 --priority a=2"])
+def test_a_bad_priority_is_a_usage_error(shell, words):
+    assert "--priority" in shell.text("queue", "alter", "any", "--priority", *words.split(), code=2)[1]
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        *({"priorities": one} for one in (["a"], "a=1", {1: 1}, {"a": "1"}, {"a": True}, {"a": -1001}, {"": 1})),
+        {"include_priority_topics": "no"},
+        {"lower_priority_percent": 51},
+    ],
+)
+def test_the_client_refuses_bad_settings(admin, settings):
+    with pytest.raises(InvalidRequestError, match="priorit"):
+        admin.alter_queue("any", **settings)
+
+
+def test_a_node_that_would_ignore_priorities_changes_nothing(admin, jobs, old_nodes):
+    old_nodes.append(True)
+    for change, name in ((admin.alter_queue, jobs.queue), (admin.create_queue, f"{jobs.queue}-new")):
+        with pytest.raises(PenstockError, match=r"until all nodes run version 0\.21") as raised:
+            change(name, max_deliveries=9, priorities={jobs.topic: 1})
+        assert raised.value.reason is Reason.UNSUPPORTED
+    assert [one.settings.max_deliveries for one in admin.list_queues() if one.name.startswith(jobs.queue)] == [5]
+
+
+@pytest.fixture
+def saved(admin, shell, jobs, tmp_path):
+    """The settings of a queue with priorities, which is deleted with its topics after a backup."""
+    priorities = {jobs.urgent: 10, "later": -1}
+    settings = admin.alter_queue(
+        jobs.queue, priorities=priorities, lower_priority_percent=5, include_priority_topics=True
+    )
+    shell("backup", "create", tmp_path, "--topics", f"{jobs.queue}-*")
+    admin.delete_queue(jobs.queue)
+    for topic in (jobs.topic, jobs.urgent, jobs.dead):
+        admin.delete_topic(topic)
+    return settings
+
+
+def test_a_restore_brings_the_priorities_under_the_new_names(admin, shell, jobs, saved, tmp_path):
+    (stored,) = json.loads(max((tmp_path / "backups").iterdir()).read_text())["backup"]["queues"]
+    assert not stored["settings"].keys() & queues.PRIORITY_SETTINGS  # version 0.20 would fail at them
+    assert "priorities" in stored["other_topics"][0]  # it says that the queue comes back without these
+    renamed = f"{jobs.urgent}-new"
+    words = "--topics", f"{jobs.queue}-*", "--rename", f"{jobs.urgent}={renamed}"
+    assert "comes back without" not in "".join(shell.text("backup", "restore", tmp_path, *words))
+    assert admin.describe_queue(jobs.queue).summary.settings == replace(saved, priorities={renamed: 10, "later": -1})
+    assert sorted(job.topic for job in jobs.take(5)) == [jobs.topic] * 3 + [renamed] * 2
+
+
+@pytest.mark.usefixtures("saved")
+def test_a_restore_to_older_nodes_says_what_it_leaves_out(shell, jobs, old_nodes, tmp_path):
+    old_nodes.append(True)
+    text = "".join(shell.text("backup", "restore", tmp_path))
+    assert "comes back without its priorities" in text
+    assert "only the jobs of the topics that they name" in text
+    jobs.until(waiting=5)
+
+
+async def test_a_mirror_renames_and_removes_priorities_and_gives_none_to_a_topic_that_is_no_copy(sites):
+    urgent, local = f"{sites.name}-urgent", f"{sites.name}-local"
+    await sites.admin.create_topic(urgent, 1)
+    await sites.target.create_topic(local, 1)
+    priorities = {urgent: 10, local: 5, "later": -1}
+    settings = await sites.admin.create_queue(
+        sites.name, [sites.name], priorities=priorities, lower_priority_percent=5, include_priority_topics=True
+    )
+    async with sites.mirror(renames={urgent: f"{urgent}-here"}):
+        await has_settings(sites, replace(settings, priorities={f"{urgent}-here": 10, "later": -1}))
+        off = {"lower_priority_percent": 0, "include_priority_topics": False}
+        await has_settings(
+            sites, await sites.admin.alter_queue(sites.name, priorities=dict.fromkeys(priorities, 0), **off)
+        )
+
+
+async def test_a_mirror_to_older_nodes_goes_on_warns_and_catches_up_after_the_upgrade(sites, old_nodes, monkeypatch):
+    monkeypatch.setattr(mirror_queues, "PRIORITIES_ASKED_MS", 0)
+    settings = await sites.admin.create_queue(sites.name, [sites.name], priorities={sites.name: 1})
+    old_nodes.append(True)
+    warning = f"queue {sites.name!r} is copied without its priorities"
+
+    async def has_warned():
+        return any(warning in text for text in sites.told)
+
+    assert any(warning in text for text in (await sites.preview()).notes)
+    async with sites.mirror():
+        await has_settings(sites, replace(settings, priorities={}))
+        await poll_until(has_warned)
+        old_nodes.clear()
+        await has_settings(sites, settings)
