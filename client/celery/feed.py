@@ -33,7 +33,7 @@ RENEW_S = 0.25
 ACK_S = 0.5
 """How long a greenlet waits for its ack. Celery counts that towards the task's time limit, so an outage must not."""
 WATCH_S = 10.0
-"""How often a worker looks whether its queue stands still. A long poll puts that off."""
+"""How soon a new worker looks again whether its queue stands still. The time doubles, up to REPEAT_S."""
 REPEAT_S = 60.0
 """How often it says so."""
 Outcome: TypeAlias = Literal["done", "requeued", "rejected", "untouched"]
@@ -55,9 +55,9 @@ class Taken(NamedTuple):
 
     @property
     def is_over(self) -> bool:
-        """Whether its lease has ended, so that another worker may have the job."""
+        """Whether its lease has ended, so that another worker may have the job. Nobody gets it after its last lease."""
         lease = self.job.lease
-        return lease.is_lost or lease.is_settled or self.reader.now_ms() >= lease.until_ms
+        return lease.is_settled or (not lease.is_last and (lease.is_lost or self.reader.now_ms() >= lease.until_ms))
 
     def settle(self, outcome: Outcome) -> None:
         """Settle the job in the background. Any thread may call it."""
@@ -90,6 +90,7 @@ class Feed:
         self._reader: QueueReader | None = None
         self._opening = threading.RLock()
         self._watch_s = self._renew_s = 0.0
+        self._watch_after_s = WATCH_S
 
     def open(self) -> QueueReader:
         """Return the reader. The first call creates what is missing of the queue."""
@@ -153,7 +154,8 @@ class Feed:
     def watch(self) -> None:
         """Warn if the queue holds up tasks that are due."""
         if time.monotonic() >= self._watch_s:
-            self._watch_s = time.monotonic() + WATCH_S
+            self._watch_s = time.monotonic() + self._watch_after_s
+            self._watch_after_s = min(2 * self._watch_after_s, REPEAT_S)
             if trouble := _trouble(self._cluster.describe(self.queue)):
                 LOG.warning("%s", trouble)
                 self._watch_s = time.monotonic() + REPEAT_S

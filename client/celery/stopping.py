@@ -14,7 +14,7 @@ from penstock.client import PenstockError
 from penstock.client.celery import broker
 from penstock.client.tasks import is_called_by
 
-ACKS_S = 6.0
+ACKS_S = 5.0
 """For so long after its signal, a worker tries to send its acks even if no node answers."""
 EVENTS_S = 1.0
 """How long its exit waits for its last events."""
@@ -31,9 +31,10 @@ class _Worker:
         self.is_ready = True
 
     def on_signal(self, exitcode: int = 0, **_: Any) -> None:
-        """End a worker that waits for the cluster as it starts. This runs in Celery's signal handler."""
+        """End a worker that waits for the cluster as it starts, or to answer a command. This is a signal handler."""
         self.stopping_s = self.stopping_s or time.monotonic()
-        if not self.is_ready and is_called_by("kombu") and is_called_by("penstock.client.blocking"):
+        is_waiting = is_called_by("kombu") and is_called_by("penstock.client.blocking")
+        if is_waiting and (not self.is_ready or is_called_by("celery.worker.pidbox")):
             raise sys.modules["celery.exceptions"].WorkerShutdown(exitcode)
 
     def on_shutdown(self, **_: Any) -> None:

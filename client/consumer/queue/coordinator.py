@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from penstock.client.checks import invalid
 from penstock.client.consumer.queue.options import QueueConfig, QueueNeeds, check_fits
-from penstock.client.consumer.queue.take_stream import TakeStream
+from penstock.client.consumer.queue.take_stream import STREAM_WAIT_S, TakeStream
 from penstock.client.errors import (
     AccessDeniedError,
     QueueExistsError,
@@ -148,6 +148,8 @@ class QueueCoordinatorClient:
 
     async def take(self, request: pb.TakeRequest, timeout_ms: int) -> pb.TakeResponse:
         """Make one attempt."""
+        if request.wait.seconds > STREAM_WAIT_S and not self._failed_ms:  # so rare a call may as well be forwarded
+            self._find_at_ms = max(self._find_at_ms, self._session.clock.monotonic_ms() + FIND_ATTEMPT_MS)
         return await self._call(self._stream.rpc, request, pb.TakeResponse, timeout_ms)
 
     async def settle(self, request: pb.SettleRequest, timeout_ms: int) -> pb.SettleResponse:

@@ -60,9 +60,7 @@ JobOrMany: TypeAlias = Record[Any, Any] | Iterable[Record[Any, Any]]
 TAKE_WAIT_MS = 1_000
 """How long a Take waits for jobs. An idle worker may need this long to stop."""
 LONG_WAIT_MS = 30_000
-"""The longest wait of a long poll."""
-IDLE_FACTOR = 3
-"""A long poll waits so many times as long as its queue has been idle."""
+"""How long a long poll waits."""
 TAKE_TIMEOUT_MS = 5_000
 """The timeout of a Take, in addition to its wait for jobs."""
 SETTLE_TIMEOUTS_MS = (1_000, 5_000)
@@ -172,8 +170,8 @@ class QueueReader:
         """The Take in flight may wait for jobs, so settlements do not wait for the next one."""
         self._long_until_ms = 0
         """When the Take in flight stops waiting, if it is that of a long poll. Otherwise 0."""
-        self._idle_since_ms: int | None = None
-        """Since when `poll_idly` has found no job, while the worker held none."""
+        self._is_idle = False
+        """`poll_idly` has waited for TAKE_WAIT_MS, and has got neither a job nor an error."""
         self._has_stopped = False
         """`poll_idly` takes no more jobs."""
         self._put_back_number = 0
@@ -250,39 +248,40 @@ class QueueReader:
         return self._separation.turn is self._source
 
     async def poll_idly(self, max_jobs: int, timeout_s: float) -> list[Record[Any, Any]] | None:
-        """Like `poll`, but on an idle queue a timeout of TAKE_WAIT_MS grows, up to LONG_WAIT_MS.
+        """Like `poll`, but after one timeout of TAKE_WAIT_MS in vain, those that follow become long polls.
 
         Jobs that were put back come first. Returns None if the queue has neither answered nor failed in time.
         """
         poll = _Poll(max_jobs, self.now_ms(), int(1000 * timeout_s))
-        if not await self._until(partial(self._has_put_back, self._put_back_number), poll.until_ms + ANSWER_MS):
+        if not await self._until(self._has_put_back, poll.until_ms + ANSWER_MS):
             return None
         if self._has_stopped:
             return []
         if 1000 * timeout_s >= TAKE_WAIT_MS:
             self._prolong(poll)
         if jobs := await self._poll(poll, max_jobs):
-            self._idle_since_ms = None
+            self._is_idle = False
         return jobs if jobs or poll.is_answered or self._coordinator.failing_since_ms is not None else None
 
-    def _has_put_back(self, number: int) -> bool:
+    def _has_put_back(self) -> bool:
+        """Return whether no job is on its way back. If one is, hurry it."""
         self.take_by_hand()
-        if self.core.is_answered(max(number, self._put_back_number)):
+        if self.core.is_answered(self._put_back_number):
             return True
         self.core.send_ms = 0 if self.core.has_unsent else self.core.send_ms
         self.plan()
         return self._has_stopped
 
     def _prolong(self, poll: _Poll) -> None:
-        now_ms = self.now_ms()
-        if self._idle_since_ms is None or self.core.unstarted or self.core.started or self._separation.is_alert:
-            self._idle_since_ms = now_ms
-        poll.most_wait_ms = max(TAKE_WAIT_MS, min(IDLE_FACTOR * (now_ms - self._idle_since_ms), LONG_WAIT_MS))
-        poll.until_ms = max(poll.until_ms, now_ms + poll.most_wait_ms)
+        """A worker that holds jobs may put them back, and its own cancelled Take must not get them."""
+        is_calm = not (self.core.held or self._separation.is_alert or self._coordinator.failing_since_ms is not None)
+        if self._is_idle and is_calm:
+            poll.most_wait_ms, poll.until_ms = LONG_WAIT_MS, max(poll.until_ms, self.now_ms() + LONG_WAIT_MS)
+        self._is_idle = is_calm
 
     def end_long_poll(self) -> None:
-        """End a long poll at once, if there is one. The next polls are short again."""
-        self._idle_since_ms, now_ms = None, self.now_ms()
+        """End a long poll at once, if there is one. The next poll is short again."""
+        self._is_idle, now_ms = False, self.now_ms()
         for poll in self._polls:
             if poll.most_wait_ms > TAKE_WAIT_MS:
                 poll.until_ms, poll.is_answered = now_ms, True

@@ -14,7 +14,6 @@ from kombu import Connection, Queue
 from benchmarks.peers.redis_server import PROGRAM, redis_server
 from penstock.client.celery import intake
 from penstock.client.celery.feed import Taken
-from penstock.client.consumer.queue import reader
 from penstock.client.consumer.queue.coordinator import QueueCoordinatorClient
 from penstock.client.local.cluster import DevCluster
 from tests.cluster.celery.messaging import Inbox, Messaging, open_messaging
@@ -96,7 +95,6 @@ class LongPolls:
 
         self.began_s, self.have_run_out = time.monotonic(), False
         monkeypatch.setattr(QueueCoordinatorClient, "take", noted)
-        monkeypatch.setattr(reader, "IDLE_FACTOR", 1_000)
 
     def await_count(self, count: int) -> None:
         wait_until(lambda: sum(map(bool, self.waiting)) == count, what=f"{count} long polls")
