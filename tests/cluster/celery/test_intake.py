@@ -79,21 +79,22 @@ def test_backlogs_of_preferred_queues_put_nothing_back(kombu: Messaging, monkeyp
 
 
 class LongPolls:
-    """The queues at which a Take waits for longer than any test."""
+    """The queues at which the Take of a long poll waits."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.waiting, take = list[str](), QueueCoordinatorClient.take
 
         async def noted(client: QueueCoordinatorClient, request: Any, timeout_ms: int) -> Any:
-            name = request.queue if request.wait.seconds > 20 else ""
+            name, began_s = request.queue if request.wait.seconds > 20 else "", time.monotonic()
             self.waiting.append(name)
             try:
                 return await take(client, request, timeout_ms)
             finally:
                 self.waiting.remove(name)
-                self.have_run_out |= bool(name) and time.monotonic() > self.began_s + request.wait.seconds
+                self.ended += bool(name)
+                self.have_run_out |= bool(name) and time.monotonic() >= began_s + request.wait.seconds
 
-        self.began_s, self.have_run_out = time.monotonic(), False
+        self.ended, self.have_run_out = 0, False
         monkeypatch.setattr(QueueCoordinatorClient, "take", noted)
 
     def await_count(self, count: int) -> None:
@@ -101,9 +102,8 @@ class LongPolls:
 
 
 @pytest.fixture
-def polls(monkeypatch: pytest.MonkeyPatch) -> Any:
-    yield (polls := LongPolls(monkeypatch))
-    assert not polls.have_run_out
+def polls(monkeypatch: pytest.MonkeyPatch) -> LongPolls:
+    return LongPolls(monkeypatch)
 
 
 def test_a_long_poll_delays_no_new_priority_no_cancel_and_no_close(kombu: Messaging, polls: LongPolls) -> None:
@@ -114,7 +114,7 @@ def test_a_long_poll_delays_no_new_priority_no_cancel_and_no_close(kombu: Messag
     inbox.consumer.cancel_by_queue("cancelled")
     polls.await_count(1)
     inbox.connection.close()
-    assert polls.waiting == []
+    assert (polls.waiting, polls.have_run_out) == ([], False)
 
 
 def test_a_long_poll_brings_a_full_consumer_nothing_to_keep(
@@ -144,7 +144,7 @@ def test_a_suspect_does_not_wait_for_the_long_poll_of_another_queue(kombu: Messa
             raise ZeroDivisionError
     inbox.consumer.add_queue(Queue("jobs"))
     inbox.consumer.consume()
-    assert inbox.receive(1) == ["suspect"]
+    assert (inbox.receive(1), polls.have_run_out) == (["suspect"], False)
 
 
 def test_a_ready_job_whose_lease_has_ended_is_not_handed_out(
@@ -173,6 +173,8 @@ def test_long_polls_leave_a_frozen_node(start_cluster: Callable[..., DevCluster]
         polls.await_count(len(queues))
         cluster.signal(1, signal.SIGSTOP)
         try:
+            wait_until(lambda: polls.ended >= len(queues), what="all long polls have ended")
+            assert not polls.have_run_out
             for queue in queues:
                 kombu.send(queue, queue=queue)
             assert sorted(inbox.receive(len(queues))) == queues
