@@ -54,7 +54,9 @@ def _methods(node: NodeContext, parts: Subsystems, servers: GrpcServers) -> Mapp
     services: dict[str, Any] = {
         "AccessService": parts.access.service(reader),
         "ClusterService": servers.cluster_service,
-        "TopicService": TopicService(parts.records.locator, reader, parts.membership.client),
+        "TopicService": TopicService(
+            parts.records.locator, reader, parts.membership.client, parts.queues.priority_topics
+        ),
         "GroupService": parts.groups.service(reader),
         "QueueService": parts.queues.service(reader),
         "QuotaService": QuotaService(reader, parts.access.changes),

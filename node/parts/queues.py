@@ -42,7 +42,7 @@ LETTER_TIMEOUT_S = 10.0
 class QueueSubsystem(CoordinatingSubsystem):
     """The queue coordinators of one node, and the router that also reaches those of other nodes.
 
-    The listeners use `router` and `changes`.
+    The listeners use `router`, `changes` and `priority_topics`.
     """
 
     coordinators: LocalQueueCoordinators
@@ -76,18 +76,18 @@ class QueueSubsystem(CoordinatingSubsystem):
         self.coordinators = LocalQueueCoordinators(records.coordinator_host, dependencies)
         self.router = QueueRouter(node_id, view, self.coordinators, cluster.readers_forwarder, self._peers)
         self.changes = QueueChanges(view, membership.client, cluster.others, self.coordinators, self.router)
-        self._priority_topics = PriorityTopics(view, self.router)
+        self.priority_topics = PriorityTopics(view, self.router)
         self._health = QueueHealthMonitor(node_id, self._serving_coordinators, limits.session_timeout_ms)
 
     def service(self, reader: MetadataReader) -> QueueService:
         """Return the service for callers at any node."""
         records = self._records
-        return QueueService(self.router, self._priority_topics, self.changes, records.locator, reader, records.quotas)
+        return QueueService(self.router, self.priority_topics, self.changes, records.locator, reader, records.quotas)
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
         """See Subsystem."""
         super().on_image(old, new)
-        self._priority_topics.on_image(old, new)
+        self.priority_topics.on_image(old, new)
 
     def add_services(self, services: ServiceRegistry) -> None:
         """See Subsystem."""

@@ -110,6 +110,18 @@ def test_a_queue_begins_in_the_included_topics_that_whoever_sets_them_may_read(s
     site.jobs.until(waiting=8)
 
 
+def test_a_queue_begins_in_a_new_topic_if_its_creator_could_take_its_jobs(site):
+    first, second = f"{site.queue}-first", f"{site.queue}-second"
+    site.admin.create_queue(site.queue, priorities={first: 1, second: 2}, include_priority_topics=True, start="latest")
+    site.shell("acl", "add", site.olga, "--all", f"topic:{site.queue}-*")
+    site.shell("topic", "create", first, *site.as_olga)
+    site.shell("acl", "add", site.olga, "--read", f"queue:{site.queue}")
+    site.shell("topic", "create", second, *site.as_olga)
+    assert topics_of(site) == [second]
+    send(site, second, 2)
+    site.jobs.until(waiting=2)
+
+
 def test_priorities_are_shown_only_for_the_topics_that_a_user_may_describe_and_others_stay(site):
     site.admin.create_queue(site.queue, [site.topic], priorities={site.topic: 1, "secret": 2})
     site.grant_operator()

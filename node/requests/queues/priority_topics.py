@@ -5,6 +5,7 @@ setting to read a topic, to keep its records from deletion, or to learn whether 
 """
 
 import asyncio
+import contextlib
 from collections.abc import Mapping
 from typing import NamedTuple
 
@@ -17,10 +18,12 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.queues import QueueInfo
 from penstock.raft.metadata.view import MetadataCache
-from penstock.v1.access_service_pb2 import OPERATION_READ, RESOURCE_TYPE_TOPIC
+from penstock.v1.access_service_pb2 import OPERATION_READ, RESOURCE_TYPE_GROUP, RESOURCE_TYPE_TOPIC
 
 NO_ROOM_S = 60.0
 """A topic for which a queue had no room is left out for this long."""
+BEGIN_S = 5.0
+"""The creation of a topic waits at most this long for queues to begin in it."""
 
 TopicNames = Mapping[bytes, str]
 """The names of topics by their ids."""
@@ -85,6 +88,19 @@ class PriorityTopics:
             for topic_id in topic_ids:
                 if not await self._attach(info.name, [topic_id], deadline_s):
                     self._no_room[info.queue_id, topic_id] = loop_s() + NO_ROOM_S
+
+    async def on_created(self, topic: str, permissions: CallerPermissions, timeout_s: float) -> None:
+        """Let the queues that include a new topic begin in it, if its creator could take their jobs. Raises nothing."""
+        image, may, deadline_s = self._view.image, permissions.may, loop_s() + min(timeout_s / 2, BEGIN_S)
+        topic_id = image.topic_ids.get(topic, b"")
+        for name in [name for name, info in image.queues.items() if topic in info.priorities]:
+            is_allowed = may(OPERATION_READ, RESOURCE_TYPE_GROUP, name) and topic_id in self._readable(
+                name, permissions
+            )
+            if is_allowed and loop_s() < deadline_s:
+                with contextlib.suppress(PenstockError, TimeoutError):  # the queue then begins with its first worker
+                    async with asyncio.timeout_at(deadline_s):
+                        await self._attach(name, [topic_id], deadline_s)
 
     async def _attach(self, name: str, topic_ids: list[bytes], deadline_s: float) -> bool:
         """Return whether the queue had room for all these topics."""

@@ -17,6 +17,7 @@ from penstock.node.network.api_messages import topic_message
 from penstock.node.partitions import Partition
 from penstock.node.process.clock import loop_s
 from penstock.node.requests.locator import PartitionLocator
+from penstock.node.requests.queues.priority_topics import PriorityTopics
 from penstock.node.requests.tier_searches import TierSearches
 from penstock.node.requests.trims import log_trimmed
 from penstock.node.requests.validation import refuse_internal
@@ -38,10 +39,17 @@ DEFAULT_TIMEOUT_S = 30.0
 class TopicService(services.TopicServiceServicer):
     """The gRPC handlers for the administration of topics."""
 
-    def __init__(self, locator: PartitionLocator, reader: MetadataReader, controller: ControllerClient) -> None:
+    def __init__(
+        self,
+        locator: PartitionLocator,
+        reader: MetadataReader,
+        controller: ControllerClient,
+        priority_topics: PriorityTopics | None = None,
+    ) -> None:
         self._locator = locator
         self._reader = reader
         self._controller = controller
+        self._priority_topics = priority_topics
         self._tier_searches = TierSearches()
 
     async def CreateTopic(self, request: pb.CreateTopicRequest, context: Context) -> pb.CreateTopicResponse:  # noqa: N802
@@ -49,6 +57,8 @@ class TopicService(services.TopicServiceServicer):
         await self._check_level(request.config.mirror, context, request.config)
         response = await self._controller.create_topic(request, _timeout(context))
         await self._reader.shows(response.metadata_version, context)
+        if self._priority_topics is not None and not request.validate_only:
+            await self._priority_topics.on_created(request.name, PERMISSIONS.get(), _timeout(context))
         return response
 
     async def AlterTopic(self, request: pb.AlterTopicRequest, context: Context) -> pb.AlterTopicResponse:  # noqa: N802

@@ -104,6 +104,9 @@ async def _create(topic: CreatableTopic, request: CreateTopicsRequest, context: 
     except PenstockError as error:
         return CreatableTopicResult(topic.name, NO_ID, _code(topic, error), in_kafkas_words(error), configs=None)
     await wait_for_metadata(context, response.metadata_version)
+    if not request.validate_only:
+        timeout_s = controller_timeout_s(request.timeout_ms)
+        await context.services.queues.priority_topics.on_created(topic.name, permissions.caller, timeout_s)
     created = response.topic
     count, factor = len(created.partitions), created.replication_factor
     # The topic is created, but its settings are not shown.
