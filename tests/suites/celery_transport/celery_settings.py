@@ -3,5 +3,4 @@
 import os
 
 broker_url = os.environ["TEST_BROKER"]
-broker_transport = "penstock.client.celery:Transport"
 result_backend = os.environ["TEST_BACKEND"]
