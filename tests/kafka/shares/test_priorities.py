@@ -24,14 +24,14 @@ async def check_urgent_jobs_go_first(kafka, command, folder, modes):
             await admin.alter_queue(queue.name, priorities={urgent: 10})
             await queue.call("Take", topics=[urgent], max_jobs=1)  # the queue begins in the topic
             for number in range(ORDINARY):
-                await producer.send(queue.topic, b"ordinary", partition=number % len(kafka.node_ids))
-            await asyncio.gather(*[await producer.send(urgent, b"urgent") for _ in range(URGENT)])
+                await producer.send(queue.topic, b"ordinary-%d" % number, partition=number % len(kafka.node_ids))
+            await asyncio.gather(*[await producer.send(urgent, b"urgent-%d" % number) for number in range(URGENT)])
         queue.topic += f",{urgent}"
         with contextlib.ExitStack() as stack:
             workers = Workers(stack, command, queue, folder, modes)
             await queue.until(done=URGENT + ORDINARY)
             await workers.close()
-            taken = [value for value, _ in workers.lines("took ")]
+            taken = [value.partition("-")[0] for value, _ in workers.lines("took ")]
     # Once all urgent jobs are leased, a member may work on ordinary ones while another still has its last batch.
     left_to_lease = [index for index, value in enumerate(taken) if value == "urgent"][-len(modes) * BATCH - 1]
     assert taken[:left_to_lease].count("ordinary") == 0

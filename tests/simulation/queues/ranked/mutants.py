@@ -1,6 +1,5 @@
 """Deliberate bugs of priorities: parts of rule 125 taken away. The worlds with priorities must show each."""
 
-from penstock.node.coordinators.queue.partition import QueuePartition
 from penstock.node.coordinators.queue.priorities import Member, Priorities, Ranking
 from penstock.node.coordinators.queue.queue import Queue
 from tests.mutation import Edit, Mutant, violations
@@ -19,16 +18,18 @@ MUTANTS = [
         "old priorities",
         "a change of the setting is not applied",
         (Queue, "_assign_priorities", "self._assigned is self.info", "self._assigned is not None"),
+        first_seed=2,
     ),
     _mutant(
         "unread jobs are passed",
         "ordinary jobs are given while urgent ones are being read",
         (Ranking, "_holds", "(has_unread or elsewhere)", "elsewhere"),
+        first_seed=11,
     ),
     _mutant(
         "held for ever",
         "a slow read of urgent jobs stops the others for as long as it takes",
-        (Priorities, "may_hold", "self._held_ms < HOLD_MS", "True"),
+        (Priorities, "begin_step", "+= now_ms - self._holds_since_ms", "= 0"),
     ),
     _mutant(
         "each node for itself",
@@ -49,11 +50,11 @@ MUTANTS = [
     _mutant(
         "no reserve",
         "ordinary jobs use up the open jobs",
-        (QueuePartition, "is_full", "len(self.entries) >= self.reserve", "True"),
+        (Priorities, "assign", "max(1, reserve // counts[priority])", "0"),
     ),
     _mutant(
         "an endless reserve",
         "a queue with priorities opens jobs without a limit",
-        (QueuePartition, "is_full", "len(self.entries) >= self.reserve", "not self.reserve"),
+        (Priorities, "assign", "max(1, reserve // counts[priority])", "1_000_000"),
     ),
 ]
