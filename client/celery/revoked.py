@@ -116,6 +116,12 @@ def since_of(
     return since
 
 
+def earliest_ms(since: object) -> int:
+    """Return the earliest time in a task's property SINCE, or 0 if it is not known."""
+    times = list(since.values()) if isinstance(since, Mapping) and ID in since else [0]
+    return min(one if isinstance(one, int) else 0 for one in times)
+
+
 class RevokedNames:
     """When each name was last revoked. One thread may add while others ask.
 
@@ -131,7 +137,7 @@ class RevokedNames:
         for key in revocation.keys():  # noqa: SIM118 - it is no dict
             bucket = self._buckets.get(index := _bucket_of(key), b"")
             if (at := bucket.find(key)) >= 0:
-                if bucket[at + _KEY_BYTES : at + _ENTRY_BYTES] >= time:
+                if bucket[at + _KEY_BYTES : at + _ENTRY_BYTES] > time:
                     continue
                 bucket = bucket[:at] + bucket[at + _ENTRY_BYTES :]
             self._buckets[index] = bucket[-(BUCKET_ENTRIES - 1) * _ENTRY_BYTES :] + (key + time)

@@ -16,7 +16,7 @@ from kombu.asynchronous import get_event_loop
 from penstock.client.celery.broker import broker_for
 from penstock.client.celery.channel import Channel
 from penstock.client.celery.log import LOG
-from penstock.client.celery.revoked import SINCE
+from penstock.client.celery.revoked import SINCE, earliest_ms
 from penstock.client.clock import SystemClock
 from penstock.client.consumer.queue.jobs import Lease
 
@@ -81,14 +81,14 @@ def _apply_async(pool: Any, target: Callable[..., Any], *arguments: Any, **optio
 
 
 class _Start:
-    """A task that Celery passes to its pool. The first of a worker waits here until the revocations are read."""
+    """A task that Celery passes to its pool. At a worker's start, it waits here until the revocations are read."""
 
     def __init__(self, request: Any, channel: Channel) -> None:
         self._request, self._channel = request, channel
         self._lease = channel.lease_of(request.message.delivery_tag)
         """A broadcast has none."""
         self._reader = broker_for(channel.connection.settings).revocations.reader
-        self._reader.await_read()
+        self._reader.await_read(earliest_ms(request.message.properties.get(SINCE)))
         self._is_allowed = False
 
     def decide(self) -> bool:

@@ -4,10 +4,12 @@ import uuid
 from typing import Any
 
 import pytest
+from celery import Celery, _state
+from celery.concurrency.solo import TaskPool
+from celery.worker.request import Request
 
-from penstock.client.celery import revoked
+from penstock.client.celery import revoked, starts
 from penstock.client.celery.revoked import Revocation, RevokedNames, revocations_in, since_of
-from penstock.client.celery.starts import is_over
 from penstock.client.consumer.queue.jobs import Lease
 
 EXCHANGE = "celery.pidbox"
@@ -118,4 +120,20 @@ def test_a_lease_is_over_if_another_worker_may_get_the_job(now_ms: int, flags: l
     lease = Lease(b"", ("topic", 0, 0), "owner", 1_000, 1_000)
     for flag in flags:
         setattr(lease, flag, True)
-    assert is_over(lease, now_ms) is expected
+    assert starts.is_over(lease, now_ms) is expected
+
+
+def test_the_task_of_another_broker_starts_as_usual(monkeypatch: pytest.MonkeyPatch) -> None:
+    starts.install()
+    monkeypatch.setattr(_state._tls, "current_app", None)
+    started = list[int]()
+
+    def note(number: int) -> None:
+        started.append(number)
+
+    with Celery(broker="memory://") as app, app.connection() as connection:
+        noting = app.task(note, name="note", shared=False, lazy=False)
+        noting.apply_async([1], queue="notes")
+        message = connection.default_channel.basic_get("notes")
+        Request(message, app=app, task=noting).execute_using_pool(TaskPool())
+    assert started == [1]

@@ -14,12 +14,13 @@ from tests.waiting import PATIENCE_S, wait_until
 MakeSite = Callable[..., Site]
 NAMES = [f"task-{number}" for number in range(3)]
 LEASE = {"broker_transport_options": {"lease_ms": 4_000}}
+BLOCKING = "tests.cluster.celery.blocking_task"
 nightly = pytest.mark.nightly
 
 
 def hold_tasks(site: Site, pool: str, **options: object) -> None:
     """Have worker a run one task until the gate opens, and hold the others."""
-    site.start("a", options=f"--pool {pool} --concurrency 1 --prefetch-multiplier 5")
+    site.start("a", options=f"--pool {pool} --concurrency 1 --prefetch-multiplier 5 --without-heartbeat")
     site.send("work", "running", "gate")
     site.await_all("start", "running")
     for name in NAMES:
@@ -31,6 +32,7 @@ def hold_tasks(site: Site, pool: str, **options: object) -> None:
     ("pool", "is_late"),
     [
         pytest.param("threads", False, marks=pytest.mark.long),
+        pytest.param("threads", True, marks=nightly),
         pytest.param("prefork", False, marks=pytest.mark.long),
         pytest.param("prefork", True, marks=nightly),
         pytest.param("gevent", False, marks=nightly),
@@ -94,3 +96,33 @@ def test_a_lone_worker_runs_each_task_once_after_a_long_outage(
     site.await_counts(done=4)
     assert site.count("start") == dict.fromkeys(["running", *NAMES], 1)
     assert not site.dead_ids()
+
+
+@nightly
+def test_a_task_that_waits_for_its_rate_limit_is_not_started_either(make_site: MakeSite) -> None:
+    site = make_site(task_annotations={"flaky": {"rate_limit": "4/m"}}, **LEASE)
+    site.start("a")
+    site.send("flaky", "first", retries=2)
+    site.send("flaky", "limited", retries=2)
+    site.await_counts(done=1, leased=1)
+    os.killpg(site.processes["a"].pid, signal.SIGSTOP)
+    site.start("b")
+    site.await_counts(done=2)
+    os.killpg(site.processes["a"].pid, signal.SIGCONT)
+    site.await_log("a", "is not started here")
+    assert site.count("start") == {"first": 1, "limited": 1}
+
+
+@nightly
+def test_the_tasks_behind_one_that_blocks_its_worker_run_once(make_site: MakeSite) -> None:
+    site = make_site(imports=[BLOCKING], **LEASE)
+    site.start("a", options="--pool threads --concurrency 1 --prefetch-multiplier 5")
+    site.app.send_task("block", ["blocking", "gate", 6])
+    site.await_counts(done=1)
+    for name in NAMES:
+        site.send("work", name)
+    site.await_counts(leased=3)
+    site.open_gate("gate")
+    site.await_all("end", *NAMES)
+    site.await_counts(done=4)
+    assert site.count("start") == dict.fromkeys(["blocking", *NAMES], 1)

@@ -1,14 +1,18 @@
 """Revocations that the cluster keeps for workers that did not hear them."""
 
 from collections.abc import Callable
+from contextlib import closing
 
 import pytest
 from celery import chain
 
 from penstock.client import blocking
-from penstock.client.celery import revocations
+from penstock.client.celery import revocation_reader, revocations
+from penstock.client.celery.broker import broker_for
+from penstock.client.celery.revocation_reader import RevocationReader
 from penstock.client.celery.revocations import Revocations
 from penstock.client.celery.revoked import SKEW_MS, Revocation
+from penstock.client.celery.settings import settings_of
 from penstock.client.clock import SystemClock
 from tests.cluster.celery.sites import Site, records
 from tests.waiting import PATIENCE_S, wait_until
@@ -88,6 +92,27 @@ def test_a_worker_stores_what_a_sender_of_0_20_revokes(make_site: MakeSite, monk
     site.start("b", options="--pool threads --queues other")
     site.await_counts("other", done=1)
     assert site.count("start") == {"usual": 1}
+
+
+@pytest.mark.long
+def test_an_old_task_waits_for_the_old_revocations(make_site: MakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(revocation_reader, "READ_S", PATIENCE_S)
+    monkeypatch.setattr(revocation_reader, "LOOK_S", 0.1)
+    site = make_site()
+    cluster = broker_for(settings_of(site.app.connection())).cluster
+    cluster.admin.create_topic(topic := cluster.names.revocations, partitions=1)
+    day_ago_ms = SystemClock().wall_ms() - 86_400_000
+    old = [Revocation(day_ago_ms, "celery.pidbox", [], [f"{part}-{one}" for one in range(1_000)]) for part in range(30)]
+    for value in (b"no revocation", *(one.encode() for one in old)):
+        cluster.producer.send_and_wait(topic, value, timestamp_ms=day_ago_ms)
+    with closing(RevocationReader(cluster)) as reader:
+        reader.await_read(day_ago_ms)
+        assert all(reader.revoked.has(one) for one in reversed(old))
+        site.app.control.revoke("new")
+        wait_until(lambda: reader.revoked.has(Revocation(day_ago_ms, "celery.pidbox", [], ["new"])))
+        cluster.admin.delete_topic(topic)
+        site.app.control.revoke("newer")
+        wait_until(lambda: reader.revoked.has(Revocation(day_ago_ms, "celery.pidbox", [], ["newer"])))
 
 
 @pytest.mark.long
