@@ -29,7 +29,7 @@ REFRESH_MS = 5_000
 """How often the client asks which nodes are fenced, in case it is watching one that is frozen."""
 PROBE_S = 0.5
 """How often a worker that stops asks whether any node is there."""
-SILENT_S = 4.0
+SILENT_S = 3.0
 """It gives up its acks when none has answered for this long."""
 _CAUSE = (
     "This worker could not renew the lease, because the cluster did not answer or the process stood still. If a task "
@@ -172,10 +172,10 @@ class Readers:
 
     async def _probe(self, address: str, on_answer: Callable[[], None]) -> None:
         while True:
-            await asyncio.sleep(PROBE_S)
             with suppress(PenstockError):
                 await self._session.caller.once(_METADATA, _NO_TOPIC, pb.GetMetadataResponse, address, REFRESH_MS)
                 on_answer()
+            await asyncio.sleep(PROBE_S)
 
 
 def _closed() -> ClientClosedError:

@@ -9,7 +9,7 @@ import pytest
 
 from penstock.client.celery.stopping import ACKS_S
 from penstock.client.local.cluster import DevCluster
-from tests.cluster.celery.sites import LATE, Site, open_site
+from tests.cluster.celery.sites import LATE, Site, open_site, records
 from tests.waiting import PATIENCE_S, wait_until
 
 StartCluster = Callable[..., DevCluster]
@@ -52,7 +52,8 @@ def test_a_worker_with_an_ack_to_send_stops_while_all_nodes_are_down(
     with open_site(start_cluster(1), tmp_path, **LATE) as site:
         start(site, pool, queues)
         site.send("work", "task", "down")
-        site.await_all("start", "task")
+        events = f"{site.prefix}.broadcast.celeryev"
+        wait_until(lambda: any(b"task-started" in one.value for one in records(site.cluster, events)), every_s=0.5)
         site.cluster.signal(1, OUTAGES[outage])
         site.open_gate("down")
         site.await_log("a", "succeeded")
