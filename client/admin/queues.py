@@ -17,6 +17,7 @@ from penstock.client.places import Place, named
 from penstock.client.records import BeforeEnd, Timestamp, TopicPartition
 from penstock.protocol import limits
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.priority_settings import has_priorities, without_priorities
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
 
@@ -54,22 +55,8 @@ class QueueSettings:
     """Workers also get the jobs of topics in `priorities` that they have not named, if they may read them."""
 
 
-PRIORITY_SETTINGS = ("priorities", "lower_priority_percent", "include_priority_topics")
-"""The settings that need feature level 23. Their defaults are all false."""
-
-
-def has_priorities(settings: Mapping[str, Any]) -> bool:
-    """Return whether any of PRIORITY_SETTINGS differs from its default, given fields of QueueSettings."""
-    return any(settings.get(name) for name in PRIORITY_SETTINGS)
-
-
-def without_priorities(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the fields of QueueSettings that version 0.20 has."""
-    return {name: value for name, value in settings.items() if name not in PRIORITY_SETTINGS}
-
-
 def settings_fields(settings: QueueSettings) -> dict[str, Any]:
-    """Return settings as output and backups have them: with PRIORITY_SETTINGS only if the queue uses one of them."""
+    """Return settings as output and backups have them: with those of priorities only if the queue uses one of them."""
     values = asdict(settings)
     return values if has_priorities(values) else without_priorities(values)
 

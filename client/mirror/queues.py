@@ -20,7 +20,7 @@ from dataclasses import asdict, dataclass, replace
 from itertools import pairwise
 from typing import NamedTuple
 
-from penstock.client.admin.queues import QueueSettings, QueueSummary, has_priorities, without_priorities
+from penstock.client.admin.queues import QueueSettings, QueueSummary
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.plans.queue_plan import LOG_START, PAGE_JOBS, lacks_priorities, pages_of, renamed_priorities
@@ -37,6 +37,7 @@ from penstock.client.network.failures import UnknownCallError
 from penstock.client.records import TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.mirror_setting import PROMOTED_FROM
+from penstock.protocol.priority_settings import has_priorities, without_priorities
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
 

@@ -16,12 +16,12 @@ from typing import Any, NamedTuple, TypeVar
 import google_crc32c
 from google.protobuf.message import DecodeError
 
-from penstock.client.admin.queues import PRIORITY_SETTINGS, has_priorities, without_priorities
 from penstock.client.backup.errors import DamagedObjectError
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.batch import InvalidBatchError
 from penstock.protocol.empty_batch import EMPTY_PAYLOAD
 from penstock.protocol.payload import check_payload
+from penstock.protocol.priority_settings import PRIORITY_SETTINGS, has_priorities, without_priorities
 
 # ---- Segments: the batches of a part of a log, as one object of a backup.
 #

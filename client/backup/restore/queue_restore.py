@@ -15,7 +15,7 @@ from dataclasses import asdict
 from typing import Any, NamedTuple
 
 from penstock.client.admin.descriptions import TopicDescription
-from penstock.client.admin.queues import QueueSummary, has_priorities, settings_fields, without_priorities
+from penstock.client.admin.queues import QueueSummary, settings_fields
 from penstock.client.admin.topic_config import config_message, config_of, reset_names
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.backup.errors import BackupError
@@ -35,6 +35,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_QUEUES
 from penstock.protocol.prefix_quotas import QUOTA
 from penstock.protocol.printable import command_line, shell_word
+from penstock.protocol.priority_settings import has_priorities, without_priorities
 from penstock.protocol.reasons import Reason
 from penstock.v1.queue_service_pb2 import QueueOffset, QueueStatePage
 

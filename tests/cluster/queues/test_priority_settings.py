@@ -9,6 +9,7 @@ import pytest
 from penstock.client import InvalidRequestError, PenstockError, blocking
 from penstock.client.admin import queues
 from penstock.client.mirror import queues as mirror_queues
+from penstock.protocol.priority_settings import PRIORITY_SETTINGS
 from penstock.protocol.reasons import Reason
 from tests.cluster.mirrors import test_mirror_jobs
 from tests.cluster.mirrors.test_mirror_queues import has_settings
@@ -52,10 +53,10 @@ def old_nodes(monkeypatch):
         if not is_old or method not in {"CreateQueue", "AlterQueue"}:
             return await operate(caller, method, request, **options)
         request = type(request).FromString(request.SerializeToString())
-        for name in queues.PRIORITY_SETTINGS:
+        for name in PRIORITY_SETTINGS:
             request.settings.ClearField(name)
         answer = await operate(caller, method, request, **options)
-        for name in queues.PRIORITY_SETTINGS:
+        for name in PRIORITY_SETTINGS:
             answer.settings.ClearField(name)
         return answer
 
@@ -137,7 +138,7 @@ def saved(admin, shell, jobs, tmp_path):
 
 def test_a_restore_brings_the_priorities_under_the_new_names(admin, shell, jobs, saved, tmp_path):
     (stored,) = json.loads(max((tmp_path / "backups").iterdir()).read_text())["backup"]["queues"]
-    assert not stored["settings"].keys() & queues.PRIORITY_SETTINGS  # version 0.20 would fail at them
+    assert not stored["settings"].keys() & PRIORITY_SETTINGS  # version 0.20 would fail at them
     assert "priorities" in stored["other_topics"][0]  # it says that the queue comes back without these
     renamed = f"{jobs.urgent}-new"
     words = "--topics", f"{jobs.queue}-*", "--rename", f"{jobs.urgent}={renamed}"
