@@ -9,7 +9,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from penstock.client import (
+    JobOutcome,
     QueueDescription,
+    QueueLimitError,
     QueuePartitionDescription,
     Record,
     TopicPartition,
@@ -24,6 +26,8 @@ from penstock.protocol.limits import MAX_SETTLEMENTS, NOT_BEFORE_HEADER
 POLL_S = 0.1
 STALL_S = 30.0
 """How long the reading of a topic may make no progress."""
+REACH_RETRIES = 30
+"""How often a queue is asked again to drop jobs that it has not reached in time. Each call opens more of them."""
 
 
 def count(cluster: Cluster, queue: str, *, only_due: bool) -> int:
@@ -110,7 +114,7 @@ def _drop(cluster: Cluster, name: str, jobs: list[tuple[str, int, int]]) -> int:
     for first in range(0, len(jobs), MAX_SETTLEMENTS):
         left, changed = jobs[first : first + MAX_SETTLEMENTS], 1
         while left and changed:
-            outcomes = cluster.admin.change_jobs(name, "drop", left)
+            outcomes = _drop_some(cluster, name, left)
             left = [one.job[:3] for one in outcomes if one.state == "unread"]
             dropped += (changed := sum(one.changed for one in outcomes))
         unreached += len(left)
@@ -121,3 +125,10 @@ def _drop(cluster: Cluster, name: str, jobs: list[tuple[str, int, int]]) -> int:
             *(unreached, name, name),
         )
     return dropped
+
+
+def _drop_some(cluster: Cluster, name: str, jobs: list[tuple[str, int, int]]) -> list[JobOutcome]:
+    for _ in range(REACH_RETRIES):
+        with suppress(QueueLimitError):
+            return cluster.admin.change_jobs(name, "drop", jobs)
+    return cluster.admin.change_jobs(name, "drop", jobs)

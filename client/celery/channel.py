@@ -79,7 +79,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
     def _attempt(self, timeout_s: object = None) -> AbstractContextManager[None]:
         """Limit the waits of a call. kombu copies the call's policy for retries to the transport options."""
         limit_ms = timeouts.ms_of(timeout_s) or self._settings.attempt_ms(few_retries=has_few_retries(self._options))
-        return timeouts.attempt(limit_ms, may_be_retried=self._options.get("max_retries") != 0)
+        return timeouts.attempt(limit_ms, counts_retries=bool(self._options.get("max_retries")))
 
     def close(self) -> None:
         """Put back the messages that are not acknowledged, and wait until all settlements are durable."""

@@ -64,15 +64,15 @@ def changing() -> Iterator[None]:
 
 
 @contextmanager
-def attempt(limit_ms: int | None, *, may_be_retried: bool) -> Iterator[None]:
-    """Limit each wait for the cluster in a call of a channel."""
+def attempt(limit_ms: int | None, *, counts_retries: bool) -> Iterator[None]:
+    """Limit each wait for the cluster in a call of a channel. `counts_retries` says that kombu makes some more."""
     _failure.set(None)
     try:
         with _limited(limit_ms):
             yield
     except TIMED_OUT as error:
-        if limit_ms is not None and may_be_retried:
-            _failure.set(_Failure(limit_ms, time.monotonic(), str(error)))
+        if limit_ms is not None:
+            _failure.set(_Failure(limit_ms, time.monotonic(), str(error) if counts_retries else None))
         raise
 
 
