@@ -153,6 +153,15 @@ AIMS: dict[str, list[Part]] = {
         _ratio("queue-20", "records_s", JETSTREAM, 0.8, at_least=True),
         *_queue(KAFKA),
     ],
+    "a queue with four priorities": [
+        Part(
+            "queue-20-priorities: records/s of the baseline's queue-20",
+            (PRODUCT, "queue-20-priorities", "records_s"),
+            ((BASELINE, "queue-20", "records_s"),),
+            0.9,
+            at_least=True,
+        ),
+    ],
     "senders with keys": [_ratio("senders-128-keys", "records_s", JETSTREAM, 0.7, at_least=True)],
     "no worse than before": _no_worse(),
     "batches of 64 KiB to 1 MiB, RF3 acks=all": [

@@ -35,6 +35,7 @@ QUICK_LEFT_OUT = {
     "batch-64k-not-idempotent": "only explains batch-64k",
     "batch-64k-franz-go": "only explains batch-64k",
     "batch-64k-java": "only explains batch-64k",
+    "queue-20-priorities": "a variant of queue-20",
     "queue-1-take": "only explains queue-1",
     "senders-128": "senders-128-keys is the harder case",
     "senders-128-shared": "a variant of senders-128-keys",
@@ -150,6 +151,8 @@ def can(system: str, workload: Workload) -> bool:
     """Whether a system can run a workload."""
     if system == SECURE:
         return workload.name in SECURE_WORKLOADS
+    if workload.priorities:
+        return system in (PRODUCT, CONTROL)
     if workload.name in PRODUCT_ONLY:
         return system in (PRODUCT, BASELINE, CONTROL)
     if workload.kind == "commits" or not workload.idempotent or workload.library:

@@ -98,6 +98,8 @@ class Workload:
     """How much a producer holds that is not acknowledged yet. 0: as the client's settings say."""
     per_take: int = 0
     """The most jobs that a worker takes at a time."""
+    priorities: int = 0
+    """For `queue` on Penstock: the jobs are in so many topics, each with another priority. 0: in one."""
     keys: int = 0
     """For `senders`: each record has one of this many keys, drawn at random, which chooses its partition. 0: no key."""
     shared_connection: bool = False
@@ -189,6 +191,7 @@ def workloads(*, short: bool) -> list[Workload]:
         replace(counted(producers, 600_000), buffer_bytes=1024 * KIB),
         # (i) queues: a backlog, and how soon a waiting worker has a new job, beside a waiting consumer
         replace(counted(queue, 160_000), name="queue-20", per_take=20),
+        replace(counted(queue, 160_000), name="queue-20-priorities", per_take=20, priorities=4),
         replace(counted(queue, 12_000), name="queue-1", per_take=1),
         replace(counted(queue, 12_000), name="queue-1-take", per_take=1),
         waiting,

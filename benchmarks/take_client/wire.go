@@ -20,6 +20,7 @@ const (
 	settleResults     number = 1
 	settlementReceipt number = 1
 	settlementAction  number = 2
+	jobTopic          number = 1
 	jobOffset         number = 3
 	jobReceipt        number = 10
 	jobDeliveries     number = 11
@@ -65,7 +66,8 @@ func countOK(response []byte, results number) (count int, err error) {
 	return count, err
 }
 
-func jobsOf(response []byte) (jobs []harness.Job, receipts [][]byte, err error) {
+// jobsOf numbers the jobs of all topics as if these were one, in which they take turns.
+func jobsOf(response []byte, topics []string) (jobs []harness.Job, receipts [][]byte, err error) {
 	err = eachField(response, func(field number, _ uint64, content []byte) error {
 		if field != takeJobs {
 			return nil
@@ -74,8 +76,10 @@ func jobsOf(response []byte) (jobs []harness.Job, receipts [][]byte, err error) 
 		job := &jobs[len(jobs)-1]
 		return eachField(content, func(field number, value uint64, content []byte) error {
 			switch field {
+			case jobTopic:
+				job.Offset += int64(slices.Index(topics, string(content)))
 			case jobOffset:
-				job.Offset = int64(value)
+				job.Offset += int64(value) * int64(len(topics))
 			case jobDeliveries:
 				job.Deliveries = int(value)
 			case jobReceipt:

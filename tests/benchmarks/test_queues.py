@@ -44,7 +44,7 @@ def test_jobs_are_judged_against_each_peer():
     seconds = {"penstock": 1.0, "penstock-kafka": 2.0, "kafka-synced": 4.0, "jetstream-synced": 1.0}
     runs = [run(system, "queue-20", 1, rate=1000 / taken) for system, taken in seconds.items()]
     summary = Summary(results([KNOWN["queue-20"]], runs))
-    assert [entry.text for entry in judge(summary) if entry.part.startswith("queue-20")] == [
+    assert [entry.text for entry in judge(summary) if entry.part.startswith("queue-20:")] == [
         "reached: 1.00",
         "reached: 4.00",
         "reached: 2.00",
@@ -74,6 +74,15 @@ def test_workers_in_go_settle_a_backlog(nodes, system):
     nodes.create(queue)
     load = measured(nodes, queue).load
     assert 400 - queue.per_take < load.records <= 400
+
+
+@pytest.mark.skipif(shutil.which("go") is None, reason="needs Go")
+def test_workers_in_go_settle_the_jobs_of_four_priorities(nodes):
+    queue = replace(KNOWN["queue-20-priorities"], clients=3, records=400, warm_records=80)
+    registry.prepare_client("penstock", queue)
+    nodes.name = "penstock"
+    nodes.create(queue)
+    assert 400 - queue.per_take < measured(nodes, queue).load.records <= 400
 
 
 def test_each_job_of_a_waiting_worker_has_a_latency(nodes):
