@@ -30,13 +30,14 @@ MUTANTS = [
         "held for ever",
         "a slow read of urgent jobs stops the others for as long as it takes",
         (Priorities, "begin_step", "+= now_ms - self._holds_since_ms", "= 0"),
+        first_seed=3,
     ),
     _mutant(
         "each node for itself",
         "a member gets ordinary jobs at one node while another has urgent ones",
         (Member, "may_ask_for", "since_ms < 0 or ", "False and "),
     ),
-    _mutant("no share", "lower priorities get nothing", (Ranking, "_pay", "lower if owed else ()", "()")),
+    _mutant("no share", "lower priorities get nothing", (Ranking, "_pass", "if not passed:", "if True:")),
     _mutant(
         "a share for the next only",
         "the third priority starves",
