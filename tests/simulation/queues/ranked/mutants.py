@@ -37,16 +37,18 @@ MUTANTS = [
         "a member gets ordinary jobs at one node while another has urgent ones",
         (Member, "may_ask_for", "since_ms < 0 or ", "False and "),
     ),
-    _mutant("no share", "lower priorities get nothing", (Ranking, "_pass", "if not passed:", "if True:")),
+    _mutant("no share", "lower priorities get nothing", (Ranking, "_pass", "if not passed:", "if True:"), first_seed=1),
     _mutant(
         "a share for the next only",
         "the third priority starves",
         (Ranking, "_pass", "for one in lower if", "for one in lower[:1] if"),
+        first_seed=8,
     ),
     _mutant(
         "a share that is never paid off",
         "a lower priority that has had its share goes on",
         (Ranking, "_give", " - given * JOB", " - given * JOB // 4"),
+        first_seed=7,
     ),
     _mutant(
         "no reserve",
