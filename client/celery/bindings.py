@@ -32,7 +32,7 @@ class StoredBindings:
         self._reader: blocking.Consumer[bytes, bytes] | None = None
         self._routes = Routes()
         self._read_s: float | None = None
-        """When the copy was last renewed, or None if it is known to lack something."""
+        """When the copy was last renewed, or None if there is none yet."""
 
     def close(self) -> None:
         """Stop reading, and forget the copy."""
@@ -63,7 +63,7 @@ class StoredBindings:
             return self._routes
 
     def recent(self) -> Routes:
-        """Return the bindings as they were a moment ago. Waits for the cluster only at first, and after a write."""
+        """Return the bindings as they were a moment ago. Waits for the cluster only at first, and after an error."""
         if (read_s := self._read_s) is None:
             return self.current()
         if time.monotonic() - read_s >= GLANCE_S and self._lock.acquire(blocking=False):
@@ -80,7 +80,8 @@ class StoredBindings:
         self._cluster.producer.send_and_wait(
             self._partition.topic, value, key=json.dumps(binding).encode(), partition=0
         )
-        self._read_s = None  # this process's next message must see the change
+        # This process's next message must see the change, even if the cluster is down by then.
+        (self._routes.discard if value is None else self._routes.add)(binding)
 
     def _catch_up(self) -> None:
         if self._reader is None:

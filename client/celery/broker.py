@@ -6,7 +6,6 @@ process makes its own, and never touches its parent's.
 
 import os
 import threading
-from contextvars import ContextVar
 from functools import partial
 
 from penstock.client import AccessDeniedError, BufferFullError, PenstockError, UnknownTopicError
@@ -46,9 +45,9 @@ class Broker:
         self.revocations.close()
         self.cluster.close()
 
-    def connect(self) -> None:
-        """Check that the cluster answers, and accepts the credentials. It follows `broker_for` in its thread."""
-        with timeouts.connecting(_asked_for.get(self.cluster.settings).attempt_ms()):
+    def connect(self, limit_ms: int | None = None) -> None:
+        """Check that the cluster answers, and accepts the credentials. Each connection may have its own limit."""
+        with timeouts.connecting(limit_ms):
             self.cluster.make_topic(self.cluster.names.bindings, BINDINGS)
 
     def declare(self, queue: str) -> None:
@@ -163,8 +162,6 @@ _LOADED_IN = os.getpid()
 """A worker loads the transport before it forks its first children, and connects only afterwards."""
 _brokers: dict[tuple[int, Settings], Broker] = {}
 """By the id of their process. Those of a parent are kept, because freeing them would call its gRPC."""
-_asked_for: ContextVar[Settings] = ContextVar("asked_for")
-"""The settings of a thread's latest connection. Those that share a broker may differ in their limits of time."""
 _locks: dict[int, threading.RLock] = {}
 """One for each process, since a thread of the parent may have held its lock at the fork."""
 
@@ -172,7 +169,6 @@ _locks: dict[int, threading.RLock] = {}
 def broker_for(settings: Settings) -> Broker:
     """Return this process's broker for these settings."""
     pid = os.getpid()
-    _asked_for.set(settings)
     if (pid, settings) not in _brokers:
         with _locks.setdefault(pid, threading.RLock()):
             if (pid, settings) not in _brokers:

@@ -25,12 +25,11 @@ from kombu.serialization import prepare_accept_content
 from penstock.client.celery.broker import broker_for
 from penstock.client.celery.dead_letters import Letter, LetterReader
 from penstock.client.celery.log import LOG
+from penstock.client.celery.messages import REJECTED
 from penstock.client.celery.settings import SCHEME, settings_of
 
-REJECTED = "its worker has rejected it"
-"""The reason with which `feed` gives up a job. Celery may have reported such a task itself."""
 REJECTED_S = 1.0
-"""How long Celery gets for that: it rejects some tasks first, and stores their failure afterwards."""
+"""How long Celery gets to report a rejected task itself: it rejects some first, and stores their failure later."""
 MAX_DEATHS = 2
 """When so many workers have died with a letter, the next one does not decode its body, which has the callbacks."""
 MAX_ID = 155

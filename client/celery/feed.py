@@ -40,7 +40,7 @@ Outcome: TypeAlias = Literal["done", "requeued", "rejected", "untouched"]
 _SETTLEMENTS = {
     "done": (DONE, ""),
     "requeued": (AGAIN, "its worker has requeued it, or has lost the child that ran it"),
-    "rejected": (GIVE_UP, "its worker has rejected it"),
+    "rejected": (GIVE_UP, messages.REJECTED),
     "untouched": (UNTOUCHED, ""),
 }
 

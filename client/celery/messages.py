@@ -12,6 +12,8 @@ Payload: TypeAlias = dict[str, Any]
 """A message as kombu's virtual transports pass it on: `body`, `headers`, `properties` and the content's type."""
 TRANSIENT = 1
 """AMQP's delivery mode for messages that may be lost, such as Celery's events."""
+REJECTED = "its worker has rejected it"
+"""The reason in the dead letter of a message that was rejected and not requeued."""
 
 
 def encode(payload: Payload) -> bytes:

@@ -52,7 +52,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]  # kombu has no types
     def establish_connection(self) -> Any:
         """Check that the cluster answers."""
         self.settings = settings_of(self.client)
-        broker_for(self.settings).connect()
+        broker_for(self.settings).connect(self.settings.attempt_ms())
         return super().establish_connection()
 
     def close_connection(self, connection: Any) -> None:
