@@ -169,6 +169,8 @@ class EventLoopThread:
         self._ended = threading.Event()
         self._calls: dict[Future[Any], Coroutine[Any, Any, Any]] = {}
         """The submitted coroutines that have not ended."""
+        self._submitting: set[Coroutine[Any, Any, Any]] = set()
+        """Those that may have begun, and are not in `_calls` yet."""
         self._cut_short: list[Future[Any]] = []
         """The calls that were still under way after LAST_CALLS_S."""
         if green.library() is None:
@@ -222,6 +224,7 @@ class EventLoopThread:
         """Start a coroutine on the loop. Raises ClientClosedError. The end of the loop cancels the future."""
         if self.users:
             try:
+                self._submitting.add(coroutine)
                 future = asyncio.run_coroutine_threadsafe(coroutine, self.loop)
             except RuntimeError:
                 if not self.loop.is_closed():  # a signal handler has raised it
@@ -233,6 +236,8 @@ class EventLoopThread:
                 if self.loop.is_closed():  # its thread may have looked at `_calls` already
                     future.cancel()
                 return future
+            finally:
+                self._submitting.discard(coroutine)
         coroutine.close()
         raise ClientClosedError(Reason.NOT_SERVING, "the client is closed")
 
@@ -335,7 +340,7 @@ class EventLoopThread:
 
     async def _wind_up(self) -> None:
         until_s = self.loop.time() + LAST_CALLS_S
-        while self._calls and self.loop.time() < until_s:  # noqa: ASYNC110 - other threads change it
+        while (self._submitting or self._calls) and self.loop.time() < until_s:  # noqa: ASYNC110 - threads change them
             await asyncio.sleep(0.001)
         self._cut_short = list(self._calls)
         await tasks.end_tasks(asyncio.all_tasks())

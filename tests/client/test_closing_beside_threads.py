@@ -53,6 +53,30 @@ def test_a_call_that_reaches_the_background_thread_too_late(served, monkeypatch,
     assert not has_background_thread()
 
 
+def test_a_call_that_has_begun_before_its_thread_has_noted_it_is_waited_for(monkeypatch):
+    monkeypatch.setattr(loop_thread, "LAST_CALLS_S", 60)
+    thread = EventLoopThread.acquire()
+    has_come, goes_on = pause_first(monkeypatch, loop_thread, "protect")
+
+    def is_winding_up():
+        return any(task.get_coro().__name__ == "_wind_up" for task in asyncio.all_tasks())
+
+    async def call():
+        try:
+            while not is_winding_up():  # noqa: ASYNC110 - nothing announces it
+                await asyncio.sleep(0)
+            for _ in range(100):
+                await asyncio.sleep(0)
+        finally:
+            goes_on.set()
+
+    with ThreadPoolExecutor(1) as pool:
+        calling = pool.submit(thread.run, call())
+        assert has_come.wait(60)
+        thread.release()
+        assert calling.exception(60) is None
+
+
 @pytest.mark.parametrize("ends", [True, False])
 def test_the_background_thread_waits_for_a_call_that_is_under_way(monkeypatch, ends):
     monkeypatch.setattr(loop_thread, "LAST_CALLS_S", 60 if ends else 0)
