@@ -8,7 +8,7 @@ Nothing here is stored: a new coordinator begins with the settings, and owes not
 """
 
 from collections import Counter
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence, Set
 
 from penstock.node.coordinators.queue.messages import TopicPartition, WorkerRequest
 from penstock.node.coordinators.queue.partition import Delivery, QueueContext, QueuePartition
@@ -19,7 +19,7 @@ from penstock.protocol.limits import MAX_TAKEN_JOBS
 HOLD_MS, HOLD_PERIOD_MS = 500, 5_000
 """In each period, a queue holds jobs back for reads for so long, and until the next tick."""
 MEMBER_HOLD_MS = 1_000
-"""A member that is held for so long without asking for a partition is taken not to read it."""
+"""A member that is held, or yields, for so long without asking for a partition is taken not to read it."""
 MEMBER_SELECTIONS = 100
 """The number of a member's selections that are remembered. It has one at each node."""
 RESERVE_DIVISOR = 10
@@ -37,10 +37,10 @@ class Member:
     def __init__(self) -> None:
         self._held_ms = 0  # for how long it has been held in all
         self._counted_ms = 0  # the time up to which that is counted
-        self._asked: dict[tuple[TopicPartition, ...], tuple[Container[QueuePartition], int]] = {}
+        self._asked: dict[tuple[TopicPartition, ...], tuple[Mapping[QueuePartition, None], int]] = {}
         """Its selections, each with `_held_ms` at its last call. The latest is last."""
 
-    def on_call(self, request: WorkerRequest, partitions: Container[QueuePartition]) -> None:
+    def on_call(self, request: WorkerRequest, partitions: Mapping[QueuePartition, None]) -> None:
         """It asks for these partitions."""
         self._asked.pop(request.partitions, None)
         self._asked[request.partitions] = partitions, self._held_ms
@@ -52,10 +52,20 @@ class Member:
         self._held_ms += now_ms - max(min(arrived_ms, now_ms - 1), self._counted_ms)
         self._counted_ms = now_ms
 
+    def on_yielded(self, yield_ms: int, now_ms: int) -> None:
+        """One of its calls has yielded. That counts as a hold, so that it stops yielding to a topic it has left."""
+        self.on_held(now_ms - yield_ms, now_ms)
+
+    def asks_for_any(self, partitions: Set[QueuePartition]) -> bool:
+        """Whether it is known to fetch from one of these partitions."""
+        return any(not asked.keys().isdisjoint(partitions) for asked in self._lately_asked())
+
     def may_ask_for(self, partition: QueuePartition) -> bool:
         """Whether it can be expected to fetch from a partition soon. A new member may ask for any."""
-        since_ms = self._held_ms - MEMBER_HOLD_MS
-        return since_ms < 0 or any(ms > since_ms and partition in asked for asked, ms in self._asked.values())
+        return self._held_ms < MEMBER_HOLD_MS or any(partition in asked for asked in self._lately_asked())
+
+    def _lately_asked(self) -> Iterator[Mapping[QueuePartition, None]]:
+        return (asked for asked, held_ms in self._asked.values() if self._held_ms - held_ms < MEMBER_HOLD_MS)
 
 
 class Priorities:
@@ -137,7 +147,10 @@ class _Level:
 
 
 class Ranking:
-    """The priorities that have jobs for the calls of one selection in one step, the highest first."""
+    """The priorities that have jobs for the calls of one selection in one step, the highest first.
+
+    A delivery is complete when its `jobs_left` is 0.
+    """
 
     def __init__(
         self, priorities: Priorities, selection: Container[QueuePartition], calls: int, *, is_part: bool
@@ -156,54 +169,52 @@ class Ranking:
         """Give jobs to a call. Return whether others are held back from it."""
         for index, level in enumerate(self._levels):
             lower = self._levels[index + 1 :]
-            if not self._exhaust(level, lower, delivery):
+            self._exhaust(level, lower, delivery)
+            if not delivery.jobs_left:
                 return False
             if self._holds(level, lower, member):
                 self._pay(lower, delivery)
                 return True
         return False
 
-    def _exhaust(self, level: _Level, lower: Sequence[_Level], delivery: Delivery) -> bool:
-        """Give a call its part of a level's jobs, and what is owed to lower ones. Return whether these may go on."""
+    def _exhaust(self, level: _Level, lower: Sequence[_Level], delivery: Delivery) -> None:
+        """Give a call its part of a level's jobs, and what is owed to lower ones."""
         left = level.turns.jobs_per_call
-        while level.turns.partitions:
-            if not left or not self._pay(lower, delivery):
-                return False
-            before = len(delivery.jobs)
-            may_go_on = self._pass(level, lower, delivery, left)
-            left -= len(delivery.jobs) - before
-            if not may_go_on:
-                return False
-        return True
+        while level.turns.partitions and delivery.jobs_left and left:
+            self._pay(lower, delivery)
+            if delivery.jobs_left:
+                left -= self._pass(level, lower, delivery, left)
+        if level.turns.partitions:  # these jobs are for other calls, and no lower one may pass them
+            delivery.jobs_left = 0
 
-    def _pass(self, level: _Level, lower: Sequence[_Level], delivery: Delivery, most: int) -> bool:
-        """Give jobs of a level until a lower one is owed a job. Return as `_give` does."""
+    def _pass(self, level: _Level, lower: Sequence[_Level], delivery: Delivery, most: int) -> int:
+        """Give jobs of a level until a lower one is owed a job. Return how many."""
         passed = [one for one in lower if self._has_jobs(one)] if self._percent else []
         if not passed:
             return self._give(level, delivery, most)
-        owed, before = self._priorities.owed, len(delivery.jobs)
+        owed = self._priorities.owed
         part = -(-JOB * self._percent // ((100 - self._percent) * len(passed)))  # rounded up
         lacking = min((JOB - owed.get(one.priority, 0) for one in passed if one.turns.partitions), default=MAX_OWED)
-        may_go_on = self._give(level, delivery, min(most, -(-lacking // part)))
+        given = self._give(level, delivery, min(most, -(-lacking // part)))
         for one in passed:
-            owed[one.priority] = min(MAX_OWED, owed.get(one.priority, 0) + part * (len(delivery.jobs) - before))
-        return may_go_on
+            owed[one.priority] = min(MAX_OWED, owed.get(one.priority, 0) + part * given)
+        return given
 
-    def _pay(self, lower: Sequence[_Level], delivery: Delivery) -> bool:
-        """Give the jobs that are owed, as far as they are at hand. Return as `_give` does."""
+    def _pay(self, lower: Sequence[_Level], delivery: Delivery) -> None:
+        """Give the jobs that are owed, as far as they are at hand."""
         owed = self._priorities.owed
         for level in lower if owed else ():
             while (jobs := owed.get(level.priority, 0) // JOB) and level.turns.partitions:
-                if not self._give(level, delivery, jobs):
-                    return False
+                self._give(level, delivery, jobs)
+                if not delivery.jobs_left:
+                    return
             if jobs:
                 self._ask_for_read(level)
-        return True
 
-    def _give(self, level: _Level, delivery: Delivery, most: int) -> bool:
-        """Give at most so many jobs of a level. Return False if the delivery is complete.
+    def _give(self, level: _Level, delivery: Delivery, most: int) -> int:
+        """Give at most so many jobs of a level. Return how many.
 
-        It is also complete if the next job does not fit, or must run alone. That job then begins a later delivery.
+        The delivery is complete if the next job does not fit, or must run alone. That job then begins a later one.
         """
         turns, room, before = level.turns, delivery.jobs_left, len(delivery.jobs)
         delivery.jobs_left = min(room, most)
@@ -216,7 +227,7 @@ class Ranking:
         if level.priority in owed:
             has_jobs = level.elsewhere or self._has_jobs(level)
             owed[level.priority] = max(0, owed[level.priority] - given * JOB) if has_jobs else 0
-        return not is_complete
+        return given
 
     def _has_jobs(self, level: _Level) -> bool:
         """Whether a level has jobs that the workers of these calls can take."""

@@ -334,7 +334,7 @@ class Queue:
             self._answer(call)
             return
         call.selection = selection
-        if self.context.priorities > 1 and (member := self.priorities.member_of(request)) is not None:
+        if (member := self.priorities.member_of(request)) is not None:
             member.on_call(request, selection.members)
         selection.waiting[call] = self._awaited[selection] = None
         self._waiting += 1
@@ -536,17 +536,21 @@ class Queue:
         return True
 
     def end_waits(self) -> None:
-        """Answer the calls whose reads have found no jobs, or whose topics have jobs in other partitions."""
+        """Answer the calls whose reads have found no jobs, or whose workers can get jobs from other partitions."""
         now_ms = self._coordinator.now_ms
         for selection in [selection for selection in self._awaited if selection.yielding]:
             if self._is_coming(selection):
                 continue
-            is_elsewhere = selection.is_held or any(
-                one.topic_id in selection.topic_ids and one not in selection.members and not one.is_full
-                for one in (*self.context.offering, *self.reads.stocked)
-            )
+            with_jobs = *self.context.offering, *self.reads.stocked
+            elsewhere = {one for one in with_jobs if one not in selection.members and not one.is_full}
+            all_yield = selection.is_held or any(one.topic_id in selection.topic_ids for one in elsewhere)
             for call in list(selection.yielding):
-                if is_elsewhere or now_ms - call.arrived_ms >= call.request.wait_ms:
+                if all_yield or now_ms - call.arrived_ms >= call.request.wait_ms:
+                    self._answer(call)
+                elif (
+                    elsewhere and (member := self.priorities.member_of(call.request)) and member.asks_for_any(elsewhere)
+                ):
+                    member.on_yielded(call.request.yield_ms or 0, now_ms)
                     self._answer(call)
 
     def tick(self) -> None:

@@ -35,7 +35,7 @@ MUTANTS = [
     _mutant(
         "each node for itself",
         "a member gets ordinary jobs at one node while another has urgent ones",
-        (Member, "may_ask_for", "since_ms < 0 or ", "False and "),
+        (Member, "may_ask_for", "self._held_ms < MEMBER_HOLD_MS or ", "False and "),
     ),
     _mutant("no share", "lower priorities get nothing", (Ranking, "_pass", "if not passed:", "if True:"), first_seed=1),
     _mutant(
