@@ -166,9 +166,21 @@ class QueueRestore:
         """Return the settings of a queue that is to be created, as far as the cluster's version has them."""
         settings = self._settings_of(saved)
         if not has_priorities(settings) or await self._cluster.takes_priorities(saved.name, exists=False):
-            return settings
+            return self._without_live_topics(saved.name, settings)
         self._notes.append(f"queue {saved.name!r} comes back {lacks_priorities(settings)}")
         return without_priorities(settings)
+
+    def _without_live_topics(self, queue: str, settings: dict[str, Any]) -> dict[str, Any]:
+        """Return settings that include no topic which is here and not restored: its records would be worked off."""
+        if not settings.get("include_priority_topics"):
+            return settings
+        live = (settings["priorities"].keys() & self._present.keys()) - {target.name for target in self._found}
+        if live:
+            text = f"queue {queue!r} gives no priority to {', '.join(sorted(live))}"
+            self._notes.append(f"{text}: its workers would get the jobs of a topic here that is not restored")
+        return settings | {
+            "priorities": {name: one for name, one in settings["priorities"].items() if name not in live}
+        }
 
     def _plan_existing(self, saved: QueueBackup, queue: QueueSummary) -> None:
         """Plan for an existing queue.
@@ -212,7 +224,10 @@ class QueueRestore:
             self._notes.append(f"the backup lacks {dlq}, the dead-letter topic of {saved.name!r}: it begins empty")
         if omitted_topics := sorted({*saved.topics, *saved.other_topics} - {target.topic.name for target in topics}):
             text = f"queue {saved.name!r} comes back without {', '.join(omitted_topics)}"
-            self._notes.append(f"{text}: if a worker names such a topic, it begins there as its setting `start` says")
+            when = "if a worker names such a topic"
+            if settings.get("include_priority_topics") and settings["priorities"].keys() & omitted_topics:
+                when += ", or one with a priority is created"
+            self._notes.append(f"{text}: {when}, it begins there as its setting `start` says")
         self._planned.append(_QueueToRestore(saved, topics, settings, has_other_topics=False))
 
     def _is_begun(self, name: str) -> bool:

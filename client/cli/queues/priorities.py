@@ -1,6 +1,7 @@
 """The options of `penstock queue create` and `alter` that let a queue prefer some of its topics, and their warnings."""
 
 import re
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from typing import Annotated, Any
 
@@ -8,11 +9,16 @@ import typer
 
 from penstock.client import Admin, PenstockError, QueueSettings
 from penstock.client.cli.common.output import say
+from penstock.client.cli.groups.group_text import counted
 from penstock.protocol.limits import MAX_LOWER_PRIORITY_PERCENT, MAX_PRIORITY, topic_name_problem
 from penstock.protocol.printable import printable
 
 _RANGE = f"from {-MAX_PRIORITY} to {MAX_PRIORITY}"
 _NUMBER = re.compile(r"[+-]?[0-9]{1,9}")
+_SKIPS = {
+    "latest": ". The queue starts at latest, so jobs that are sent before a worker names the topic are skipped",
+    "by_duration": ". Jobs that are older than the queue's --start when a worker first names the topic are skipped",
+}
 
 Priorities = Annotated[
     list[str] | None,
@@ -76,9 +82,42 @@ async def warn_of_unread(
         read = (await admin.describe_queue(queue)).summary.topics if read is None else read
     except PenstockError:  # the change has succeeded, and this user need not be allowed to look
         return
+    skips = "" if settings.include_priority_topics else _SKIPS.get(settings.start, "")
     for topic in named:
         if topic not in existing:
-            say(f"penstock: warning: topic {topic} has a priority, but does not exist, or you may not describe it")
+            problem = "does not exist, or you may not describe it"
+            say(f"penstock: warning: topic {topic} has a priority, but {problem}{skips}")
         elif topic not in read:
             advice = "let its workers name the topic, or add --include-priority-topics"
-            say(f"penstock: warning: queue {printable(queue)} does not read topic {topic} yet: {advice}")
+            say(f"penstock: warning: queue {printable(queue)} does not read topic {topic} yet: {advice}{skips}")
+
+
+async def included_before(admin: Admin, queue: str, changes: Mapping[str, Any]) -> Collection[str]:
+    """Return the topics that a queue includes, if these arguments of `Admin.alter_queue` may end that for some."""
+    if changes["include_priority_topics"] is not False and all((changes["priorities"] or {}).values()):
+        return ()
+    try:
+        listed = await admin.list_queues()
+    except PenstockError:  # the change itself may still succeed
+        return ()
+    return next((_included(one.settings) for one in listed if one.name == queue), ())
+
+
+def _included(settings: QueueSettings) -> Collection[str]:
+    return settings.priorities.keys() if settings.include_priority_topics else ()
+
+
+async def warn_of_stranded(admin: Admin, queue: str, before: Collection[str], settings: QueueSettings) -> None:
+    """Warn of the jobs of topics that were included `before`, and with these settings are not."""
+    if not (dropped := set(before).difference(_included(settings))):
+        return
+    try:
+        partitions = (await admin.describe_queue(queue)).partitions
+    except PenstockError:  # as in `warn_of_unread`
+        return
+    jobs = Counter[str]()
+    for one in partitions:
+        jobs[one.topic] += one.counts.waiting + one.counts.leased
+    for topic in sorted(dropped.intersection(+jobs)):
+        text = f"topic {topic} has {counted(jobs[topic], 'unfinished job')}, but is no longer included"
+        say(f"penstock: warning: {text}: only workers that name it get its jobs")

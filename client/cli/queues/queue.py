@@ -25,7 +25,9 @@ from penstock.client.cli.queues.priorities import (
     IncludePriorityTopics,
     LowerPriorityPercent,
     Priorities,
+    included_before,
     priority_options,
+    warn_of_stranded,
     warn_of_unread,
 )
 from penstock.client.cli.queues.queue_text import (
@@ -338,7 +340,9 @@ def alter(  # noqa: PLR0913  the options of the command
             say(f"penstock: `queue retry` will not find the dead letters in {printable(old_topic)}. {RECORDS_MAY_GO}")
             if not settings.dry_run:
                 confirm_if_typed(settings, "Change the dead-letter topic?")
+        included = await included_before(admin, name, changes)
         queue_settings = await admin.alter_queue(name, validate_only=settings.dry_run, **changes)
+        await warn_of_stranded(admin, name, included, queue_settings)
         await warn_of_unread(admin, name, changes["priorities"], queue_settings)
         return _show_settings(settings, name, queue_settings, "could be altered" if settings.dry_run else "altered")
 

@@ -95,6 +95,27 @@ def test_a_priority_without_effect_gets_a_warning(shell, jobs, words):
     assert "topic typo has a priority, but does not exist" in missing
 
 
+@pytest.mark.parametrize("start", ["earliest", "latest"])
+def test_the_warning_says_if_jobs_are_skipped_until_a_worker_names_the_topic(shell, jobs, start):
+    options = [f"--priority={topic}=1" for topic in (jobs.topic, jobs.urgent, "later")]
+    warnings = shell.text("queue", "alter", jobs.queue, "--start", start, *options)[1].splitlines()[1:]
+    assert ["are skipped" in one for one in warnings] == [start == "latest"] * 2
+
+
+@pytest.mark.parametrize("option", ["--priority={}=0", "--no-include-priority-topics"])
+def test_jobs_that_are_no_longer_included_get_a_warning(admin, shell, jobs, option):
+    def warnings(*words):
+        return shell.text("queue", "alter", jobs.queue, *words)[1].splitlines()[1:]
+
+    admin.alter_queue(jobs.queue, priorities={jobs.urgent: 10, "later": 1}, include_priority_topics=True)
+    jobs.until(waiting=5)
+    assert not warnings("--priority=later=0")
+    for words in (["--dry-run"], []):
+        (warning,) = warnings(option.format(jobs.urgent), *words)
+        assert f"topic {jobs.urgent} has 2 unfinished jobs" in warning
+    assert not warnings(option.format(jobs.urgent))
+
+
 @pytest.mark.parametrize("words", ["a", "a=", "a=1.5", "a=1001", "=1", "a/b=1", "a=1 --priority a=2"])
 def test_a_bad_priority_is_a_usage_error(shell, words):
     assert "--priority" in shell.text("queue", "alter", "any", "--priority", *words.split(), code=2)[1]
@@ -145,6 +166,16 @@ def test_a_restore_brings_the_priorities_under_the_new_names(admin, shell, jobs,
     assert "comes back without" not in "".join(shell.text("backup", "restore", tmp_path, *words))
     assert admin.describe_queue(jobs.queue).summary.settings == replace(saved, priorities={renamed: 10, "later": -1})
     assert sorted(job.topic for job in jobs.take(5)) == [jobs.topic] * 3 + [renamed] * 2
+
+
+def test_a_restore_gives_no_priority_to_a_live_topic_that_it_would_include(admin, shell, jobs, saved, tmp_path):
+    admin.create_topic(jobs.urgent, 1)
+    with blocking.Producer(jobs.bootstrap) as producer:
+        producer.send(jobs.urgent, b"live")
+    text = "".join(shell.text("backup", "restore", tmp_path, "--topics", jobs.topic, "--topics", jobs.dead))
+    assert admin.describe_queue(jobs.queue).summary.settings == replace(saved, priorities={"later": -1})
+    assert f"gives no priority to {jobs.urgent}" in text
+    assert [job.topic for job in jobs.take(3)] == [jobs.topic] * 3
 
 
 @pytest.mark.usefixtures("saved")
