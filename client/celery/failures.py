@@ -1,6 +1,7 @@
 """Makes the task of a dead letter fail as Celery fails one whose child was lost. Only a worker of Celery loads this.
 
-Never replaces a final result that it can read, and never decodes a body that `accept_content` forbids.
+Never replaces a final result that it can read, and never decodes a body that `accept_content` forbids. Never counts
+a failure as the return of a chord's part, so that the part can still complete its chord after `penstock queue retry`.
 """
 
 import base64
@@ -16,13 +17,14 @@ import celery
 from billiard.einfo import ExceptionInfo  # type: ignore[import-untyped]  # billiard has no types
 from celery import signals, states
 from celery.app.task import Context
-from celery.backends.base import DisabledBackend
-from celery.exceptions import NotRegistered, SecurityError, TaskError
+from celery.backends.base import Backend, DisabledBackend
+from celery.exceptions import ChordError, NotRegistered, SecurityError, TaskError
 from kombu import Message
 from kombu.exceptions import OperationalError, SerializationError
 from kombu.serialization import prepare_accept_content
 
 from penstock.client.celery.broker import broker_for
+from penstock.client.celery.canvas import Waiter, waiters_of
 from penstock.client.celery.dead_letters import Letter, LetterReader
 from penstock.client.celery.log import LOG
 from penstock.client.celery.messages import REJECTED
@@ -94,7 +96,7 @@ def report(consumer: Any, letter: Letter, deaths: int) -> None:
         dead = _task_in(app, letter, decodes=deaths < MAX_DEATHS)
         if dead is not None and (error := _error_of(dead, letter)) is not None:
             _fail(dead, error)
-            LOG.error("task %s[%s] has failed: %s", dead.request.task, dead.request.id, _text_of(letter))
+            LOG.error("task %s[%s] has failed: %s", dead.request.task, dead.request.id, _text_of(letter, dead, error))
             _announce(consumer, dead, error)
     finally:
         if (django := sys.modules.get("django.db")) is not None:
@@ -123,9 +125,14 @@ def _task_in(app: Any, letter: Letter, *, decodes: bool) -> DeadTask | None:
         return None
     if not (isinstance(request.id, str) and 0 < len(request.id) <= MAX_ID and request.id.isprintable()):
         return None
-    ignores = getattr(task, "ignore_result", False) if fields.get("ignore_result") is None else request.ignore_result
-    stores = not ignores or (task.store_errors_even_if_ignored if task else app.conf.task_store_errors_even_if_ignored)
+    stores = _stores_errors(app, task, fields)
     return DeadTask(request, task, app.backend if task is None else task.backend, stores, bool(body))
+
+
+def _stores_errors(app: Any, task: Any, options: Mapping[str, Any]) -> bool:
+    if (ignores := options.get("ignore_result")) is None:
+        ignores = getattr(task, "ignore_result", False)
+    return not ignores or (task.store_errors_even_if_ignored if task else app.conf.task_store_errors_even_if_ignored)
 
 
 def _body_of(app: Any, payload: Mapping[str, Any]) -> dict[str, Any]:
@@ -156,8 +163,8 @@ def _fields_of(body: Any) -> dict[str, Any]:
 
 def _error_of(dead: DeadTask, letter: Letter) -> Exception | None:
     """Return the exception with which the task must fail, or None if it has ended already."""
-    error: Exception = TaskError(_text_of(letter))
-    if dead.stores_errors and dead.backend.persistent and not isinstance(dead.backend, DisabledBackend):
+    error: Exception = TaskError(_text_of(letter, dead))
+    if dead.stores_errors and _is_readable(dead.backend):
         return _unless_final(dead, error)
     if letter.reason != REJECTED:
         return error
@@ -180,11 +187,34 @@ def _unless_final(dead: DeadTask, error: Exception) -> Exception | None:
     return result if stored["status"] == states.FAILURE and is_unfinished else None
 
 
-def _text_of(letter: Letter) -> str:
+def _is_readable(backend: Any) -> bool:
+    return backend.persistent and not isinstance(backend, DisabledBackend)
+
+
+def _is_final(backend: Any, task_id: str) -> bool:
+    try:
+        return _is_readable(backend) and backend.get_task_meta(task_id, cache=False)["status"] in states.READY_STATES
+    except (SerializationError, SecurityError):  # there is a result, which this worker may not read
+        return True
+
+
+def _polls(backend: Any) -> bool:
+    """Return whether the backend has no counter for chords. Then `chord_unlock` ends one when all parts are final."""
+    return getattr(backend.apply_chord, "__func__", None) is Backend.apply_chord
+
+
+def _ends_chord(dead: DeadTask, error: Exception | None) -> bool:
+    """Return whether `chord_unlock` may find this failure: Celery has stored it, or only the body tells of a chord."""
+    is_found = isinstance(error, NotRegistered) and dead.request.chord if dead.has_body else dead.request.group
+    return bool(is_found) and _polls(dead.backend)
+
+
+def _text_of(letter: Letter, dead: DeadTask, error: Exception | None = None) -> str:
+    limit = ". That runs the task, but its chord may stay failed" if _ends_chord(dead, error) else ""
     return (
         f"the task became a dead letter in delivery {letter.deliveries}: {letter.reason}. It is at offset "
         f"{letter.record.offset} of topic {letter.record.topic}. When the cause is fixed, run the queue's dead letters "
-        f"again with `penstock queue retry {letter.queue}`"
+        f"again with `penstock queue retry {letter.queue}`{limit}"
     )
 
 
@@ -194,14 +224,61 @@ def _text_of(letter: Letter) -> str:
 def _fail(dead: DeadTask, error: Exception) -> None:
     """Store the failure, pass it on to a chain or a chord, and call the error callbacks."""
     request, backend = dead.request, dead.backend
+    if dead.stores_errors and not (request.chord and _polls(backend)):
+        _store(backend, request, error)
+    for step in (_fail_waiters, _call_errbacks):
+        try:
+            step(dead, error)
+        except OperationalError:  # the broker is down
+            raise
+        except Exception as cause:  # noqa: BLE001 - signatures and callbacks can be anything
+            _is_final(backend, request.id)  # raises if the backend is down
+            LOG.error(
+                "the failure of task %s may not have reached its callbacks, chain or chord: %r", request.id, cause
+            )
+
+
+def _store(backend: Any, request: Any, error: Exception) -> None:
+    """Store a failure and nothing else. `mark_as_failure` would also count it in the request's chord."""
     try:
-        backend.mark_as_failure(request.id, error, request=request, store_result=dead.stores_errors)
+        backend.store_result(request.id, error, states.FAILURE, request=request)
     except OperationalError:  # the broker is down
         raise
-    except Exception as cause:  # noqa: BLE001 - if the backend is down, the next call raises too
+    except Exception:  # noqa: BLE001 - the request may not be encodable; if the backend is down, this raises too
         plain = Context(id=request.id, reply_to=request.reply_to, correlation_id=request.correlation_id)
-        backend.mark_as_failure(request.id, error, request=plain, store_result=dead.stores_errors)
-        LOG.error("the failure of task %s may not have reached its callbacks, chain or chord: %r", request.id, cause)
+        backend.store_result(request.id, error, states.FAILURE, request=plain)
+
+
+def _call_errbacks(dead: DeadTask, error: Exception) -> None:
+    alone = Context(vars(dead.request), chord=None, chain=None)
+    dead.backend.mark_as_failure(alone.id, error, request=alone, store_result=False)
+
+
+def _fail_waiters(dead: DeadTask, error: Exception) -> None:
+    request = dead.request
+    chord_error = ChordError(f"Dependency {request.id} raised {error!r}")
+    for waiter in waiters_of(request.chain, None if _ends_chord(dead, error) else request.chord):
+        _fail_waiter(dead, waiter, chord_error if waiter.is_behind_chord else error)
+
+
+def _fail_waiter(dead: DeadTask, waiter: Waiter, error: Exception) -> None:
+    """Fail a task that has not been sent, unless it has failed already, as by another part of its chord."""
+    app, options = dead.backend.app, waiter.options
+    task = app.tasks.get(name := waiter.signature.get("task"))
+    backend = dead.backend if task is None else task.backend
+    if _is_final(backend, options["task_id"]):
+        return
+    facts = {"id": options["task_id"], "task": name, "group": options.get("group_id"), "delivery_info": {}}
+    arguments = {key: waiter.signature.get(key) for key in ("args", "kwargs")}
+    request = Context({**options, **facts, **arguments}, errbacks=waiter.errbacks)
+    try:
+        _call_errbacks(dead._replace(request=request), error)
+    except OperationalError:  # the broker is down
+        raise
+    except Exception as cause:  # noqa: BLE001 - a callback runs any code
+        LOG.error("an error callback of task %s has failed: %r", request.id, cause)
+    if _stores_errors(app, task, options) and not (waiter.is_part and _polls(backend)):
+        _store(backend, request, error)
 
 
 def _announce(consumer: Any, dead: DeadTask, error: Exception) -> None:

@@ -27,6 +27,21 @@ def requeues(name: str, gate: str | None = None) -> str:
     return name
 
 
+def part(number: int) -> int:
+    note(str(number), "part")
+    return number
+
+
+def dead_part(number: int) -> int:
+    requeues(str(number))
+    return number
+
+
+def body(results: object, name: str) -> str:
+    note(name, "body")
+    return f"{name}({results})"
+
+
 def decode_or_die(text: bytes) -> Any:
     """The decoder of the serializer `risky`, which kills its worker as a pickle can."""
     if b"explodes" in text:
@@ -37,7 +52,7 @@ def decode_or_die(text: bytes) -> Any:
 
 def add_tasks(made: Celery) -> Celery:
     serialization.register("risky", json.dumps, decode_or_die, "application/x-risky")
-    for function in (on_error, requeues):
+    for function in (on_error, requeues, part, dead_part, body):
         made.task(function, name=function.__name__, shared=False)
     return made
 
