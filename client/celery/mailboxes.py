@@ -5,6 +5,7 @@ with the routing key as the key. A process with a mailbox reads that topic from 
 process that is killed leaves nothing behind in the cluster.
 """
 
+import json
 import re
 import threading
 import time
@@ -27,6 +28,8 @@ UNUSED_S = 86_400.0
 """A mailbox without a consumer is deleted after its queue's `expires`, or else after this time."""
 SWEEP_S = 60.0
 """How often unused mailboxes are looked for, and listeners that no mailbox needs."""
+SENT_MS = "penstock_sent_ms"
+"""The property of a command in a mailbox that has the timestamp of its record. A worker may hear it much later."""
 _OF_ONE_PROCESS = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|\.pidbox$")
 """What the names have that kombu and Celery make up for one process: a UUID, or an ending after a worker's name."""
 
@@ -38,6 +41,15 @@ def is_mailbox(queue: str, *, exclusive: bool, auto_delete: bool, expires: bool)
     """
     is_private = _OF_ONE_PROCESS.search(queue) is not None
     return exclusive or (is_private and (auto_delete or expires))
+
+
+def _with_time(record: Record[bytes, bytes]) -> bytes | None:
+    try:
+        payload = json.loads(record.value or b"")
+        payload["properties"][SENT_MS] = record.timestamp_ms
+        return json.dumps(payload).encode()
+    except (ValueError, LookupError, TypeError, RecursionError):  # its consumer says that it is no message
+        return record.value
 
 
 @dataclass(eq=False, slots=True)
@@ -121,9 +133,11 @@ class Mailboxes:
                 listener.catch_up()
 
     def _on_record(self, exchange: str, record: Record[bytes, bytes]) -> None:
+        is_command = exchange.endswith(".pidbox") and not exchange.startswith("reply.")
+        value = _with_time(record) if is_command else record.value
         for queue in self._routes.match(exchange, (record.key or b"").decode(errors="replace")):
             if (box := self._boxes.get(queue)) is not None:
-                box.put(record.value)
+                box.put(value)
 
     def _sweep(self, spared: Mailbox) -> None:
         now_s = self._swept_s = time.monotonic()

@@ -4,7 +4,6 @@ Invariant: Celery's command is sent and obeyed as without this module. If storin
 """
 
 import random
-import sys
 import threading
 import time
 from base64 import b64decode
@@ -21,7 +20,8 @@ from penstock.client.celery.cluster import Cluster
 from penstock.client.celery.log import warn_once
 from penstock.client.celery.messages import Payload
 from penstock.client.celery.revocation_reader import RevocationReader
-from penstock.client.celery.revoked import SINCE, Revocation, revocations_in, since_of
+from penstock.client.celery.revoked import SINCE, Revocation, revocations_in
+from penstock.client.celery.successors import running_request, since_of
 from penstock.client.clock import SystemClock
 
 STORED = "penstock_stored"
@@ -38,6 +38,8 @@ MAX_UNSTORED = 10_000
 """How many commands may wait to be stored. Further ones are not."""
 SPREAD_S = 0.25
 """Each worker that hears a command waits for a random part of this time, so that few of them store it."""
+TICK_S = 0.002
+"""After this time the clock shows another millisecond."""
 _TOPIC = {"cleanup_policy": "delete", "retention_ms": None, "timestamp_type": "append"}
 _CLOCK = SystemClock()
 
@@ -72,9 +74,9 @@ class Revocations:
     def on_publish(self, exchange: str, payload: Payload) -> None:
         """Mark a task, or store what a command revokes, before the message is sent."""
         if messages.is_task(payload):
-            payload["properties"][SINCE] = since_of(payload["headers"], _CLOCK.wall_ms(), *_running_task())
+            payload["properties"][SINCE] = since_of(payload["headers"], _CLOCK.wall_ms(), running_request())
         elif exchange.endswith(".pidbox") and "ticket" not in payload["headers"]:  # a reply has one
-            revocations = revocations_in(_body_of(payload), exchange, _CLOCK.wall_ms())
+            revocations = _revocations_of(payload, exchange)
             if revocations and self._store_and_wait(_Command(revocations, is_heard=False)):
                 payload["properties"][STORED] = True
 
@@ -162,13 +164,12 @@ class Revocations:
             return []
 
 
-def _running_task() -> tuple[str | None, Mapping[str, int] | None]:
-    """Return the id and the property SINCE of the task that this thread runs for a worker, if any."""
-    state = sys.modules.get("celery._state")
-    if state is None or (task := state.get_current_worker_task()) is None:
-        return None, None
-    since = (getattr(task.request, "properties", None) or {}).get(SINCE)
-    return task.request.id, since if isinstance(since, Mapping) else None
+def _revocations_of(payload: Payload, exchange: str) -> list[Revocation]:
+    """Return what a command revokes, with a time later than that of each task which this process has sent."""
+    if revocations := revocations_in(_body_of(payload), exchange, 0):
+        time.sleep(TICK_S)
+    now_ms = _CLOCK.wall_ms()
+    return [one._replace(time_ms=now_ms) for one in revocations]
 
 
 def _body_of(payload: Payload) -> object:

@@ -2,6 +2,7 @@
 
 A task has *names*: its id, and each value of its stamps. A revocation stops the tasks that had one of its names when it
 was made. A later task may have the same name on purpose, so a task's message says since when it has each.
+The times are compared with no margin, since dropping a wanted task is worse than running a revoked one.
 """
 
 import json
@@ -14,10 +15,6 @@ SINCE = "penstock_since"
 """The property of a task's message that has, for each name, a time in ms since the Unix epoch."""
 ID = "id"
 """The key of that property for the task's id."""
-SKEW_MS = 1_000
-"""How far a sender's clock may be ahead, for names that a program has chosen and may soon use again."""
-RANDOM_ID_SKEW_MS = 300_000
-"""The same for the ids that Celery makes up, which hardly any program uses again."""
 RECORD_NAMES = 1_000
 """The most names in one record."""
 BUCKETS = 4_096
@@ -91,29 +88,14 @@ def _stamp_names(stamped: Iterable[str], stamps: Mapping[str, Any]) -> Iterator[
             yield json.dumps([header, value], default=str)
 
 
-def _stamps_of(headers: Mapping[str, Any]) -> Iterator[str]:
+def stamps_of(headers: Mapping[str, Any]) -> Iterator[str]:
+    """Return the names of a task's stamps."""
     stamps = headers.get("stamps")
     return _stamp_names(_listed(headers.get("stamped_headers")), stamps) if isinstance(stamps, Mapping) else iter(())
 
 
 def _listed(value: Any) -> list[Any]:
     return [] if value is None else list(value) if isinstance(value, list | tuple | set | frozenset) else [value]
-
-
-def since_of(
-    headers: Mapping[str, Any], now_ms: int, parent_id: str | None = None, parent: Mapping[str, int] | None = None
-) -> dict[str, int]:
-    """Return the property SINCE for a task. `parent` is that of the task that sends it, if a task does.
-
-    A retry, or the next task of a chain, is sent late but could be revoked from the start. So it has its parent's times
-    for the stamps that both have, and for an id that is the same or made up by Celery.
-    """
-    parent, task_id = parent or {}, str(headers.get("id"))
-    since = {name: parent.get(name, now_ms) for name in _stamps_of(headers)}
-    goes_on = parent_id is not None and (task_id == parent_id or _RANDOM_ID.fullmatch(task_id))
-    if not goes_on or ID in parent:
-        since[ID] = parent[ID] if goes_on else now_ms
-    return since
 
 
 def earliest_ms(since: object) -> int:
@@ -143,25 +125,22 @@ class RevokedNames:
             self._buckets[index] = bucket[-(BUCKET_ENTRIES - 1) * _ENTRY_BYTES :] + (key + time)
 
     def has(self, revocation: Revocation) -> bool:
-        """Return whether it has all these names, revoked at about the same time or later."""
-        return all(self._time_of(key) >= revocation.time_ms - SKEW_MS for key in revocation.keys())  # noqa: SIM118 - it is no dict
+        """Return whether it has all these names, revoked at the same time or later."""
+        return all(self._time_of(key) >= revocation.time_ms for key in revocation.keys())  # noqa: SIM118 - it is no dict
 
     def stops(self, headers: Mapping[str, Any], since: object, exchange: str, worker: str) -> bool:
         """Return whether a worker must not run the task with these headers and this property SINCE.
 
-        Without a time, as from a sender of 0.20, only an id that Celery has made up is known to mean the same task.
+        Without a time, as from a sender of 0.20, only a random UUID is taken to mean the same task.
         """
         if not self._buckets:
             return False
         times, task_id = since if isinstance(since, Mapping) else {}, str(headers.get("id"))
-        checks = [(name, times.get(name), SKEW_MS) for name in _stamps_of(headers)]
-        if _RANDOM_ID.fullmatch(task_id):
-            checks.append((task_id, times.get(ID, 0), RANDOM_ID_SKEW_MS))
-        else:
-            checks.append((task_id, times.get(ID), SKEW_MS))
+        checks = [(name, times.get(name)) for name in stamps_of(headers)]
+        checks.append((task_id, times.get(ID, 0 if _RANDOM_ID.fullmatch(task_id) else None)))
         return any(
-            isinstance(since_ms, int) and self._time_of(_key(exchange, meant, name)) >= max(0, since_ms - skew_ms)
-            for name, since_ms, skew_ms in checks
+            isinstance(since_ms, int) and self._time_of(_key(exchange, meant, name)) > max(0, since_ms)
+            for name, since_ms in checks
             for meant in ("", worker)
         )
 

@@ -22,10 +22,12 @@ from penstock.client.consumer.queue.jobs import Lease
 
 REPEAT_S = 60.0
 """How often a worker warns that it has not started a task."""
+ANSWER_S = 2.0
+"""How long a task waits to hear whether its last lease is lost, if that is over by the worker's clock."""
 _LOCAL_POOLS = frozenset(f"celery.concurrency.{name}" for name in ("thread", "gevent", "eventlet", "solo"))
 """The pools that run a task in the worker's own process. It may wait in them for a thread or a greenlet."""
 _NOT_STARTED = (
-    "task %s[%s] is not started here, since its lease is over: the queue delivers it again. This worker has stood "
+    "task %s[%s] is not started here, since its lease is over: %s. This worker has stood "
     "still or could not reach the cluster. If tasks block it, use the pool prefork, or raise lease_ms in "
     "broker_transport_options from %d"
 )
@@ -42,12 +44,22 @@ def install() -> None:
 
 
 def is_over(lease: Lease, now_ms: int) -> bool:
-    """Return whether the queue may give this job to another worker.
+    """Return whether the queue may give this job to another worker, or has given it up.
 
     The clock is asked, since after a pause the client may not have looked at it yet. A job in its last delivery goes to
-    nobody else, so it would never run if it were not started.
+    nobody else, and its lease may still be extended, as after an outage. So only the queue's word ends that.
     """
-    return lease.is_settled or (not lease.is_last and (lease.is_lost or now_ms >= lease.until_ms))
+    return lease.is_settled or lease.is_lost or (not lease.is_last and now_ms >= lease.until_ms)
+
+
+def _is_over_once_answered(lease: Lease) -> bool:
+    """After a pause, the answer to the extension of a last lease is still on its way."""
+    until_s = time.monotonic() + ANSWER_S
+    while not is_over(lease, now_ms := _CLOCK.monotonic_ms()):
+        if now_ms < lease.until_ms or time.monotonic() >= until_s:
+            return False
+        time.sleep(0.01)
+    return True
 
 
 def _channel_of(request: object) -> Channel | None:
@@ -93,7 +105,7 @@ class _Start:
 
     def decide(self) -> bool:
         """Return whether the task may start now. If not, the worker is done with it."""
-        if self._lease is not None and is_over(self._lease, _CLOCK.monotonic_ms()):
+        if self._lease is not None and _is_over_once_answered(self._lease):
             self._give_back(self._lease)
             return False
         try:
@@ -129,7 +141,8 @@ class _Start:
         request = self._request
         if not lease.is_settled and time.monotonic() >= _next_warning_s:
             _next_warning_s = time.monotonic() + REPEAT_S
-            LOG.warning(_NOT_STARTED, request.name, request.id, lease.duration_ms)
+            fate = "the queue makes it a dead letter" if lease.is_last else "the queue delivers it again"
+            LOG.warning(_NOT_STARTED, request.name, request.id, fate, lease.duration_ms)
         state.reserved_requests.discard(request)
         if state.requests.get(request.id) is request:  # or else this worker has its next delivery already
             state.requests.pop(request.id, None)

@@ -10,14 +10,19 @@ from kombu import matcher
 
 from penstock.client.celery.broker import broker_for
 from penstock.client.celery.channel import Channel
+from penstock.client.celery.mailboxes import SENT_MS
 from penstock.client.celery.revoked import is_for_pattern, revocations_in
 from penstock.client.celery.settings import SCHEME
-from penstock.client.clock import SystemClock
+from penstock.client.celery.successors import note_next_step
 
 
 def adapt() -> None:
     """Adapt Celery's worker, if this process has loaded it. Each new transport calls this."""
     _allow_mingle_and_gossip()
+    if "celery.worker" in sys.modules:  # before the pool forks
+        from celery import signals  # noqa: PLC0415 - kombu may be used without Celery
+
+        signals.task_prerun.connect(note_next_step)
     if "celery.worker.consumer" in sys.modules:
         _hook()
 
@@ -47,7 +52,7 @@ def _hearing_revocations(on_message: Callable[[Any, Any, Any], None]) -> Callabl
     def hear(pidbox: Any, body: Any, message: Any) -> None:
         if isinstance(channel := getattr(message, "channel", None), Channel):
             exchange = pidbox.node.mailbox.exchange.name
-            revocations = revocations_in(body, exchange, SystemClock().wall_ms(), pidbox.hostname)
+            revocations = revocations_in(body, exchange, message.properties.get(SENT_MS, 0), pidbox.hostname)
             if revocations and _matches(body, pidbox.hostname):
                 broker_for(channel.connection.settings).revocations.on_command(revocations, message.properties)
         on_message(pidbox, body, message)

@@ -4,12 +4,14 @@ import uuid
 from typing import Any
 
 import pytest
-from celery import Celery, _state
+from celery import Celery, _state, chord, group, signature
+from celery.app.task import Context
 from celery.concurrency.solo import TaskPool
 from celery.worker.request import Request
 
 from penstock.client.celery import revoked, starts
-from penstock.client.celery.revoked import Revocation, RevokedNames, revocations_in, since_of
+from penstock.client.celery.revoked import Revocation, RevokedNames, revocations_in
+from penstock.client.celery.successors import since_of
 from penstock.client.consumer.queue.jobs import Lease
 
 EXCHANGE = "celery.pidbox"
@@ -18,7 +20,11 @@ RANDOM, OTHER = str(uuid.UUID(int=1, version=4)), str(uuid.UUID(int=2, version=4
 
 
 def task(task_id: str, **stamps: Any) -> dict[str, Any]:
-    return {"id": task_id, "stamped_headers": list(stamps) or None, "stamps": stamps}
+    return {"task": "work", "id": task_id, "stamped_headers": list(stamps) or None, "stamps": stamps}
+
+
+def step(task_id: str) -> Any:
+    return signature("work", task_id=task_id)
 
 
 def table_of(method: str = "revoke", to: dict[str, Any] | None = None, **arguments: Any) -> RevokedNames:
@@ -36,10 +42,10 @@ def stops(table: RevokedNames, headers: dict[str, Any], after_ms: int, worker: s
     ("task_id", "after_ms", "expected"),
     [
         ("fixed", -999 * DAY_MS, True),
-        ("fixed", 1_000, True),
-        ("fixed", 1_001, False),
-        (RANDOM, 300_000, True),
-        (RANDOM, 300_001, False),
+        ("fixed", -1, True),
+        ("fixed", 0, False),
+        (RANDOM, -1, True),
+        (RANDOM, 0, False),
         (OTHER, -1, False),
     ],
 )
@@ -52,26 +58,39 @@ def test_a_stamp_stops_only_the_earlier_tasks_that_have_its_value(headers: objec
     table = table_of("revoke_by_stamped_headers", headers=headers)
     assert stops(table, task(RANDOM, shop="x"), -1)
     assert stops(table, task(RANDOM, other="z", shop=["z", "x"]), -1)
-    assert not stops(table, task(RANDOM, shop="x"), 2_000)
+    assert not stops(table, task(RANDOM, shop="x"), 0)
     assert not stops(table, task(RANDOM, shop="z", other="x"), -1)
 
 
 @pytest.mark.parametrize(
     ("parent", "child", "expected"),
     [
-        (task("fixed"), task("fixed"), True),
-        (task(OTHER), task(RANDOM), True),
-        (task("first", shop="x"), task(OTHER, shop="x"), True),
-        (task(OTHER), task("fixed"), False),
-        (task("first"), task(OTHER, shop="x"), False),
+        ({"id": "fixed"}, task("fixed") | {"retries": 1}, True),
+        ({"id": "fixed"}, task("fixed") | {"replaced_task_nesting": 1}, True),
+        ({"penstock_next": step(RANDOM)}, task(RANDOM), True),
+        ({"penstock_next": step("fixed")}, task("fixed"), True),
+        ({"penstock_next": step(OTHER)}, task(OTHER, shop="x"), True),
+        ({"penstock_next": chord(group(step(OTHER), step("fixed")), step("body"))}, task("fixed"), True),
+        ({"chord": step("fixed")}, task("fixed"), True),
+        ({"task": "celery.chord_unlock", "args": ["group", step("fixed")]}, task("fixed"), True),
+        ({"errbacks": [step("fixed")]}, task("fixed"), True),
+        ({"callbacks": [signature("work")]}, task(OTHER, shop="x"), True),
+        ({"callbacks": [signature("work")]}, task(RANDOM), False),
+        ({"penstock_next": step(OTHER)}, task(RANDOM), False),
+        ({"id": "fixed"}, task("fixed"), False),
+        ({}, task(RANDOM), False),
+        ({}, task("fixed"), False),
+        ({}, task(OTHER, shop="x"), False),
     ],
-    ids=["retry", "chain", "stamped chain", "id used again", "stamp used again"],
 )
-def test_what_an_earlier_task_sends_later(parent: dict[str, Any], child: dict[str, Any], expected: bool) -> None:
+def test_an_earlier_task_passes_its_time_only_to_its_successors(
+    parent: dict[str, Any], child: dict[str, Any], expected: bool
+) -> None:
     table = table_of(task_id=["fixed", RANDOM])
     table.add(Revocation(NOW_MS, EXCHANGE, [], ['["shop", "x"]']))
-    since = since_of(child, NOW_MS + DAY_MS, parent["id"], since_of(parent, NOW_MS - 1))
-    assert table.stops(child, since, EXCHANGE, "a") is expected
+    properties = {revoked.SINCE: since_of(task("first"), NOW_MS - 1)}
+    request = Context({"id": "first", "task": "work", "properties": properties} | parent)
+    assert table.stops(child, since_of(child, NOW_MS + DAY_MS, request), EXCHANGE, "a") is expected
 
 
 def test_without_times_only_a_random_id_is_stopped() -> None:
@@ -112,11 +131,12 @@ def test_another_record_is_no_revocation(value: bytes | None) -> None:
         (999, [], False),
         (1_000, [], True),
         (0, ["is_lost"], True),
-        (1_000, ["is_lost", "is_last"], False),
+        (1_000, ["is_last"], False),
+        (1_000, ["is_lost", "is_last"], True),
         (0, ["is_settled", "is_last"], True),
     ],
 )
-def test_a_lease_is_over_if_another_worker_may_get_the_job(now_ms: int, flags: list[str], expected: bool) -> None:
+def test_a_lease_is_over_if_the_job_may_be_gone(now_ms: int, flags: list[str], expected: bool) -> None:
     lease = Lease(b"", ("topic", 0, 0), "owner", 1_000, 1_000)
     for flag in flags:
         setattr(lease, flag, True)

@@ -59,6 +59,21 @@ def test_a_worker_that_wakes_starts_no_task_that_another_has_run(make_site: Make
 
 
 @nightly
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+def test_a_worker_that_wakes_starts_no_dead_letter(make_site: MakeSite, pool: str) -> None:
+    site = make_site(broker_transport_options={"lease_ms": 4_000, "max_deliveries": 1})
+    hold_tasks(site, pool)
+    site.await_counts(done=1)
+    os.killpg(site.processes["a"].pid, signal.SIGSTOP)
+    site.open_gate("gate")
+    wait_until(lambda: len(site.dead_ids()) == len(NAMES))
+    os.killpg(site.processes["a"].pid, signal.SIGCONT)
+    site.send("work", "afterwards")
+    site.await_all("end", "afterwards")
+    assert site.count("start") == {"running": 1, "afterwards": 1}
+
+
+@nightly
 def test_a_task_that_another_worker_has_run_in_time_does_not_expire(make_site: MakeSite) -> None:
     site = make_site(**LEASE)
     site.start("b", options="--pool threads --queues unused")
@@ -78,7 +93,7 @@ def test_a_task_that_another_worker_has_run_in_time_does_not_expire(make_site: M
 
 @nightly
 @pytest.mark.own_cluster
-@pytest.mark.parametrize("max_deliveries", [2, 5])
+@pytest.mark.parametrize("max_deliveries", [1, 2, 5])
 def test_a_lone_worker_runs_each_task_once_after_a_long_outage(
     make_site: MakeSite, node: DevCluster, max_deliveries: int
 ) -> None:
@@ -89,7 +104,8 @@ def test_a_lone_worker_runs_each_task_once_after_a_long_outage(
     over_s = time.monotonic() + 4
     wait_until(lambda: time.monotonic() > over_s)
     site.open_gate("gate")
-    site.await_log("a", "is not started here")
+    if max_deliveries > 1:
+        site.await_log("a", "is not started here")
     node.start()
     node.wait_serving()
     site.await_all("end", *NAMES)

@@ -1,5 +1,7 @@
 """Revocations that the cluster keeps for workers that did not hear them."""
 
+import os
+import signal
 from collections.abc import Callable
 from contextlib import closing
 
@@ -11,7 +13,7 @@ from penstock.client.celery import revocation_reader, revocations
 from penstock.client.celery.broker import broker_for
 from penstock.client.celery.revocation_reader import RevocationReader
 from penstock.client.celery.revocations import Revocations
-from penstock.client.celery.revoked import SKEW_MS, Revocation
+from penstock.client.celery.revoked import Revocation
 from penstock.client.celery.settings import settings_of
 from penstock.client.clock import SystemClock
 from tests.cluster.celery.sites import Site, records
@@ -48,15 +50,64 @@ def test_the_first_worker_runs_no_task_that_was_revoked_before(make_site: MakeSi
     control.revoke_by_stamped_headers({"shop": "closed"})
     control.revoke(chain(work.si("first"), work.si("second"))().id)
     control.revoke(site.send("work", "for another worker").id, destination=["b@test"])
-    again_ms = SystemClock().wall_ms() + SKEW_MS
     site.start("a", options=f"--pool {pool}")
     wait_until(lambda: {one.state for one in gone} == {"REVOKED"})
-    wait_until(lambda: SystemClock().wall_ms() > again_ms)
     site.send("work", "id again", task_id="x")
     stamped.clone().replace(args=["stamp again"]).delay()
     site.await_counts(done=9)
     site.await_all("end", "first", "for another worker", "id again", "stamp again")
     assert site.count("start").total() == 4
+
+
+@pytest.mark.long
+def test_what_is_sent_right_after_a_revocation_runs(make_site: MakeSite) -> None:
+    site = make_site()
+    work, control = site.app.tasks["work"], site.app.control
+    for name, task_id in {"own id": "reminder", "random id": site.send("work", "old").id}.items():
+        site.send("work", "old", task_id=task_id)
+        control.revoke(task_id)
+        site.send("work", name, task_id=task_id)
+    work.si("old").stamp(order="7").delay()
+    control.revoke_by_stamped_headers({"order": "7"})
+    work.si("stamp").stamp(order="7").delay()
+    site.start("a", options="--pool solo")
+    site.await_counts(done=7)
+    site.await_all("end", "own id", "random id", "stamp")
+    assert site.count("start").total() == 3
+
+
+@pytest.mark.long
+def test_a_revoked_step_does_not_run_whatever_its_id(make_site: MakeSite) -> None:
+    site = make_site()
+    work = site.app.tasks["work"]
+    chain(work.si("first"), work.si("own id").set(task_id="invoice")).delay()
+    chain(work.si("first"), work.si("first"), work.si("stamp").stamp(mail="7")).delay()
+    work.si("first").apply_async(link=work.si("callback").stamp(mail="7"))
+    site.app.control.revoke("invoice")
+    site.app.control.revoke_by_stamped_headers({"mail": "7"})
+    site.start("a", options="--pool prefork --concurrency 1 --without-mingle --without-gossip")
+    site.await_counts(done=7)
+    wait_until(lambda: site.log("a").count("Discarding revoked task") == 3)
+    assert site.count("start") == {"first": 4}
+
+
+@pytest.mark.nightly
+def test_a_worker_that_hears_late_stores_when_the_command_was_sent(
+    make_site: MakeSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Revocations, "on_publish", lambda *_: None)
+    site = make_site()
+    site.start("a")
+    assert site.app.control.ping(limit=1, timeout=PATIENCE_S)
+    os.killpg(site.processes["a"].pid, signal.SIGSTOP)
+    before_ms = SystemClock().wall_ms()
+    site.app.control.revoke("x")
+    after_ms = SystemClock().wall_ms()
+    wait_until(lambda: SystemClock().wall_ms() > after_ms)
+    os.killpg(site.processes["a"].pid, signal.SIGCONT)
+    topic = f"{site.prefix}.revocations"
+    wait_until(lambda: has_topic(site) and records(site.cluster, topic))
+    assert before_ms <= Revocation.decode(records(site.cluster, topic)[0].value).time_ms <= after_ms
 
 
 @pytest.mark.nightly
@@ -67,8 +118,6 @@ def test_the_retry_of_a_revoked_task_does_not_run_at_a_later_worker(make_site: M
     site.await_all("start", "retried")
     assert site.app.control.cancel_consumer("celery", reply=True, limit=1, timeout=PATIENCE_S)
     result.revoke()
-    again_ms = SystemClock().wall_ms() + SKEW_MS
-    wait_until(lambda: SystemClock().wall_ms() > again_ms)
     site.open_gate("gate")
     site.await_counts(done=1)
     assert site.stop("a") == 0
