@@ -148,6 +148,8 @@ class QueueDescription:
     """Sorted by topic and partition."""
     workers: tuple[QueueWorker, ...]
     """Sorted by name."""
+    knows_workers: bool | None = None
+    """False for 10 s after the coordinator has changed: workers without jobs may be missing. None before 0.21."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -396,7 +398,8 @@ async def describe_queue(caller: AdminCaller, name: str) -> QueueDescription:
     request = pb.DescribeQueueRequest(queue=name)
     answer = await caller.read(lambda c: c.queues.DescribeQueue, request, pb.DescribeQueueResponse)
     workers = tuple(QueueWorker(one.worker, one.leased, _ms(one, "idle")) for one in answer.workers)
-    return QueueDescription(_summary(answer.summary), tuple(map(_partition, answer.partitions)), workers)
+    knows_workers = answer.knows_workers if answer.HasField("knows_workers") else None
+    return QueueDescription(_summary(answer.summary), tuple(map(_partition, answer.partitions)), workers, knows_workers)
 
 
 async def list_leases(caller: AdminCaller, request: pb.ListLeasesRequest, limit: int | None) -> list[JobLease]:

@@ -1,7 +1,7 @@
 """Counts and purges the tasks that wait in a queue. While it has workers, those that are not due are left out.
 
 That is as with Redis, where the workers hold them. A queue knows a task's delay only once it has opened its job, so the
-later records of a delayed topic are read here.
+later records of a delayed topic are read here. In doubt, a queue counts as having workers.
 """
 
 import time
@@ -21,11 +21,14 @@ from penstock.client import (
 from penstock.client.celery.cluster import Cluster
 from penstock.client.celery.log import LOG
 from penstock.client.celery.names import priority_of
+from penstock.client.celery.readers import ATTENDING
 from penstock.protocol.limits import MAX_SETTLEMENTS, NOT_BEFORE_HEADER
 
 POLL_S = 0.1
 STALL_S = 30.0
 """How long the reading of a topic may make no progress."""
+RETURN_S = 3.0
+"""How long a purge waits for workers to return to a coordinator before 0.21, which does not say whether it is new."""
 REACH_RETRIES = 30
 """How often a queue is asked again to drop jobs that it has not reached in time. Each call opens more of them."""
 
@@ -34,7 +37,7 @@ def count(cluster: Cluster, queue: str, *, only_due: bool) -> int:
     """Return how many messages wait. With `only_due`, it is as many as `purge` would drop. It may be a second old."""
     described = _described(cluster, queue)
     waiting = 0 if described.summary.counts is None else described.summary.counts.waiting
-    for one in _delayed(cluster, queue, described) if only_due and described.workers else ():
+    for one in _delayed(cluster, queue, described) if only_due and _spares(cluster, queue, described) else ():
         unread_due = sum(1 for _ in _unread_due(cluster, one, one.end_offset or 0))
         waiting -= one.counts.waiting - _open_due(one) - unread_due
     return waiting
@@ -44,7 +47,7 @@ def purge(cluster: Cluster, queue: str, *, only_due: bool) -> int:
     """Drop the messages that wait, and return their number. `only_due` spares the others if the queue has workers."""
     name = cluster.names.queue(queue)
     try:
-        if not only_due or not (described := _described(cluster, queue)).workers:
+        if not only_due or (described := _described_if_sparing(cluster, queue)) is None:
             return cluster.admin.purge_queue(name).purged
         delayed = _delayed(cluster, queue, described)
         ends, spared = cluster.admin.purge_queue(name, validate_only=True).below, {one.topic for one in delayed}
@@ -58,6 +61,53 @@ def purge(cluster: Cluster, queue: str, *, only_due: bool) -> int:
         offsets = _unread_due(cluster, one, end_of.get((one.topic, one.partition), 0))
         due.update((one.topic, one.partition, offset) for offset in offsets)
     return purged + _drop(cluster, name, sorted(due, key=lambda job: job[2]))
+
+
+def _described_if_sparing(cluster: Cluster, queue: str) -> QueueDescription | None:
+    """Describe a queue, unless a purge is to drop all its tasks."""
+    described = _described(cluster, queue)
+    if described.workers or _may_have_workers(cluster, described):
+        return described
+    if described.knows_workers or not _has_delayed(cluster, queue, described):
+        return None
+    time.sleep(RETURN_S)
+    described = _described(cluster, queue)
+    return described if _spares(cluster, queue, described) else None
+
+
+def _spares(cluster: Cluster, queue: str, described: QueueDescription) -> bool:
+    return bool(described.workers) or (
+        _has_delayed(cluster, queue, described) and _may_have_workers(cluster, described)
+    )
+
+
+def _has_delayed(cluster: Cluster, queue: str, described: QueueDescription) -> bool:
+    return any(one.counts.waiting or one.end_offset is None for one in _delayed(cluster, queue, described))
+
+
+def _may_have_workers(cluster: Cluster, described: QueueDescription) -> bool:
+    """Return whether a queue may have workers that it does not list.
+
+    If a worker or the coordinator is of 0.20, a worker without room shows only at the queues whose tasks it holds.
+    """
+    if described.knows_workers is False:
+        return True
+    for other in cluster.admin.list_queues():
+        if not other.name.startswith(f"{cluster.names.prefix}."):
+            continue
+        if other.counts is None or (other.workers and described.knows_workers is None):
+            return True
+        if other.counts.leased and _has_old_holder(cluster, other.name):
+            return True
+    return False
+
+
+def _has_old_holder(cluster: Cluster, name: str) -> bool:
+    try:
+        workers = cluster.admin.describe_queue(name).workers
+    except UnknownQueueError:
+        return False
+    return any(one.leased and not one.worker.startswith(ATTENDING) for one in workers)
 
 
 def _described(cluster: Cluster, queue: str) -> QueueDescription:

@@ -30,6 +30,8 @@ AUTO_EXTEND_MS = 7 * 86_400_000
 """The longest time for which the client extends a lease by itself. `renew` goes on from half of it."""
 RENEW_S = 0.25
 """How often `renew` extends leases. The shortest lease is a second."""
+ATTEND_S = 1.0
+"""How often `attend` passes its call on."""
 ACK_S = 0.5
 """How long a greenlet waits for its ack. Celery counts that towards the task's time limit, so an outage must not."""
 WATCH_S = 10.0
@@ -89,7 +91,7 @@ class Feed:
         self._readers = readers
         self._reader: QueueReader | None = None
         self._opening = threading.RLock()
-        self._watch_s = self._renew_s = 0.0
+        self._watch_s = self._renew_s = self._attend_s = 0.0
         self._watch_after_s = WATCH_S
 
     def open(self) -> QueueReader:
@@ -121,10 +123,16 @@ class Feed:
         jobs = self._readers.run_asleep(reader.poll_idly(count, timeout_s))
         return None if jobs is None else self._decoded(reader, jobs)
 
-    def end_long_poll(self) -> None:
+    def end_wait(self) -> None:
         """Have a `take` that would wait for long return soon."""
         if (reader := self._reader) is not None:
-            self._readers.call_soon(reader.end_long_poll)
+            self._readers.call_soon(reader.end_watch)
+
+    def attend(self) -> None:
+        """Count as a worker of the queue, also without room for its jobs. A purge depends on that."""
+        if time.monotonic() >= self._attend_s:
+            self._attend_s = time.monotonic() + ATTEND_S
+            self._readers.call_soon(self.open().attend)
 
     def _decoded(self, reader: QueueReader, jobs: Iterable[object]) -> list[Taken]:
         """Return the jobs with their messages. A record that is no message of kombu becomes a dead letter."""

@@ -20,7 +20,7 @@ from penstock.client.celery.log import LOG
 from penstock.client.celery.messages import Payload
 from penstock.client.celery.names import priority_of
 from penstock.client.celery.ordered_prefetch import OrderedPrefetch
-from penstock.client.celery.prefetch import SURPLUS_S, Held, Prefetch
+from penstock.client.celery.prefetch import Held, Prefetch
 from penstock.client.celery.readers import Readers
 from penstock.client.consumer.queue.jobs import Lease
 
@@ -104,7 +104,7 @@ class Intake:
         with self._changed:
             self._prefetch.consumed.discard(queue)
             if queue in self._polling:
-                self._feeds[queue].end_long_poll()
+                self._feeds[queue].end_wait()
             self._put_back_unwanted(queue)
             self._changed.notify_all()
         self._wake()  # the jobs of other queues may have waited for this one
@@ -181,12 +181,18 @@ class Intake:
                 feed.open()
                 self._fill(feed)
                 self._warn(feed)
+            if self._is_consumed(feed.queue):
+                feed.attend()
             feed.renew(partial(self._held_since, feed.queue))
         except LeaseLostError:  # the client has logged it
             return
         except PenstockError as error:
             if not self._closed.is_set():
                 self._recover(feed, error)
+
+    def _is_consumed(self, queue: str) -> bool:
+        with self._changed:
+            return queue in self._prefetch.consumed
 
     def _recover(self, feed: Feed, error: PenstockError) -> None:
         LOG.error("cannot take tasks of queue %r, and tries again: %s", feed.queue, error)
@@ -217,8 +223,7 @@ class Intake:
             self._polling.add(queue)
         try:
             if (taken := feed.take(count, wait_s)) is not None:
-                is_unasked = was_full or time.monotonic() > asked_s + SURPLUS_S
-                self._on_answer(queue, [_held(queue, one, is_unasked=is_unasked) for one in taken])
+                self._on_answer(queue, [_held(queue, one, is_unasked=was_full) for one in taken])
         finally:
             with self._changed:
                 self._polling.discard(queue)

@@ -29,7 +29,7 @@ class Held(Generic[T]):
     handed_s: float | None = None
     priority: int = 0
     is_unasked: bool = False
-    """The channel had no room when it asked for the job, or it asked long ago. Such a job does not wait for room."""
+    """The channel had no room when it asked for the job. Such a job does not wait for room."""
 
 
 class Prefetch(Generic[T]):

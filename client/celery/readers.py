@@ -27,6 +27,8 @@ from penstock.v1 import cluster_service_pb2 as pb
 T = TypeVar("T")
 REFRESH_MS = 5_000
 """How often the client asks which nodes are fenced, in case it is watching one that is frozen."""
+ATTENDING = "kombu@"
+"""Begins the name of a worker that makes itself known at all its queues. Those of 0.20 do so only if they have room."""
 PROBE_S = 0.5
 """How often a worker that stops asks whether any node is there."""
 SILENT_S = 3.0
@@ -122,7 +124,7 @@ class Readers:
         if self._has_stopped:
             raise _closed()
         reader = QueueReader(config, self._config, self._session, None)
-        reader.wording = WORDING
+        reader.wording, reader.worker = WORDING, ATTENDING + reader.worker
         reader.share(self._separation)
         self._readers.append(reader)
         return reader

@@ -1,8 +1,8 @@
 """The calls of a queue's worker: finds the queue's coordinator, avoids failing nodes, and creates or checks the queue.
 
 The call Take leases jobs, and Settle reports their results. Any node forwards calls to the coordinator. So calls need
-not wait until the coordinator is found, and they succeed even if the client cannot reach it directly. Owns the task
-that looks for the coordinator.
+not wait until the coordinator is found, and they succeed even if the client cannot reach it directly. Owns the tasks
+that look for the coordinator and that keep the worker known to it.
 """
 
 import asyncio
@@ -37,6 +37,8 @@ silently, so no error shows that it has moved."""
 FIND_ATTEMPT_MS = 3_000
 SETTINGS_MS = 1_000
 """How long a worker that holds jobs waits for its queue's settings."""
+ATTEND_MS = 2_000
+"""How often a worker that takes no jobs makes itself known. The queue forgets it after 10 s."""
 SAY_AFTER_MS = 10_000
 """When calls have failed for this long, one warning is logged."""
 CREATE_ATTEMPTS = 8
@@ -67,15 +69,17 @@ class QueueCoordinatorClient:
         self._address: str | None = None
         self._find_at_ms = 0
         self._finding: asyncio.Task[None] | None = None
+        self._attend_at_ms = 0
+        self._attending: asyncio.Task[None] | None = None
         self._failed_ms: dict[str, int] = {}
         """When calls to these addresses have last failed."""
         self._has_warned = False
         self._stream = TakeStream(session.clock.monotonic_ms)
 
     async def close(self) -> None:
-        """End the task and the stream."""
+        """End the tasks and the stream."""
         await self._stream.close()
-        await end_tasks([] if self._finding is None else [self._finding])
+        await end_tasks([task for task in (self._finding, self._attending) if task is not None])
 
     # -- before the first job
 
@@ -150,7 +154,19 @@ class QueueCoordinatorClient:
         """Make one attempt."""
         if request.wait.seconds > STREAM_WAIT_S and not self._failed_ms:  # so rare a call may as well be forwarded
             self._find_at_ms = max(self._find_at_ms, self._session.clock.monotonic_ms() + FIND_ATTEMPT_MS)
-        return await self._call(self._stream.rpc, request, pb.TakeResponse, timeout_ms)
+        response = await self._call(self._stream.rpc, request, pb.TakeResponse, timeout_ms)
+        self._attend_at_ms = self._session.clock.monotonic_ms() + ATTEND_MS
+        return response
+
+    def attend(self, worker: str) -> None:
+        """Have the queue count this worker, unless a call has just done so. Nodes before 0.21 ignore it."""
+        now_ms = self._session.clock.monotonic_ms()
+        if now_ms >= self._attend_at_ms and (self._attending is None or self._attending.done()):
+            self._attend_at_ms, self._attending = now_ms + ATTEND_MS, spawn(self._attend(worker))
+
+    async def _attend(self, worker: str) -> None:
+        with contextlib.suppress(PenstockError):  # a lasting error shows at the next Take
+            await self.settle(pb.SettleRequest(queue=self._config.queue, worker=worker), FIND_ATTEMPT_MS)
 
     async def settle(self, request: pb.SettleRequest, timeout_ms: int) -> pb.SettleResponse:
         """Make one attempt."""

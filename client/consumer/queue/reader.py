@@ -8,8 +8,8 @@ Owns one timer and at most two tasks: one for a Take, and one for a Settle. A Ta
 timeout, because the jobs in a response that nobody reads would use up a delivery attempt. For that reason each Take
 waits only briefly. Cancelling a poll loses nothing: a job is given out, or goes back untouched.
 
-The exception is the *long poll* of a worker of several queues, on a queue that has been idle. Its Take is cancelled
-when the worker must go on. A job that is on its way in that instant comes again after its lease.
+A worker of several queues *watches* those that are idle, in a third task. That call leases nothing, and only ends when
+there are jobs. So it may wait for long and be cancelled, and a worker that freezes meanwhile holds up no job.
 """
 
 import asyncio
@@ -59,8 +59,8 @@ from penstock.v1 import queue_service_pb2 as pb
 JobOrMany: TypeAlias = Record[Any, Any] | Iterable[Record[Any, Any]]
 TAKE_WAIT_MS = 1_000
 """How long a Take waits for jobs. An idle worker may need this long to stop."""
-LONG_WAIT_MS = 30_000
-"""How long a long poll waits."""
+WATCH_MS = 30_000
+"""How long a watch waits."""
 TAKE_TIMEOUT_MS = 5_000
 """The timeout of a Take, in addition to its wait for jobs."""
 SETTLE_TIMEOUTS_MS = (1_000, 5_000)
@@ -104,15 +104,13 @@ class JobHandlers(Protocol):
 class _Poll:
     """A poll that waits for jobs."""
 
-    __slots__ = ("has_seen_end", "is_answered", "jobs", "latest_ms", "most_wait_ms", "until_ms")
+    __slots__ = ("has_seen_end", "is_answered", "jobs", "latest_ms", "until_ms")
 
     def __init__(self, jobs: int | None, now_ms: int, timeout_ms: int) -> None:
         self.jobs = jobs
         """How many jobs the poll wants. None means one, plus as many as the worker's pace suggests."""
         self.until_ms = now_ms + timeout_ms
         self.latest_ms = self.until_ms + OWED_MS
-        self.most_wait_ms = TAKE_WAIT_MS
-        """How long each of its Takes may wait."""
         self.has_seen_end = False
         """A Take has found no job since the poll began, not even a suspect."""
         self.is_answered = False
@@ -128,7 +126,7 @@ class QueueReader:
         self.config = config
         self.core = WorkerCore(consumer.prefetch_bytes)
         self._poll_style = Style.BY_HAND if config.auto_extend_ms is None else Style.EXTENDED
-        self._source = Source(self.core, self._poll_style, end_long_poll=self.end_long_poll)
+        self._source = Source(self.core, self._poll_style)
         self._separation = Separation()
         self._separation.join(self._source)
         self.now_ms = session.clock.monotonic_ms
@@ -149,7 +147,7 @@ class QueueReader:
         self._coordinator = QueueCoordinatorClient(config, session, consumer.request_timeout_ms)
         self._owner = session.unique()
         """The id that marks this reader's leases. It changes when the cluster is replaced."""
-        self._worker = config.client_id or f"{socket.gethostname()[:64]}-{self._owner[:8]}"
+        self.worker = config.client_id or f"{socket.gethostname()[:64]}-{self._owner[:8]}"
         self._needs = config.needs
         self._fitted: QueueNeeds | None = None
         """The needs that the queue was last found to meet."""
@@ -168,8 +166,9 @@ class QueueReader:
         self._settling: asyncio.Task[None] | None = None
         self._take_waits = False
         """The Take in flight may wait for jobs, so settlements do not wait for the next one."""
-        self._long_until_ms = 0
-        """When the Take in flight stops waiting, if it is that of a long poll. Otherwise 0."""
+        self._watching: asyncio.Task[None] | None = None
+        self._can_watch = False
+        """The nodes that gave the last answer know watches."""
         self._is_idle = False
         """`poll_idly` has waited for TAKE_WAIT_MS, and has got neither a job nor an error."""
         self._has_stopped = False
@@ -215,7 +214,8 @@ class QueueReader:
         """End the tasks and the timer."""
         self._is_closed, self._resume_ms = True, NEVER_MS
         self._separation.leave(self._source)
-        await end_tasks([task for task in (self._preparing, self._taking, self._settling) if task is not None])
+        tasks = self._preparing, self._taking, self._settling, self._watching
+        await end_tasks([task for task in tasks if task is not None])
         await self._coordinator.close()
         if self._timer is not None:
             self._timer.cancel()
@@ -248,17 +248,23 @@ class QueueReader:
         return self._separation.turn is self._source
 
     async def poll_idly(self, max_jobs: int, timeout_s: float) -> list[Record[Any, Any]] | None:
-        """Like `poll`, but after one timeout of TAKE_WAIT_MS in vain, those that follow become long polls.
+        """Like `poll`, but after one timeout of TAKE_WAIT_MS in vain, it only watches, and returns no jobs.
 
         Jobs that were put back come first. Returns None if the queue has neither answered nor failed in time.
         """
         poll = _Poll(max_jobs, self.now_ms(), int(1000 * timeout_s))
         if not await self._until(self._has_put_back, poll.until_ms + ANSWER_MS):
             return None
+        is_long = 1000 * timeout_s >= TAKE_WAIT_MS
+        if is_long and self._is_idle:
+            await self._until(lambda: self._taking is None or self._has_stopped, poll.until_ms)
         if self._has_stopped:
             return []
-        if 1000 * timeout_s >= TAKE_WAIT_MS:
-            self._prolong(poll)
+        if is_long and self._is_idle and self._may_watch():
+            self._watching = spawn(self._watch())
+            await asyncio.wait([self._watching])
+            return []
+        self._is_idle = is_long
         if jobs := await self._poll(poll, max_jobs):
             self._is_idle = False
         return jobs if jobs or poll.is_answered or self._coordinator.failing_since_ms is not None else None
@@ -272,35 +278,44 @@ class QueueReader:
         self.plan()
         return self._has_stopped
 
-    def _prolong(self, poll: _Poll) -> None:
-        """A worker that holds jobs may put them back, and its own cancelled Take must not get them."""
-        is_calm = not (self.core.held or self._separation.is_alert or self._coordinator.failing_since_ms is not None)
-        if self._is_idle and is_calm:
-            poll.most_wait_ms, poll.until_ms = LONG_WAIT_MS, max(poll.until_ms, self.now_ms() + LONG_WAIT_MS)
-        self._is_idle = is_calm
+    def _may_watch(self) -> bool:
+        is_failing = self._error is not None or self._coordinator.failing_since_ms is not None
+        is_active = self._taking is not None or self.core.held or self._separation.is_alert
+        return self._can_watch and self.is_fit and not (is_failing or is_active)
 
-    def end_long_poll(self) -> None:
-        """End a long poll at once, if there is one. The next poll is short again."""
-        self._is_idle, now_ms = False, self.now_ms()
-        for poll in self._polls:
-            if poll.most_wait_ms > TAKE_WAIT_MS:
-                poll.until_ms, poll.is_answered = now_ms, True
-                self._notify()
-        if self._taking is not None and self._long_until_ms:
-            self._taking.cancel()
+    async def _watch(self) -> None:
+        """Wait until the queue may have jobs. The reader stays idle only if the whole time passes without any."""
+        request, sent_ms, self._is_idle = self._request(WATCH_MS), self.now_ms(), False
+        request.watch = True
+        with contextlib.suppress(PenstockError):  # a lasting error shows at the Take that follows
+            response = await self._coordinator.take(request, TAKE_TIMEOUT_MS + WATCH_MS)
+            self._is_idle = response.can_watch and response.waited.ToMilliseconds() > WATCH_MS - TAKE_WAIT_MS
+            for job in jobs_of(response, sent_ms, self._owner):  # the call has reached an older node after all
+                self.settle(job.lease, UNTOUCHED, self.now_ms())
+
+    def end_watch(self) -> None:
+        """End a watch at once, if there is one. The next poll takes jobs."""
+        self._is_idle = False
+        if self._watching is not None:
+            self._watching.cancel()
+
+    def attend(self) -> None:
+        """Stay among the queue's workers while taking no jobs. Call it every second or so."""
+        if self._taking is None and not self._is_closed:
+            self._coordinator.attend(self.worker)
 
     def stop_polling(self) -> None:
         """End the present poll of `poll_idly` at once, and all later ones."""
         self._has_stopped = True
-        self.end_long_poll()
+        self.end_watch()
         for poll in self._polls:
             poll.until_ms, poll.is_answered = self.now_ms(), True
         self._notify()
 
     def on_fenced(self, addresses: Iterable[str]) -> None:
-        """Note that the cluster has given up these nodes. A long poll might wait for one of them in vain."""
+        """Note that the cluster has given up these nodes. A watch might wait for one of them in vain."""
         self._coordinator.avoid(addresses)
-        self.end_long_poll()
+        self.end_watch()
 
     # -- process()
 
@@ -534,7 +549,6 @@ class QueueReader:
         if self._source.gathered and self._separation.release(self._source, now_ms):
             self._on_jobs()
         if self._source.gathered:
-            self._separation.end_long_polls()
             self._set_timer(now_ms + RETRY_MS, now_ms)
         if now_ms >= self._resume_ms:
             self._begin_take(now_ms)
@@ -569,7 +583,6 @@ class QueueReader:
                 return
             sent = self.core.to_send(with_extensions=False)
             self._take_waits, wait_ms = not sent, min(wait_ms, ask.most_wait_ms)
-            self._long_until_ms = now_ms + wait_ms if self._take_waits and wait_ms > TAKE_WAIT_MS else 0
             self._taking = self._spawn(self._take(ask, wait_ms, sent), sent)
 
     def _wanted(self, now_ms: int) -> tuple[int, int]:
@@ -583,7 +596,7 @@ class QueueReader:
         if any(poll.jobs is None for poll in polls):
             count += min(POLL_RECORDS - 1, self.core.ahead(now_ms))
         wait_ms = max(poll.until_ms for poll in polls) - now_ms
-        return min(count, limits.MAX_TAKEN_JOBS), max(0, min(wait_ms, *(poll.most_wait_ms for poll in polls)))
+        return min(count, limits.MAX_TAKEN_JOBS), max(0, min(wait_ms, TAKE_WAIT_MS))
 
     def _on_jobs(self) -> None:
         self._notify()
@@ -602,7 +615,7 @@ class QueueReader:
         elif task is self._preparing:
             self._preparing = None
         else:
-            self._taking, self._take_waits, self._long_until_ms, self._source.ask = None, False, 0, None
+            self._taking, self._take_waits, self._source.ask = None, False, None
         self._notify()
         if task.cancelled():  # asyncio.run cancels all tasks at its end: start another only on demand
             self.core.on_failure(sent)
@@ -613,7 +626,7 @@ class QueueReader:
         self.plan()
 
     def _on_failure(self, sent: Sequence[Settlement], error: BaseException, *, is_settle: bool) -> None:
-        self.end_long_poll()
+        self.end_watch()
         if self._has_begun and isinstance(error, PenstockError) and may_pass(error):
             self.core.on_failure(sent)
             self._resume_ms = max(self._resume_ms, self.now_ms() + int(self._backoff.next_ms()))
@@ -635,17 +648,22 @@ class QueueReader:
         if self._handlers is not None:
             self._handlers.on_jobs()
 
-    async def _take(self, ask: Ask, wait_ms: int, sent: Sequence[Settlement]) -> None:
-        config, owner = self.config, self._owner
-        request = pb.TakeRequest(queue=config.queue, topics=config.topics, worker=self._worker, max_jobs=ask.jobs)
-        request.queue_id, request.busy = self._queue_id, ask.is_busy
+    def _request(self, wait_ms: int) -> pb.TakeRequest:
+        config = self.config
+        request = pb.TakeRequest(queue=config.queue, topics=config.topics, worker=self.worker, queue_id=self._queue_id)
         request.wait.FromMilliseconds(wait_ms)
         if config.lease_ms is not None:
             request.lease.FromMilliseconds(int(config.lease_ms))
+        return request
+
+    async def _take(self, ask: Ask, wait_ms: int, sent: Sequence[Settlement]) -> None:
+        request, owner = self._request(wait_ms), self._owner
+        request.max_jobs, request.busy = ask.jobs, ask.is_busy
         _fill(request.settlements, sent)
         sent_ms = self.now_ms()
         response = await self._coordinator.take(request, self._timeout(TAKE_TIMEOUT_MS) + (0 if sent else wait_ms))
         self._on_results(sent, response.results, sent_ms)
+        self._can_watch = response.can_watch
         await self._note_settings(response)
         if response.suspect and response.jobs and self._source.style is Style.BY_HAND:
             self._source.may_pass = await self._may_pass(response.jobs[0], response.max_deliveries)
@@ -757,9 +775,7 @@ class QueueReader:
         watcher: asyncio.Future[None] = loop.create_future()
         self._watchers.append(watcher)
         now_ms = self.now_ms()
-        timer = loop.call_later(
-            (min(until_ms, max(now_ms + TIMER_MS, self._long_until_ms)) - now_ms) / 1000, _wake, watcher
-        )
+        timer = loop.call_later(min(until_ms - now_ms, TIMER_MS) / 1000, _wake, watcher)
         try:
             await watcher
         finally:

@@ -25,7 +25,7 @@ Invariants:
 - Until a suspect appears, nothing is kept or done for a single job. Only a worker of several queues looks at each.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import NamedTuple
@@ -87,8 +87,6 @@ class Source:
     may_pass: bool = True
     """False if the coordinator is too old for delays, or if the latest suspect has a key in an ordered queue. If other
     keys passed such jobs, too few keys might be left in the end to fill a batch, whose leases would then run out."""
-    end_long_poll: Callable[[], None] = lambda: None
-    """Ends the Take that is under way, if it may wait for long."""
     has_next: bool = False
     """The last answer had a suspect, or said that one is next."""
     probe_ms: int = 0
@@ -355,11 +353,6 @@ class Separation:
         source.core.add(source.gathered, source.gathered_bytes, now_ms)
         source.gathered, source.gathered_bytes, self._quiet_until_ms = [], 0, now_ms + QUIET_MS
         return True
-
-    def end_long_polls(self) -> None:
-        """End the long Takes of all queues, for which gathered suspects would have to wait."""
-        for one in self._sources:
-            one.end_long_poll()
 
     def return_gathered(self, source: Source, now_ms: int) -> None:
         """Put back the suspects that were not released."""

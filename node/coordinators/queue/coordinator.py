@@ -189,7 +189,7 @@ class QueueCoordinator(BaseCoordinator):
     async def work(self, request: WorkerRequest, timeout_s: float) -> WorkerResponse:
         """Apply a worker's settlements and lease jobs to it. Topics that are new to the queue are added to it."""
         arrived_ms = monotonic_ms()
-        if request.max_jobs:
+        if request.max_jobs or request.is_watch:
             queue = self.core.queues.get(request.queue_id)
             started_topics = () if queue is None else queue.partitions
             topic_ids = request.topic_ids

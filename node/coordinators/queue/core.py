@@ -24,7 +24,7 @@ from penstock.node.coordinators.queue.messages import (
     unknown_queue,
 )
 from penstock.node.coordinators.queue.partition import STEP_CHANGES, CoordinatorContext, Entry, QueuePartition
-from penstock.node.coordinators.queue.queue import ParcelOrder, Queue, Reply, WorkerCall
+from penstock.node.coordinators.queue.queue import IDLE_MS, ParcelOrder, Queue, Reply, WorkerCall
 from penstock.node.coordinators.queue.reads import QueueRead, ReadResult
 from penstock.node.coordinators.queue.records import QueueLogTable, load_queue, write_changes
 from penstock.node.partitions.cleanup.policy import EARLY_SHARE
@@ -152,6 +152,7 @@ class QueueCoordinatorCore:
         for info in image.queues.values():
             if (stored := table.queues.pop(info.queue_id, None)) is not None:
                 queue = self._new_queue(info)
+                queue.knows_workers_ms = now_ms + IDLE_MS
                 yield from load_queue(queue, stored, image)
                 queue.follow(info)
                 self._touched[queue] = None
@@ -296,7 +297,7 @@ class QueueCoordinatorCore:
             self._queue(request.queue, request.queue_id).receive(call)
         except PenstockError as error:
             # The jobs of a deleted queue are gone with it, so a call that only settles gets that result, not an error.
-            is_gone = error.reason is Reason.UNKNOWN_QUEUE and not request.max_jobs
+            is_gone = error.reason is Reason.UNKNOWN_QUEUE and not (request.max_jobs or request.is_watch)
             self._answers.append((call, WorkerResponse([GONE] * len(request.settlements)) if is_gone else error))
 
     def _operate(self, name: str, queue_id: int, operation: Callable[[Queue], object], reply: Reply) -> None:
@@ -371,6 +372,7 @@ class QueueCoordinatorCore:
             parcels += queue.parcels_to_send()
             self._reads += queue.reads.plan()
             queue.end_waits()
+            queue.wake_watches()
             write_changes(queue, record)
             dropped += queue.context.dropped
             queue.context.dropped = []

@@ -65,6 +65,8 @@ class WorkerRequest(NamedTuple):
     """After this time, the call stops waiting if partitions of its topics that it did not ask for have jobs."""
     is_busy: bool = False
     """Whether the worker has other jobs, and so must not get one that is suspected of crashing workers."""
+    is_watch: bool = False
+    """With `max_jobs` 0: the call waits until there may be jobs to take."""
 
 
 class Job(NamedTuple):
@@ -99,6 +101,8 @@ class WorkerResponse(NamedTuple):
     """The single job is suspected of crashing workers. Without a job: such a job waits for an idle worker."""
     is_repeated: bool = False
     """An earlier attempt went unanswered, so it may have caused the results GONE and LOST."""
+    can_watch: bool = True
+    """False if the coordinator is too old for `is_watch`."""
 
 
 def putting_back(request: WorkerRequest, response: WorkerResponse) -> WorkerRequest:
@@ -122,6 +126,7 @@ def encode_request(request: WorkerRequest) -> bytes:
     queue, queue_id, worker, settlements, topic_ids, partitions, max_jobs, max_bytes, lease_ms, wait_ms, *_ = request
     call = pb.WorkerCall(queue=queue, queue_id=queue_id, worker=worker, topic_ids=topic_ids, max_jobs=max_jobs)
     call.max_bytes, call.lease_ms, call.wait_ms, call.busy = max_bytes, lease_ms, wait_ms, request.is_busy
+    call.watch = request.is_watch
     if request.yield_ms is not None:
         call.yield_ms = request.yield_ms
     for topic_id, partition in partitions:
@@ -153,13 +158,15 @@ def decode_request(data: bytes) -> WorkerRequest:
         call.wait_ms,
         call.yield_ms if call.HasField("yield_ms") else None,
         call.busy,
+        call.watch,
     )
 
 
 def encode_response(response: WorkerResponse) -> bytes:
     """Return a serialized WorkerAnswer."""
-    results, jobs, lease, lease_ms, waited_ms, is_suspect, _ = response
+    results, jobs, lease, lease_ms, waited_ms, is_suspect, _, can_watch = response
     answer = pb.WorkerAnswer(results=results, lease=lease, lease_ms=lease_ms, waited_ms=waited_ms, suspect=is_suspect)
+    answer.can_watch = can_watch
     for topic_id, partition, offset, deliveries, timestamp_ms, key, value, headers, leader_epoch, size in jobs:
         job = answer.jobs.add(
             topic_id=topic_id,
@@ -181,7 +188,8 @@ def decode_response(data: bytes) -> WorkerResponse:
     """Read a serialized WorkerAnswer."""
     answer = pb.WorkerAnswer.FromString(data)
     jobs = [_job_of(job) for job in answer.jobs]
-    return WorkerResponse(answer.results[:], jobs, answer.lease, answer.lease_ms, answer.waited_ms, answer.suspect)
+    lease = answer.lease, answer.lease_ms, answer.waited_ms
+    return WorkerResponse(answer.results[:], jobs, *lease, answer.suspect, can_watch=answer.can_watch)
 
 
 def _job_of(job: pb.LeasedJob) -> Job:

@@ -119,7 +119,7 @@ def describe(queue: Queue, now_ms: int, wall_ms: int, *, with_details: bool) -> 
             _fill(message.counts, counts, age_ms)
     _fill(summary.counts, sums, max(ages, default=None))
     workers = _workers(queue, now_ms)
-    summary.workers = len(workers)
+    summary.workers, response.knows_workers = len(workers), now_ms >= queue.knows_workers_ms
     response.workers.extend(workers if with_details else ())
     return response
 

@@ -3,13 +3,15 @@
 Workers take records as jobs, and settle (acknowledge) them. A "parcel" is a batch of dead letters. A "step" is one
 round of `core`, whose changes are one log write. A queue "starts in" or "meets" a topic when it first reads it. A
 partition's "cursor" is its next offset to hand out. A call "yields" when it stops waiting early, because partitions
-that it did not ask for have jobs. Dicts with None values are ordered sets.
+that it did not ask for have jobs. A "watch" is a call that takes no jobs, and only waits until there are some.
+Dicts with None values are ordered sets.
 
 Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from itertools import islice
 from typing import Any, NamedTuple, TypeAlias
 
 from penstock.node.coordinators.queue.deadlines import Deadlines
@@ -46,6 +48,8 @@ IDLE_MS = 10_000
 """A worker, or a selection of partitions, counts as active for this long after its last call."""
 READ_WAIT_MS = 2_000
 """A call without settlements waits this long for existing jobs that are being read, even if it asked for less."""
+WAKE_MS = 50
+"""How long jobs wait for the workers whose watches they have ended, before they end as many again."""
 WAITING_CALLS = 10_000
 IDLE_SELECTIONS = 100
 """Above this number, selections for which no call waits are dropped."""
@@ -81,7 +85,18 @@ class WorkerCall:
 class Selection:
     """The partitions from which some calls take jobs."""
 
-    __slots__ = ("is_held", "is_part", "members", "topic_ids", "used_ms", "waiting", "yielding")
+    __slots__ = (
+        "is_held",
+        "is_part",
+        "members",
+        "topic_ids",
+        "used_ms",
+        "waiting",
+        "wake_ms",
+        "watches",
+        "woken",
+        "yielding",
+    )
 
     def __init__(self, key: _SelectionKey) -> None:
         self.topic_ids = frozenset((*key[0], *(topic_id for topic_id, _ in key[1])))
@@ -93,6 +108,9 @@ class Selection:
         self.waiting: dict[WorkerCall, None] = {}
         self.yielding: dict[WorkerCall, None] = {}
         """The waiting calls that are past their `yield_ms`."""
+        self.watches: dict[WorkerCall, None] = {}
+        self.woken = self.wake_ms = 0
+        """How many watches the jobs at hand have ended, and when they end more."""
         self.used_ms = 0
 
 
@@ -140,13 +158,16 @@ class Queue:
         self.changed_retried: dict[TopicPartition, None] = {}  # likewise of `retried`
         self.workers: dict[str, int] = {}
         """The workers, each with the time of its last call."""
+        self.knows_workers_ms = 0
+        """Until this time, the workers of a former coordinator may not have called yet."""
         self._selections: dict[_SelectionKey, Selection] = {}
         self._selected: dict[QueuePartition, dict[Selection, None]] = {}  # the selections that include each partition
-        self.reads = ReadPlanner(self.context, partial(_is_awaited, self._selected))
+        self.reads = ReadPlanner(self.context, partial(_is_wanted, self._selected))
         self.priorities = Priorities(self.context, self.reads)
         self._assigned: QueueInfo | None = None  # the settings whose priorities all partitions have
         self._awaited: dict[Selection, None] = {}  # the selections with waiting calls
-        self._waiting = 0  # the number of waiting calls
+        self._watched: dict[Selection, None] = {}  # the selections with watches
+        self._waiting = 0  # the number of waiting calls and watches
         self._sending = 0  # the number of parcels being published
         self._refused: dict[Parcel, int] = {}
         """The refused parcels, each with the time of its next attempt."""
@@ -167,8 +188,9 @@ class Queue:
         return self.partitions.get(partition.topic_id, [])[partition.index : partition.index + 1] == [partition]
 
     def waiting_calls(self) -> list[WorkerCall]:
-        """Return the calls that wait for jobs."""
-        return [call for selection in self._awaited for call in selection.waiting]
+        """Return the calls that wait for jobs, including watches."""
+        watches = [call for selection in self._watched for call in selection.watches]
+        return [call for selection in self._awaited for call in selection.waiting] + watches
 
     def check_unused(self, *, with_letters: bool = True) -> None:
         """Raise QUEUE_IN_USE if the queue has workers, leases or unwritten dead letters."""
@@ -317,7 +339,7 @@ class Queue:
         """Make the settlements of a call, and let it wait for jobs. Raises PenstockError before any effect."""
         request, now_ms = call.request, self._coordinator.now_ms
         selection = None
-        if request.max_jobs and not call.is_withdrawn:
+        if (request.max_jobs or request.is_watch) and not call.is_withdrawn:
             if self._waiting < WAITING_CALLS:
                 selection = self._select((request.topic_ids, request.partitions))
             elif not request.settlements:
@@ -333,10 +355,16 @@ class Queue:
         if selection is None:
             self._answer(call)
             return
-        call.selection = selection
+        self._begin_wait(call, selection)
+
+    def _begin_wait(self, call: WorkerCall, selection: Selection) -> None:
+        request, call.selection = call.request, selection
         if (member := self.priorities.member_of(request)) is not None:
             member.on_call(request, selection.members)
-        selection.waiting[call] = self._awaited[selection] = None
+        if request.is_watch:
+            selection.watches[call] = self._watched[selection] = None
+        else:
+            selection.waiting[call] = self._awaited[selection] = None
         self._waiting += 1
         wait_ms = request.wait_ms if request.yield_ms is None else min(request.wait_ms, request.yield_ms)
         call.timer_ms = self._waits.add(call, call.arrived_ms + wait_ms)
@@ -347,7 +375,12 @@ class Queue:
         if selection is None:
             return
         waited_ms = self._coordinator.now_ms - call.arrived_ms
-        if waited_ms < request.wait_ms:
+        if request.is_watch:
+            if waited_ms < request.wait_ms:
+                call.timer_ms = self._waits.add(call, call.arrived_ms + request.wait_ms)
+            else:
+                self._answer(call)
+        elif waited_ms < request.wait_ms:
             selection.yielding[call] = None
             call.timer_ms = self._waits.add(call, call.arrived_ms + request.wait_ms)
         elif waited_ms < READ_WAIT_MS and not request.settlements and self._is_coming(selection):
@@ -367,8 +400,8 @@ class Queue:
         lease, is_suspect = b"", False
         if delivery is not None:
             jobs, lease, is_suspect = delivery.jobs, delivery.lease.number, delivery.is_suspect
-        response = new(WorkerResponse, (call.results, jobs, lease, self._lease_ms(call), waited_ms, is_suspect, False))
-        self._answers.append((call, response))
+        fields = call.results, jobs, lease, self._lease_ms(call), waited_ms, is_suspect, False, True
+        self._answers.append((call, new(WorkerResponse, fields)))
 
     def _lease_ms(self, call: WorkerCall) -> int:
         return call.request.lease_ms or self.info.settings.lease_ms
@@ -382,6 +415,12 @@ class Queue:
         selection.used_ms = self._coordinator.now_ms
         if call.request.worker:
             self.workers[call.request.worker] = selection.used_ms
+        if call.request.is_watch:
+            del selection.watches[call]
+            if not selection.watches:
+                del self._watched[selection]
+                selection.woken = 0
+            return
         del selection.waiting[call]
         selection.yielding.pop(call, None)
         if not selection.waiting:
@@ -403,8 +442,8 @@ class Queue:
                     text = f"queue {self.info.name!r} was just reset, and has not begun in {topic.name!r}; try again"
                     raise PenstockError(Reason.COORDINATOR_LOADING, text)
         if key not in self._selections:
-            if len(self._selections) - len(self._awaited) >= IDLE_SELECTIONS:
-                idle = (other for other, known in self._selections.items() if not known.waiting)
+            if len(self._selections) - len(self._awaited | self._watched) >= IDLE_SELECTIONS:
+                idle = (other for other, known in self._selections.items() if not (known.waiting or known.watches))
                 self._drop_selection(min(idle, key=lambda other: self._selections[other].used_ms))
             self._selections[key] = selection
             self._fill(key, selection)
@@ -553,6 +592,26 @@ class Queue:
                     member.on_yielded(call.request.yield_ms or 0, now_ms)
                     self._answer(call)
 
+    def wake_watches(self) -> None:
+        """End a watch for each job that no call takes, and more if the job stays: those workers may be frozen."""
+        for selection in list(self._watched):
+            jobs = sum(one.at_hand for one in self.context.offering if one in selection.members)
+            if jobs and not selection.waiting:
+                self._wake(selection, jobs)
+            else:
+                selection.woken = 0
+
+    def _wake(self, selection: Selection, jobs: int) -> None:
+        now_ms = self._coordinator.now_ms
+        count = max(jobs - selection.woken, selection.woken if now_ms >= selection.wake_ms else 0)
+        if count:
+            selection.woken, selection.wake_ms = selection.woken + count, now_ms + WAKE_MS
+            for call in list(islice(selection.watches, count)):
+                self._answer(call)
+        if (first := next(iter(selection.watches), None)) is not None:  # its timer brings the step that wakes it
+            self._waits.remove(first, first.timer_ms)
+            first.timer_ms = self._waits.add(first, min(selection.wake_ms, first.arrived_ms + first.request.wait_ms))
+
     def tick(self) -> None:
         """Forget idle workers and selections, and allow refused parcels to be sent again."""
         now_ms = self._coordinator.now_ms
@@ -561,7 +620,7 @@ class Queue:
             for worker in members.keys() - self.workers.keys() - {call.request.worker for call in self.waiting_calls()}:
                 del members[worker]
         for key, selection in list(self._selections.items()):
-            if not selection.waiting and now_ms - selection.used_ms >= IDLE_MS:
+            if not (selection.waiting or selection.watches) and now_ms - selection.used_ms >= IDLE_MS:
                 self._drop_selection(key)
         for parcel, due_ms in list(self._refused.items()):
             if parcel not in self.context.parcels:
@@ -628,6 +687,11 @@ class Queue:
     def _refuse(self, parcel: Parcel, error: PenstockError) -> None:
         self.dead_letter_error = error
         self._refused[parcel] = self._coordinator.now_ms + PARCEL_PAUSE_MS
+
+
+def _is_wanted(selected: dict[QueuePartition, dict[Selection, None]], partition: QueuePartition) -> bool:
+    """Whether a call or a watch waits for jobs of a partition."""
+    return _is_awaited(selected, partition) or any(selection.watches for selection in selected.get(partition, ()))
 
 
 def _is_awaited(selected: dict[QueuePartition, dict[Selection, None]], partition: QueuePartition) -> bool:

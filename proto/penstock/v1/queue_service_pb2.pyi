@@ -121,6 +121,7 @@ class TakeRequest(_message.Message):
     QUEUE_ID_FIELD_NUMBER: _builtins.int
     BUSY_FIELD_NUMBER: _builtins.int
     TIMEOUT_FIELD_NUMBER: _builtins.int
+    WATCH_FIELD_NUMBER: _builtins.int
     queue: _builtins.str
     """1 to 249 characters; no consumer group may have this name"""
     worker: _builtins.str
@@ -136,6 +137,10 @@ class TakeRequest(_message.Message):
     busy: _builtins.bool
     """Set if the worker is running other jobs, and so wants no suspect (a job that may crash its worker). If a suspect is
     next, the response has no jobs, and `suspect` is set.
+    """
+    watch: _builtins.bool
+    """Lease nothing, and answer when there may be jobs to take or when `wait` is over. Set it only after an answer with
+    `can_watch`, since a node before 0.21 ignores it.
     """
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -175,10 +180,11 @@ class TakeRequest(_message.Message):
         queue_id: _builtins.int = ...,
         busy: _builtins.bool = ...,
         timeout: _duration_pb2.Duration | None = ...,
+        watch: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease", "timeout", b"timeout", "wait", b"wait"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy", b"busy", "lease", b"lease", "max_jobs", b"max_jobs", "queue", b"queue", "queue_id", b"queue_id", "settlements", b"settlements", "text", b"text", "timeout", b"timeout", "topics", b"topics", "wait", b"wait", "worker", b"worker"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy", b"busy", "lease", b"lease", "max_jobs", b"max_jobs", "queue", b"queue", "queue_id", b"queue_id", "settlements", b"settlements", "text", b"text", "timeout", b"timeout", "topics", b"topics", "wait", b"wait", "watch", b"watch", "worker", b"worker"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -196,6 +202,7 @@ class TakeResponse(_message.Message):
     QUEUE_ID_FIELD_NUMBER: _builtins.int
     MAX_DELIVERIES_FIELD_NUMBER: _builtins.int
     HAS_DEAD_LETTER_TOPIC_FIELD_NUMBER: _builtins.int
+    CAN_WATCH_FIELD_NUMBER: _builtins.int
     suspect: _builtins.bool
     """The only job in this response may have crashed workers before: run it alone. If there is no job, such a job is
     next: take it with `busy` false.
@@ -205,6 +212,8 @@ class TakeResponse(_message.Message):
     max_deliveries: _builtins.int
     """the queue's setting: the delivery with this number is the last. 0: an older node"""
     has_dead_letter_topic: _builtins.bool
+    can_watch: _builtins.bool
+    """this node and the coordinator know TakeRequest.watch"""
     @_builtins.property
     def jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Job]:
         """about 1 MiB at most, or a single one"""
@@ -230,10 +239,11 @@ class TakeResponse(_message.Message):
         queue_id: _builtins.int = ...,
         max_deliveries: _builtins.int = ...,
         has_dead_letter_topic: _builtins.bool = ...,
+        can_watch: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease", "waited", b"waited"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_dead_letter_topic", b"has_dead_letter_topic", "jobs", b"jobs", "lease", b"lease", "max_deliveries", b"max_deliveries", "queue_id", b"queue_id", "results", b"results", "suspect", b"suspect", "waited", b"waited"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["can_watch", b"can_watch", "has_dead_letter_topic", b"has_dead_letter_topic", "jobs", b"jobs", "lease", b"lease", "max_deliveries", b"max_deliveries", "queue_id", b"queue_id", "results", b"results", "suspect", b"suspect", "waited", b"waited"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -350,7 +360,10 @@ class SettleRequest(_message.Message):
 
     QUEUE_FIELD_NUMBER: _builtins.int
     SETTLEMENTS_FIELD_NUMBER: _builtins.int
+    WORKER_FIELD_NUMBER: _builtins.int
     queue: _builtins.str
+    worker: _builtins.str
+    """if set, it counts as a worker of the queue for 10 s, as after a Take"""
     @_builtins.property
     def settlements(self) -> _containers.RepeatedCompositeFieldContainer[Global___Settlement]:
         """at most 10000"""
@@ -360,10 +373,11 @@ class SettleRequest(_message.Message):
         *,
         queue: _builtins.str = ...,
         settlements: _abc.Iterable[Global___Settlement] | None = ...,
+        worker: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["queue", b"queue", "settlements", b"settlements"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["queue", b"queue", "settlements", b"settlements", "worker", b"worker"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -934,6 +948,11 @@ class DescribeQueueResponse(_message.Message):
     SUMMARY_FIELD_NUMBER: _builtins.int
     PARTITIONS_FIELD_NUMBER: _builtins.int
     WORKERS_FIELD_NUMBER: _builtins.int
+    KNOWS_WORKERS_FIELD_NUMBER: _builtins.int
+    knows_workers: _builtins.bool
+    """False in the first 10 s after the coordinator has changed, when workers without jobs may be missing. Absent: a
+    coordinator before 0.21.
+    """
     @_builtins.property
     def summary(self) -> Global___QueueSummary: ...
     @_builtins.property
@@ -950,12 +969,15 @@ class DescribeQueueResponse(_message.Message):
         summary: Global___QueueSummary | None = ...,
         partitions: _abc.Iterable[Global___QueuePartition] | None = ...,
         workers: _abc.Iterable[Global___QueueWorker] | None = ...,
+        knows_workers: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["summary", b"summary"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_knows_workers", b"_knows_workers", "knows_workers", b"knows_workers", "summary", b"summary"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["partitions", b"partitions", "summary", b"summary", "workers", b"workers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_knows_workers", b"_knows_workers", "knows_workers", b"knows_workers", "partitions", b"partitions", "summary", b"summary", "workers", b"workers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__knows_workers: _TypeAlias = _typing.Literal["knows_workers"]  # noqa: Y015
+    _WhichOneofArgType__knows_workers: _TypeAlias = _typing.Literal["_knows_workers", b"_knows_workers"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__knows_workers) -> _WhichOneofReturnType__knows_workers | None: ...
 
 Global___DescribeQueueResponse: _TypeAlias = DescribeQueueResponse  # noqa: Y015
 

@@ -1,5 +1,6 @@
-"""How a consumer takes its tasks: in which order, with long polls, and when their leases have ended."""
+"""How a consumer takes its tasks: in which order, with watches, and when their leases have ended."""
 
+import asyncio
 import shutil
 import signal
 import time
@@ -12,7 +13,6 @@ import pytest
 from kombu import Connection, Queue
 
 from benchmarks.peers.redis_server import PROGRAM, redis_server
-from penstock.client.celery import intake
 from penstock.client.celery.feed import Taken
 from penstock.client.consumer.queue.coordinator import QueueCoordinatorClient
 from penstock.client.local.cluster import DevCluster
@@ -78,35 +78,38 @@ def test_backlogs_of_preferred_queues_put_nothing_back(kombu: Messaging, monkeyp
     assert (inbox.drain(), outcomes) == (list(range(20)), ["done"] * 20)
 
 
-class LongPolls:
-    """The queues at which the Take of a long poll waits."""
+class Watches:
+    """The queues at which a watch waits."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.waiting, take = list[str](), QueueCoordinatorClient.take
 
         async def noted(client: QueueCoordinatorClient, request: Any, timeout_ms: int) -> Any:
-            name, began_s = request.queue if request.wait.seconds > 20 else "", time.monotonic()
+            name, began_s = request.queue if request.watch else "", time.monotonic()
             self.waiting.append(name)
             try:
-                return await take(client, request, timeout_ms)
+                response = await take(client, request, timeout_ms)
+                if name and self.are_frozen:
+                    await asyncio.Event().wait()
+                return response
             finally:
                 self.waiting.remove(name)
                 self.ended += bool(name)
                 self.have_run_out |= bool(name) and time.monotonic() >= began_s + request.wait.seconds
 
-        self.ended, self.have_run_out = 0, False
+        self.ended, self.have_run_out, self.are_frozen = 0, False, False
         monkeypatch.setattr(QueueCoordinatorClient, "take", noted)
 
     def await_count(self, count: int) -> None:
-        wait_until(lambda: sum(map(bool, self.waiting)) == count, what=f"{count} long polls")
+        wait_until(lambda: sum(map(bool, self.waiting)) == count, what=f"{count} watches")
 
 
 @pytest.fixture
-def polls(monkeypatch: pytest.MonkeyPatch) -> LongPolls:
-    return LongPolls(monkeypatch)
+def polls(monkeypatch: pytest.MonkeyPatch) -> Watches:
+    return Watches(monkeypatch)
 
 
-def test_a_long_poll_delays_no_new_priority_no_cancel_and_no_close(kombu: Messaging, polls: LongPolls) -> None:
+def test_a_watch_delays_no_new_priority_no_cancel_and_no_close(kombu: Messaging, polls: Watches) -> None:
     inbox = kombu.inbox("jobs", "cancelled", "closed", priority_steps=[0, 5])
     polls.await_count(3)
     kombu.connect(priority_steps=[0, 5]).Producer().publish("first of its step", routing_key="jobs", priority=5)
@@ -117,23 +120,32 @@ def test_a_long_poll_delays_no_new_priority_no_cancel_and_no_close(kombu: Messag
     assert (polls.waiting, polls.have_run_out) == ([], False)
 
 
-def test_a_long_poll_brings_a_full_consumer_nothing_to_keep(
-    kombu: Messaging, polls: LongPolls, monkeypatch: pytest.MonkeyPatch
+def test_a_watch_brings_a_full_consumer_nothing_to_keep(
+    kombu: Messaging, polls: Watches, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("penstock.client.celery.prefetch.SURPLUS_S", 10 * PATIENCE_S)
-    monkeypatch.setattr(intake, "SURPLUS_S", 0)
     busy = kombu.inbox("jobs", "others", prefetch=1)
     polls.await_count(2)
     kombu.send("long", queue="others")
     busy.receive(1)
     kombu.send("surplus")
-    polls.await_count(0)
+    wait_until(lambda: f"{kombu.prefix}.jobs" not in polls.waiting)
     free = kombu.inbox("jobs")
     assert free.receive(1) == ["surplus"]
     assert not free.messages[0].delivery_info["redelivered"]
 
 
-def test_a_suspect_does_not_wait_for_the_long_poll_of_another_queue(kombu: Messaging, polls: LongPolls) -> None:
+def test_a_worker_that_never_reads_the_end_of_its_watch_holds_up_nothing(kombu: Messaging, polls: Watches) -> None:
+    kombu.inbox("jobs")
+    polls.await_count(1)
+    polls.are_frozen = True
+    kombu.send("task")
+    other = kombu.inbox("jobs")
+    assert other.receive(1) == ["task"]
+    assert not other.messages[0].delivery_info["redelivered"]
+
+
+def test_a_suspect_does_not_wait_for_the_watch_of_another_queue(kombu: Messaging, polls: Watches) -> None:
     inbox = kombu.inbox("jobs", "others", lease_ms=1_000, max_deliveries=100)
     inbox.consumer.cancel_by_queue("jobs")
     polls.await_count(1)
@@ -166,14 +178,14 @@ def test_a_ready_job_whose_lease_has_ended_is_not_handed_out(
 
 
 @pytest.mark.nightly
-def test_long_polls_leave_a_frozen_node(start_cluster: Callable[..., DevCluster], polls: LongPolls) -> None:
+def test_watches_leave_a_frozen_node(start_cluster: Callable[..., DevCluster], polls: Watches) -> None:
     cluster, queues = start_cluster(3), [f"jobs-{number}" for number in range(8)]
     with open_messaging(cluster) as kombu:
         inbox = kombu.inbox(*queues)
         polls.await_count(len(queues))
         cluster.signal(1, signal.SIGSTOP)
         try:
-            wait_until(lambda: polls.ended >= len(queues), what="all long polls have ended")
+            wait_until(lambda: polls.ended >= len(queues), what="all watches have ended")
             assert not polls.have_run_out
             for queue in queues:
                 kombu.send(queue, queue=queue)

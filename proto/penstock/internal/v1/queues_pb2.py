@@ -27,7 +27,7 @@ from penstock.v1 import common_pb2 as penstock_dot_v1_dot_common__pb2
 from penstock.v1 import record_pb2 as penstock_dot_v1_dot_record__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!penstock/internal/v1/queues.proto\x12\x14penstock.internal.v1\x1a\x1fpenstock/internal/v1/data.proto\x1a\x18penstock/v1/common.proto\x1a\x18penstock/v1/record.proto\"6\n\tQueueCall\x12\x18\n\x10metadata_version\x18\x01 \x01(\x04\x12\x0f\n\x07request\x18\x02 \x01(\x0c\"\xb8\x02\n\nWorkerCall\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x10\n\x08queue_id\x18\x02 \x01(\x04\x12\x0e\n\x06worker\x18\x03 \x01(\t\x12;\n\x0bsettlements\x18\x04 \x03(\x0b\x32&.penstock.internal.v1.WorkerSettlement\x12\x11\n\ttopic_ids\x18\x05 \x03(\x0c\x12/\n\npartitions\x18\x06 \x03(\x0b\x32\x1b.penstock.v1.TopicPartition\x12\x10\n\x08max_jobs\x18\x07 \x01(\r\x12\x11\n\tmax_bytes\x18\x08 \x01(\r\x12\x10\n\x08lease_ms\x18\t \x01(\r\x12\x0f\n\x07wait_ms\x18\n \x01(\r\x12\x15\n\x08yield_ms\x18\x0b \x01(\rH\x00\x88\x01\x01\x12\x0c\n\x04\x62usy\x18\x0c \x01(\x08\x42\x0b\n\t_yield_ms\"\x9b\x01\n\x10WorkerSettlement\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x0e\n\x06offset\x18\x03 \x01(\x03\x12\r\n\x05lease\x18\x04 \x01(\x0c\x12\x0e\n\x06\x61\x63tion\x18\x05 \x01(\r\x12\x10\n\x08\x64\x65lay_ms\x18\x06 \x01(\x04\x12\x0e\n\x06reason\x18\x07 \x01(\t\x12\x11\n\tby_member\x18\x08 \x01(\x08\"\x93\x01\n\x0cWorkerAnswer\x12\x0f\n\x07results\x18\x01 \x03(\r\x12-\n\x04jobs\x18\x02 \x03(\x0b\x32\x1f.penstock.internal.v1.LeasedJob\x12\r\n\x05lease\x18\x03 \x01(\x0c\x12\x10\n\x08lease_ms\x18\x04 \x01(\r\x12\x11\n\twaited_ms\x18\x05 \x01(\r\x12\x0f\n\x07suspect\x18\x06 \x01(\x08\"\xec\x01\n\tLeasedJob\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x0e\n\x06offset\x18\x03 \x01(\x03\x12\x12\n\ndeliveries\x18\x04 \x01(\r\x12\x14\n\x0ctimestamp_ms\x18\x05 \x01(\x12\x12\x10\n\x03key\x18\x06 \x01(\x0cH\x00\x88\x01\x01\x12\x12\n\x05value\x18\x07 \x01(\x0cH\x01\x88\x01\x01\x12$\n\x07headers\x18\x08 \x03(\x0b\x32\x13.penstock.v1.Header\x12\x14\n\x0cleader_epoch\x18\t \x01(\x05\x12\x0c\n\x04size\x18\n \x01(\rB\x06\n\x04_keyB\x08\n\x06_value\"(\n\x16SummarizeQueuesRequest\x12\x0e\n\x06queues\x18\x01 \x03(\t\"7\n\x13\x41ttachTopicsRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x11\n\ttopic_ids\x18\x02 \x03(\x0c\"\xaf\x02\n\x10QueueReadRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x14\n\x0cleader_epoch\x18\x03 \x01(\x05\x12\x0e\n\x06offset\x18\x04 \x01(\x03\x12\x1f\n\x12last_fetched_epoch\x18\x05 \x01(\x05H\x00\x88\x01\x01\x12\x11\n\tmax_bytes\x18\x06 \x01(\r\x12\x0f\n\x07wait_ms\x18\x07 \x01(\r\x12\x13\n\x0bknown_start\x18\x08 \x01(\x03\x12\x11\n\tknown_end\x18\t \x01(\x03\x12\x0c\n\x04peek\x18\n \x01(\x08\x12\x11\n\tis_strict\x18\x0b \x01(\x08\x12\x17\n\x0fwhile_restoring\x18\x0c \x01(\x08\x12\x12\n\nasks_again\x18\r \x01(\x08\x42\x15\n\x13_last_fetched_epoch\"\xd3\x01\n\x11QueueReadResponse\x12\x18\n\x10log_start_offset\x18\x01 \x01(\x03\x12\x1a\n\x12last_stable_offset\x18\x02 \x01(\x03\x12\x32\n\x07\x62\x61tches\x18\x03 \x03(\x0b\x32!.penstock.internal.v1.StoredBatch\x12\"\n\x15peeked_append_time_ms\x18\x04 \x01(\x03H\x00\x88\x01\x01\x12\x16\n\x0ehigh_watermark\x18\x05 \x01(\x03\x42\x18\n\x16_peeked_append_time_ms\"r\n\nQueueHolds\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x11\n\ttopic_ids\x18\x02 \x03(\x0c\x12\x11\n\tcommitted\x18\x03 \x01(\x08\x12/\n\x05holds\x18\x04 \x03(\x0b\x32 .penstock.internal.v1.RecordHold\"d\n\nRecordHold\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x0e\n\x06offset\x18\x03 \x01(\x12\x12\x12\n\nlast_epoch\x18\x04 \x01(\x11\x12\r\n\x05\x63\x61use\x18\x05 \x01(\t\"`\n\x0eQueueLogRecord\x12\x18\n\x10metadata_version\x18\x01 \x01(\x04\x12\x34\n\x06queues\x18\x02 \x03(\x0b\x32$.penstock.internal.v1.QueueLogChange\"\xcc\x01\n\x0eQueueLogChange\x12\x10\n\x08queue_id\x18\x01 \x01(\x04\x12\x33\n\x06topics\x18\x02 \x03(\x0b\x32#.penstock.internal.v1.QueueLogTopic\x12;\n\npartitions\x18\x03 \x03(\x0b\x32\'.penstock.internal.v1.QueueLogPartition\x12\x36\n\x07retried\x18\x04 \x03(\x0b\x32%.penstock.internal.v1.QueueLogRetried\"?\n\rQueueLogTopic\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08topic_id\x18\x02 \x01(\x0c\x12\x0e\n\x06source\x18\x03 \x01(\x0c\"\xee\x01\n\x11QueueLogPartition\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x0f\n\x07\x63leared\x18\x03 \x01(\x08\x12\x0e\n\x06\x63ursor\x18\x04 \x01(\x12\x12\x14\n\x0c\x63ursor_epoch\x18\x05 \x01(\x11\x12\r\n\x05\x66loor\x18\x06 \x01(\x03\x12\x18\n\x10log_start_offset\x18\x07 \x01(\x03\x12\x0e\n\x06totals\x18\x08 \x03(\x04\x12\x0c\n\x04gone\x18\t \x03(\x03\x12\x36\n\x07\x65ntries\x18\n \x03(\x0b\x32%.penstock.internal.v1.QueueLogEntries\"\xc8\x02\n\x0fQueueLogEntries\x12\x0f\n\x07offsets\x18\x01 \x03(\x03\x12\r\n\x05sizes\x18\x02 \x03(\r\x12\x12\n\nkey_hashes\x18\x03 \x03(\x06\x12\x17\n\x0f\x61ppend_times_ms\x18\x04 \x03(\x03\x12\x12\n\ndeliveries\x18\x05 \x01(\r\x12\x13\n\x0bhas_expired\x18\x06 \x01(\x08\x12\x0e\n\x06\x64ue_ms\x18\x07 \x01(\x03\x12\x32\n\x05lease\x18\x08 \x01(\x0b\x32#.penstock.internal.v1.QueueLogLease\x12\x34\n\x06parcel\x18\t \x01(\x0b\x32$.penstock.internal.v1.QueueLogParcel\x12\x0e\n\x06reason\x18\n \x01(\t\x12\x0f\n\x07suspect\x18\x0b \x01(\x08\x12\x12\n\nbackoff_ms\x18\x0c \x01(\x04\x12\x10\n\x08is_dated\x18\r \x01(\x08\"D\n\rQueueLogLease\x12\x0e\n\x06number\x18\x01 \x01(\x0c\x12\x0e\n\x06worker\x18\x02 \x01(\t\x12\x13\n\x0b\x64uration_ms\x18\x03 \x01(\r\"E\n\x0eQueueLogParcel\x12\x0e\n\x06number\x18\x01 \x01(\x0c\x12\x10\n\x08topic_id\x18\x02 \x01(\x0c\x12\x11\n\tpartition\x18\x03 \x01(\r\"F\n\x0fQueueLogRetried\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x0e\n\x06offset\x18\x03 \x01(\x03\x42M\n\x18\x64\x65v.penstock.internal.v1P\x01Z/penstock.dev/go/penstock/internal/v1;internalv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!penstock/internal/v1/queues.proto\x12\x14penstock.internal.v1\x1a\x1fpenstock/internal/v1/data.proto\x1a\x18penstock/v1/common.proto\x1a\x18penstock/v1/record.proto\"6\n\tQueueCall\x12\x18\n\x10metadata_version\x18\x01 \x01(\x04\x12\x0f\n\x07request\x18\x02 \x01(\x0c\"\xc7\x02\n\nWorkerCall\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x10\n\x08queue_id\x18\x02 \x01(\x04\x12\x0e\n\x06worker\x18\x03 \x01(\t\x12;\n\x0bsettlements\x18\x04 \x03(\x0b\x32&.penstock.internal.v1.WorkerSettlement\x12\x11\n\ttopic_ids\x18\x05 \x03(\x0c\x12/\n\npartitions\x18\x06 \x03(\x0b\x32\x1b.penstock.v1.TopicPartition\x12\x10\n\x08max_jobs\x18\x07 \x01(\r\x12\x11\n\tmax_bytes\x18\x08 \x01(\r\x12\x10\n\x08lease_ms\x18\t \x01(\r\x12\x0f\n\x07wait_ms\x18\n \x01(\r\x12\x15\n\x08yield_ms\x18\x0b \x01(\rH\x00\x88\x01\x01\x12\x0c\n\x04\x62usy\x18\x0c \x01(\x08\x12\r\n\x05watch\x18\r \x01(\x08\x42\x0b\n\t_yield_ms\"\x9b\x01\n\x10WorkerSettlement\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x0e\n\x06offset\x18\x03 \x01(\x03\x12\r\n\x05lease\x18\x04 \x01(\x0c\x12\x0e\n\x06\x61\x63tion\x18\x05 \x01(\r\x12\x10\n\x08\x64\x65lay_ms\x18\x06 \x01(\x04\x12\x0e\n\x06reason\x18\x07 \x01(\t\x12\x11\n\tby_member\x18\x08 \x01(\x08\"\xa6\x01\n\x0cWorkerAnswer\x12\x0f\n\x07results\x18\x01 \x03(\r\x12-\n\x04jobs\x18\x02 \x03(\x0b\x32\x1f.penstock.internal.v1.LeasedJob\x12\r\n\x05lease\x18\x03 \x01(\x0c\x12\x10\n\x08lease_ms\x18\x04 \x01(\r\x12\x11\n\twaited_ms\x18\x05 \x01(\r\x12\x0f\n\x07suspect\x18\x06 \x01(\x08\x12\x11\n\tcan_watch\x18\x07 \x01(\x08\"\xec\x01\n\tLeasedJob\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x0e\n\x06offset\x18\x03 \x01(\x03\x12\x12\n\ndeliveries\x18\x04 \x01(\r\x12\x14\n\x0ctimestamp_ms\x18\x05 \x01(\x12\x12\x10\n\x03key\x18\x06 \x01(\x0cH\x00\x88\x01\x01\x12\x12\n\x05value\x18\x07 \x01(\x0cH\x01\x88\x01\x01\x12$\n\x07headers\x18\x08 \x03(\x0b\x32\x13.penstock.v1.Header\x12\x14\n\x0cleader_epoch\x18\t \x01(\x05\x12\x0c\n\x04size\x18\n \x01(\rB\x06\n\x04_keyB\x08\n\x06_value\"(\n\x16SummarizeQueuesRequest\x12\x0e\n\x06queues\x18\x01 \x03(\t\"7\n\x13\x41ttachTopicsRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x11\n\ttopic_ids\x18\x02 \x03(\x0c\"\xaf\x02\n\x10QueueReadRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x14\n\x0cleader_epoch\x18\x03 \x01(\x05\x12\x0e\n\x06offset\x18\x04 \x01(\x03\x12\x1f\n\x12last_fetched_epoch\x18\x05 \x01(\x05H\x00\x88\x01\x01\x12\x11\n\tmax_bytes\x18\x06 \x01(\r\x12\x0f\n\x07wait_ms\x18\x07 \x01(\r\x12\x13\n\x0bknown_start\x18\x08 \x01(\x03\x12\x11\n\tknown_end\x18\t \x01(\x03\x12\x0c\n\x04peek\x18\n \x01(\x08\x12\x11\n\tis_strict\x18\x0b \x01(\x08\x12\x17\n\x0fwhile_restoring\x18\x0c \x01(\x08\x12\x12\n\nasks_again\x18\r \x01(\x08\x42\x15\n\x13_last_fetched_epoch\"\xd3\x01\n\x11QueueReadResponse\x12\x18\n\x10log_start_offset\x18\x01 \x01(\x03\x12\x1a\n\x12last_stable_offset\x18\x02 \x01(\x03\x12\x32\n\x07\x62\x61tches\x18\x03 \x03(\x0b\x32!.penstock.internal.v1.StoredBatch\x12\"\n\x15peeked_append_time_ms\x18\x04 \x01(\x03H\x00\x88\x01\x01\x12\x16\n\x0ehigh_watermark\x18\x05 \x01(\x03\x42\x18\n\x16_peeked_append_time_ms\"r\n\nQueueHolds\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x11\n\ttopic_ids\x18\x02 \x03(\x0c\x12\x11\n\tcommitted\x18\x03 \x01(\x08\x12/\n\x05holds\x18\x04 \x03(\x0b\x32 .penstock.internal.v1.RecordHold\"d\n\nRecordHold\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x0e\n\x06offset\x18\x03 \x01(\x12\x12\x12\n\nlast_epoch\x18\x04 \x01(\x11\x12\r\n\x05\x63\x61use\x18\x05 \x01(\t\"`\n\x0eQueueLogRecord\x12\x18\n\x10metadata_version\x18\x01 \x01(\x04\x12\x34\n\x06queues\x18\x02 \x03(\x0b\x32$.penstock.internal.v1.QueueLogChange\"\xcc\x01\n\x0eQueueLogChange\x12\x10\n\x08queue_id\x18\x01 \x01(\x04\x12\x33\n\x06topics\x18\x02 \x03(\x0b\x32#.penstock.internal.v1.QueueLogTopic\x12;\n\npartitions\x18\x03 \x03(\x0b\x32\'.penstock.internal.v1.QueueLogPartition\x12\x36\n\x07retried\x18\x04 \x03(\x0b\x32%.penstock.internal.v1.QueueLogRetried\"?\n\rQueueLogTopic\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08topic_id\x18\x02 \x01(\x0c\x12\x0e\n\x06source\x18\x03 \x01(\x0c\"\xee\x01\n\x11QueueLogPartition\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x0f\n\x07\x63leared\x18\x03 \x01(\x08\x12\x0e\n\x06\x63ursor\x18\x04 \x01(\x12\x12\x14\n\x0c\x63ursor_epoch\x18\x05 \x01(\x11\x12\r\n\x05\x66loor\x18\x06 \x01(\x03\x12\x18\n\x10log_start_offset\x18\x07 \x01(\x03\x12\x0e\n\x06totals\x18\x08 \x03(\x04\x12\x0c\n\x04gone\x18\t \x03(\x03\x12\x36\n\x07\x65ntries\x18\n \x03(\x0b\x32%.penstock.internal.v1.QueueLogEntries\"\xc8\x02\n\x0fQueueLogEntries\x12\x0f\n\x07offsets\x18\x01 \x03(\x03\x12\r\n\x05sizes\x18\x02 \x03(\r\x12\x12\n\nkey_hashes\x18\x03 \x03(\x06\x12\x17\n\x0f\x61ppend_times_ms\x18\x04 \x03(\x03\x12\x12\n\ndeliveries\x18\x05 \x01(\r\x12\x13\n\x0bhas_expired\x18\x06 \x01(\x08\x12\x0e\n\x06\x64ue_ms\x18\x07 \x01(\x03\x12\x32\n\x05lease\x18\x08 \x01(\x0b\x32#.penstock.internal.v1.QueueLogLease\x12\x34\n\x06parcel\x18\t \x01(\x0b\x32$.penstock.internal.v1.QueueLogParcel\x12\x0e\n\x06reason\x18\n \x01(\t\x12\x0f\n\x07suspect\x18\x0b \x01(\x08\x12\x12\n\nbackoff_ms\x18\x0c \x01(\x04\x12\x10\n\x08is_dated\x18\r \x01(\x08\"D\n\rQueueLogLease\x12\x0e\n\x06number\x18\x01 \x01(\x0c\x12\x0e\n\x06worker\x18\x02 \x01(\t\x12\x13\n\x0b\x64uration_ms\x18\x03 \x01(\r\"E\n\x0eQueueLogParcel\x12\x0e\n\x06number\x18\x01 \x01(\x0c\x12\x10\n\x08topic_id\x18\x02 \x01(\x0c\x12\x11\n\tpartition\x18\x03 \x01(\r\"F\n\x0fQueueLogRetried\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x0e\n\x06offset\x18\x03 \x01(\x03\x42M\n\x18\x64\x65v.penstock.internal.v1P\x01Z/penstock.dev/go/penstock/internal/v1;internalv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -38,39 +38,39 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_QUEUECALL']._serialized_start=144
   _globals['_QUEUECALL']._serialized_end=198
   _globals['_WORKERCALL']._serialized_start=201
-  _globals['_WORKERCALL']._serialized_end=513
-  _globals['_WORKERSETTLEMENT']._serialized_start=516
-  _globals['_WORKERSETTLEMENT']._serialized_end=671
-  _globals['_WORKERANSWER']._serialized_start=674
-  _globals['_WORKERANSWER']._serialized_end=821
-  _globals['_LEASEDJOB']._serialized_start=824
-  _globals['_LEASEDJOB']._serialized_end=1060
-  _globals['_SUMMARIZEQUEUESREQUEST']._serialized_start=1062
-  _globals['_SUMMARIZEQUEUESREQUEST']._serialized_end=1102
-  _globals['_ATTACHTOPICSREQUEST']._serialized_start=1104
-  _globals['_ATTACHTOPICSREQUEST']._serialized_end=1159
-  _globals['_QUEUEREADREQUEST']._serialized_start=1162
-  _globals['_QUEUEREADREQUEST']._serialized_end=1465
-  _globals['_QUEUEREADRESPONSE']._serialized_start=1468
-  _globals['_QUEUEREADRESPONSE']._serialized_end=1679
-  _globals['_QUEUEHOLDS']._serialized_start=1681
-  _globals['_QUEUEHOLDS']._serialized_end=1795
-  _globals['_RECORDHOLD']._serialized_start=1797
-  _globals['_RECORDHOLD']._serialized_end=1897
-  _globals['_QUEUELOGRECORD']._serialized_start=1899
-  _globals['_QUEUELOGRECORD']._serialized_end=1995
-  _globals['_QUEUELOGCHANGE']._serialized_start=1998
-  _globals['_QUEUELOGCHANGE']._serialized_end=2202
-  _globals['_QUEUELOGTOPIC']._serialized_start=2204
-  _globals['_QUEUELOGTOPIC']._serialized_end=2267
-  _globals['_QUEUELOGPARTITION']._serialized_start=2270
-  _globals['_QUEUELOGPARTITION']._serialized_end=2508
-  _globals['_QUEUELOGENTRIES']._serialized_start=2511
-  _globals['_QUEUELOGENTRIES']._serialized_end=2839
-  _globals['_QUEUELOGLEASE']._serialized_start=2841
-  _globals['_QUEUELOGLEASE']._serialized_end=2909
-  _globals['_QUEUELOGPARCEL']._serialized_start=2911
-  _globals['_QUEUELOGPARCEL']._serialized_end=2980
-  _globals['_QUEUELOGRETRIED']._serialized_start=2982
-  _globals['_QUEUELOGRETRIED']._serialized_end=3052
+  _globals['_WORKERCALL']._serialized_end=528
+  _globals['_WORKERSETTLEMENT']._serialized_start=531
+  _globals['_WORKERSETTLEMENT']._serialized_end=686
+  _globals['_WORKERANSWER']._serialized_start=689
+  _globals['_WORKERANSWER']._serialized_end=855
+  _globals['_LEASEDJOB']._serialized_start=858
+  _globals['_LEASEDJOB']._serialized_end=1094
+  _globals['_SUMMARIZEQUEUESREQUEST']._serialized_start=1096
+  _globals['_SUMMARIZEQUEUESREQUEST']._serialized_end=1136
+  _globals['_ATTACHTOPICSREQUEST']._serialized_start=1138
+  _globals['_ATTACHTOPICSREQUEST']._serialized_end=1193
+  _globals['_QUEUEREADREQUEST']._serialized_start=1196
+  _globals['_QUEUEREADREQUEST']._serialized_end=1499
+  _globals['_QUEUEREADRESPONSE']._serialized_start=1502
+  _globals['_QUEUEREADRESPONSE']._serialized_end=1713
+  _globals['_QUEUEHOLDS']._serialized_start=1715
+  _globals['_QUEUEHOLDS']._serialized_end=1829
+  _globals['_RECORDHOLD']._serialized_start=1831
+  _globals['_RECORDHOLD']._serialized_end=1931
+  _globals['_QUEUELOGRECORD']._serialized_start=1933
+  _globals['_QUEUELOGRECORD']._serialized_end=2029
+  _globals['_QUEUELOGCHANGE']._serialized_start=2032
+  _globals['_QUEUELOGCHANGE']._serialized_end=2236
+  _globals['_QUEUELOGTOPIC']._serialized_start=2238
+  _globals['_QUEUELOGTOPIC']._serialized_end=2301
+  _globals['_QUEUELOGPARTITION']._serialized_start=2304
+  _globals['_QUEUELOGPARTITION']._serialized_end=2542
+  _globals['_QUEUELOGENTRIES']._serialized_start=2545
+  _globals['_QUEUELOGENTRIES']._serialized_end=2873
+  _globals['_QUEUELOGLEASE']._serialized_start=2875
+  _globals['_QUEUELOGLEASE']._serialized_end=2943
+  _globals['_QUEUELOGPARCEL']._serialized_start=2945
+  _globals['_QUEUELOGPARCEL']._serialized_end=3014
+  _globals['_QUEUELOGRETRIED']._serialized_start=3016
+  _globals['_QUEUELOGRETRIED']._serialized_end=3086
 # @@protoc_insertion_point(module_scope)

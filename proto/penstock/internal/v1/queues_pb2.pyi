@@ -67,6 +67,7 @@ class WorkerCall(_message.Message):
     WAIT_MS_FIELD_NUMBER: _builtins.int
     YIELD_MS_FIELD_NUMBER: _builtins.int
     BUSY_FIELD_NUMBER: _builtins.int
+    WATCH_FIELD_NUMBER: _builtins.int
     queue: _builtins.str
     queue_id: _builtins.int
     worker: _builtins.str
@@ -76,6 +77,8 @@ class WorkerCall(_message.Message):
     wait_ms: _builtins.int
     yield_ms: _builtins.int
     busy: _builtins.bool
+    watch: _builtins.bool
+    """with max_jobs 0, so that an older coordinator answers at once"""
     @_builtins.property
     def settlements(self) -> _containers.RepeatedCompositeFieldContainer[Global___WorkerSettlement]: ...
     @_builtins.property
@@ -97,10 +100,11 @@ class WorkerCall(_message.Message):
         wait_ms: _builtins.int = ...,
         yield_ms: _builtins.int | None = ...,
         busy: _builtins.bool = ...,
+        watch: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_yield_ms", b"_yield_ms", "yield_ms", b"yield_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_yield_ms", b"_yield_ms", "busy", b"busy", "lease_ms", b"lease_ms", "max_bytes", b"max_bytes", "max_jobs", b"max_jobs", "partitions", b"partitions", "queue", b"queue", "queue_id", b"queue_id", "settlements", b"settlements", "topic_ids", b"topic_ids", "wait_ms", b"wait_ms", "worker", b"worker", "yield_ms", b"yield_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_yield_ms", b"_yield_ms", "busy", b"busy", "lease_ms", b"lease_ms", "max_bytes", b"max_bytes", "max_jobs", b"max_jobs", "partitions", b"partitions", "queue", b"queue", "queue_id", b"queue_id", "settlements", b"settlements", "topic_ids", b"topic_ids", "wait_ms", b"wait_ms", "watch", b"watch", "worker", b"worker", "yield_ms", b"yield_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__yield_ms: _TypeAlias = _typing.Literal["yield_ms"]  # noqa: Y015
     _WhichOneofArgType__yield_ms: _TypeAlias = _typing.Literal["_yield_ms", b"_yield_ms"]  # noqa: Y015
@@ -159,10 +163,12 @@ class WorkerAnswer(_message.Message):
     LEASE_MS_FIELD_NUMBER: _builtins.int
     WAITED_MS_FIELD_NUMBER: _builtins.int
     SUSPECT_FIELD_NUMBER: _builtins.int
+    CAN_WATCH_FIELD_NUMBER: _builtins.int
     lease: _builtins.bytes
     lease_ms: _builtins.int
     waited_ms: _builtins.int
     suspect: _builtins.bool
+    can_watch: _builtins.bool
     @_builtins.property
     def results(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """penstock.v1.SettlementResult"""
@@ -178,10 +184,11 @@ class WorkerAnswer(_message.Message):
         lease_ms: _builtins.int = ...,
         waited_ms: _builtins.int = ...,
         suspect: _builtins.bool = ...,
+        can_watch: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["jobs", b"jobs", "lease", b"lease", "lease_ms", b"lease_ms", "results", b"results", "suspect", b"suspect", "waited_ms", b"waited_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["can_watch", b"can_watch", "jobs", b"jobs", "lease", b"lease", "lease_ms", b"lease_ms", "results", b"results", "suspect", b"suspect", "waited_ms", b"waited_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

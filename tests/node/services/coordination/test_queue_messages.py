@@ -60,7 +60,7 @@ def test_each_response_has_its_own_other_fields(responses):
         response = WorkerResponse(results, lease_ms=lease_ms, waited_ms=waited_ms, is_suspect=is_suspect)
         settings = QueueSettings(max_deliveries=most, dead_letter_topic="dead" * has_letters)
         expected = pb.TakeResponse(results=results, queue_id=queue_id, suspect=is_suspect, max_deliveries=most)
-        expected.has_dead_letter_topic = has_letters
+        expected.has_dead_letter_topic, expected.can_watch = has_letters, True
         expected.lease.FromMilliseconds(lease_ms)
         expected.waited.FromMilliseconds(waited_ms)
         assert take_response(queue_id, response, {}, as_text=False, settings=settings) == expected.SerializeToString()
