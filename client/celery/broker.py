@@ -4,6 +4,7 @@ All connections of a process with equal settings share a `Broker`, which stays o
 process makes its own, and never touches its parent's.
 """
 
+import ctypes
 import os
 import threading
 from functools import partial
@@ -162,6 +163,8 @@ _LOADED_IN = os.getpid()
 """A worker loads the transport before it forks its first children, and connects only afterwards."""
 _brokers: dict[tuple[int, Settings], Broker] = {}
 """By the id of their process. Those of a parent are kept, because freeing them would call its gRPC."""
+# Celery's signals hold this module until the interpreter's last collection, when gRPC can no longer free a channel.
+ctypes.pythonapi.Py_IncRef(ctypes.py_object(_brokers))
 _locks: dict[int, threading.RLock] = {}
 """One for each process, since a thread of the parent may have held its lock at the fork."""
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from penstock.client import PenstockError, QueueDescription, QueueSummary, UnknownQueueError
 from penstock.client.celery import apps, priorities, timeouts
 from penstock.client.celery.cluster import TASKS, Cluster
+from penstock.client.celery.log import LOG
 from penstock.client.celery.names import priority_of
 from penstock.client.celery.priorities import Scale, Steps
 from penstock.client.celery.settings import apps_of
@@ -62,6 +63,7 @@ class PriorityTopics:
         self._cluster = cluster
         self._names = cluster.names
         self._queues: dict[str, _Queue] = {}
+        self._has_logged_order = False
         cluster.on_described = self._on_described
 
     def declare(self, queue: str, max_priority: object) -> None:
@@ -83,7 +85,21 @@ class PriorityTopics:
         known = self._known(queue)
         known.is_consumed = True
         if known.marks:
+            self._log_order()
             self._include(queue, None)
+
+    def _log_order(self) -> None:
+        """Say once which order applies. Redis ignores `x-max-priority`, so a program for it may have that by chance."""
+        if self._has_logged_order:
+            return
+        self._has_logged_order, settings = True, self._cluster.settings
+        if settings.priority_steps:
+            LOG.info("priority 0 goes first, as with Redis")
+        else:
+            (LOG.warning if settings.has_redis_options else LOG.info)(
+                "the highest priority goes first, as with RabbitMQ, since task_queue_max_priority or x-max-priority is "
+                "set. For Redis's order, where 0 goes first, set priority_steps in broker_transport_options"
+            )
 
     def topic_for(self, queue: str, priority: object, *, is_delayed: bool) -> str:
         """Return the topic for a message. It raises an error only if the limit of the caller's attempt has run out."""

@@ -32,6 +32,7 @@ _OPTIONS_OF_REDIS = frozenset(
     {"priority_steps", "queue_order_strategy", "sep", "socket_timeout", "socket_connect_timeout"}
 )
 """`sep` only spells the names of Redis's lists."""
+_SIGNS_OF_REDIS = _OPTIONS_OF_REDIS | {"visibility_timeout", "fanout_prefix", "fanout_patterns", "master_name"}
 _STRATEGIES = ("round_robin", "priority", "sorted")
 _TIMEOUTS = ("socket_timeout", "socket_connect_timeout", "connect_retries_timeout")
 _DEFAULT_CONNECT_TIMEOUTS_S = (4, 5)
@@ -71,6 +72,8 @@ class Settings:
     """As with Redis, "priority" prefers the queues that a worker names first, and "sorted" goes by their names."""
     limit_ms: int | None = field(default=None, compare=False)
     """How long an attempt to send may take by the program's limits for other brokers. None if it has set none."""
+    has_redis_options: bool = field(default=False, compare=False)
+    """The transport options suggest that the program was written for Redis."""
 
     def attempt_ms(self, *, few_retries: bool = False) -> int | None:
         """Return how long an attempt to send or to connect may take, or None for the clients' own timeouts.
@@ -98,6 +101,7 @@ def settings_of(connection: Any) -> Settings:
     order = _order(connection.transport_options)
     limit_ms = _limit_ms(connection, apps_of(addresses, prefix))
     arguments = _tls_arguments(connection.ssl, token)
+    options["has_redis_options"] = not _SIGNS_OF_REDIS.isdisjoint(connection.transport_options)
     return Settings(tuple(sorted(addresses)), prefix, arguments, **options, **order, limit_ms=limit_ms)
 
 

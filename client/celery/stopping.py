@@ -1,6 +1,6 @@
-"""Keeps an outage of the cluster from holding up a worker of Celery that stops. Docker kills it after 10 s.
+"""Keeps an outage of the cluster from holding up a worker or beat that stops. Docker kills it after 10 s.
 
-Never shortens a task's own wait, or that of a program which is no worker.
+Never shortens a task's own wait, or that of a program which is neither.
 """
 
 import atexit
@@ -18,6 +18,10 @@ ACKS_S = 5.0
 """For so long after its signal, a worker tries to send its acks even if no node answers."""
 EVENTS_S = 1.0
 """How long its exit waits for its last events."""
+_WHY_IT_WAITS = (
+    b"worker: Waiting for the running tasks. If the cluster is down, one that sends a retry or another task waits for "
+    b"it, so that this is not lost\n"
+)
 
 
 class _Worker:
@@ -32,14 +36,16 @@ class _Worker:
 
     def on_signal(self, exitcode: int = 0, **_: Any) -> None:
         """End a worker that waits for the cluster as it starts, or to answer a command. This is a signal handler."""
+        if self.stopping_s is None and getattr(sys.modules.get("celery.worker.state"), "active_requests", None):
+            with suppress(OSError):  # like Celery's own line, since a signal handler cannot log
+                os.write(1, _WHY_IT_WAITS)
         self.stopping_s = self.stopping_s or time.monotonic()
         is_waiting = is_called_by("kombu") and is_called_by("penstock.client.blocking")
         if is_waiting and (not self.is_ready or is_called_by("celery.worker.pidbox")):
             raise sys.modules["celery.exceptions"].WorkerShutdown(exitcode)
 
     def on_shutdown(self, **_: Any) -> None:
-        atexit.unregister(_give_up_events)
-        atexit.register(_give_up_events)  # the last one runs first, before the client's own wait for all producers
+        _limit_exit(EVENTS_S)
 
 
 _worker = _Worker()
@@ -50,12 +56,22 @@ def give_up_s() -> float | None:
     return None if _worker.stopping_s is None else _worker.stopping_s + ACKS_S
 
 
-def _give_up_events() -> None:
-    """Close the transport's producers if they cannot deliver. Each sender of a task has waited for it already."""
+def _limit_exit(timeout_s: float) -> None:
+    atexit.unregister(_give_up)
+    atexit.register(_give_up, timeout_s)  # the last one runs first, before the client's own wait for all producers
+
+
+def _on_beat(**_: Any) -> None:
+    """Limit the wait for the task whose sending a signal interrupts. Celery has noted that as sent already."""
+    _limit_exit(ACKS_S)
+
+
+def _give_up(timeout_s: float) -> None:
+    """Close the transport's producers if they cannot deliver. No sender waits for these records any more."""
     for (pid, _), one in list(broker._brokers.items()):  # noqa: SLF001 - of this package
         if pid == os.getpid():
             try:
-                one.cluster.producer.flush(EVENTS_S)
+                one.cluster.producer.flush(timeout_s)
             except PenstockError:
                 with suppress(PenstockError):
                     one.cluster.producer.close(0)
@@ -65,3 +81,6 @@ if (signals := sys.modules.get("celery.signals")) is not None:  # a worker loads
     signals.worker_ready.connect(_worker.on_ready, weak=False)
     signals.worker_shutting_down.connect(_worker.on_signal, weak=False)
     signals.worker_shutdown.connect(_worker.on_shutdown, weak=False)
+    signals.beat_init.connect(_on_beat, weak=False)
+if "celery.apps.beat" in sys.modules:  # with --quiet, beat loads the transport after that signal
+    _on_beat()
