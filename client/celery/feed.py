@@ -57,9 +57,9 @@ class Taken(NamedTuple):
 
     @property
     def is_over(self) -> bool:
-        """Whether its lease has ended, so that another worker may have the job. Nobody gets it after its last lease."""
+        """Whether its lease has ended. Only the cluster can say so of a last one, since no other worker follows."""
         lease = self.job.lease
-        return lease.is_settled or (not lease.is_last and (lease.is_lost or self.reader.now_ms() >= lease.until_ms))
+        return lease.is_settled or lease.is_lost or (not lease.is_last and self.reader.now_ms() >= lease.until_ms)
 
     def settle(self, outcome: Outcome) -> None:
         """Settle the job in the background. Any thread may call it."""

@@ -18,10 +18,6 @@ ACKS_S = 5.0
 """For so long after its signal, a worker tries to send its acks even if no node answers."""
 EVENTS_S = 1.0
 """How long its exit waits for its last events."""
-_WHY_IT_WAITS = (
-    b"worker: Waiting for the running tasks. If the cluster is down, one that sends a retry or another task waits for "
-    b"it, so that this is not lost\n"
-)
 
 
 class _Worker:
@@ -36,9 +32,6 @@ class _Worker:
 
     def on_signal(self, exitcode: int = 0, **_: Any) -> None:
         """End a worker that waits for the cluster as it starts, or to answer a command. This is a signal handler."""
-        if self.stopping_s is None and getattr(sys.modules.get("celery.worker.state"), "active_requests", None):
-            with suppress(OSError):  # like Celery's own line, since a signal handler cannot log
-                os.write(1, _WHY_IT_WAITS)
         self.stopping_s = self.stopping_s or time.monotonic()
         is_waiting = is_called_by("kombu") and is_called_by("penstock.client.blocking")
         if is_waiting and (not self.is_ready or is_called_by("celery.worker.pidbox")):

@@ -21,15 +21,11 @@ def test_a_command_ends_without_an_error(start_cluster: StartCluster, tmp_path: 
 
 
 @pytest.mark.nightly
-def test_a_worker_names_its_order_and_why_it_waits(start_cluster: StartCluster, tmp_path: Path) -> None:
+def test_a_worker_names_its_order(start_cluster: StartCluster, tmp_path: Path) -> None:
     options = {"visibility_timeout": 60}
     with open_site(start_cluster(1), tmp_path, task_queue_max_priority=10, broker_transport_options=options) as site:
         site.start("a", options="--pool threads --queues celery,other")
         assert site.log("a").count("WARNING/MainProcess] the highest priority goes first") == 1
-        site.send("work", "task", "gate")
-        site.await_all("start", "task")
-        site.processes["a"].terminate()
-        site.await_log("a", "Waiting for the running tasks")
 
 
 @pytest.mark.nightly
