@@ -4,6 +4,7 @@ Those are sent late, but could be revoked from the start. Any other task that it
 """
 
 import sys
+import traceback
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -11,6 +12,9 @@ from penstock.client.celery.revoked import ID, SINCE, stamps_of
 
 _UNLOCK = "celery.chord_unlock"
 """The task that waits for a chord's header and then sends its body, if the result backend cannot count."""
+_REPLACED = "replaced"
+"""In SINCE of the steps that replace a task: that task's own SINCE, by its id. Its canvas goes on after them."""
+_TASK_MODULE = "celery.app.task"
 _NEXT, _STEPS = "penstock_next", "penstock_steps"
 """Attributes of a running task's request."""
 
@@ -28,21 +32,45 @@ def running_request() -> Any:
     return None if task is None else task.request
 
 
-def since_of(headers: Mapping[str, Any], now_ms: int, parent: Any = None) -> dict[str, int]:
-    """Return the property SINCE for a task. `parent` is the request of the task that sends it, if a task does."""
+def since_of(headers: Mapping[str, Any], now_ms: int, parent: Any = None) -> dict[str, Any]:
+    """Return the property SINCE for a task. `parent` is the request of the task that sends it, if a task does.
+
+    | the task is                                  | its id and stamps count since                        |
+    | a retry, or a single replacement             | its parent's did; a new stamp, since now             |
+    | a step with an id in its parent's canvas     | its parent's did; a new stamp, since the parent's id |
+    | a callback without an id                     | now for the id; the stamps as for a step             |
+    | the last step of a canvas that replaces one  | the replaced task's did, whose id it has             |
+    | any other                                    | now                                                  |
+    """
     stamps = list(stamps_of(headers))
+    new: dict[str, Any] = dict.fromkeys([ID, *stamps], now_ms)
     if parent is None:
-        return dict.fromkeys([ID, *stamps], now_ms)
-    times = (getattr(parent, "properties", None) or {}).get(SINCE)
-    times = times if isinstance(times, Mapping) else {}
-    kept, canvas_ms = {ID: times[ID]} if ID in times else {}, times.get(ID, now_ms)
+        return new
+    times = _mapping((getattr(parent, "properties", None) or {}).get(SINCE))
+    carried = {name: times[name] for name in (ID, _REPLACED) if name in times}
     if _is_retry_or_replacement(headers, parent):
-        return kept | {name: times.get(name, now_ms) for name in stamps}
-    steps, task = _steps_of(parent), headers.get("task")
-    inherited = {name: times.get(name, canvas_ms) for name in stamps}
-    if (task, str(headers.get("id"))) in steps or (task == _UNLOCK and (task, None) in steps):
-        return kept | inherited
-    return {ID: now_ms} | (inherited if (task, None) in steps else dict.fromkeys(stamps, now_ms))
+        return carried | {name: times.get(name, now_ms) for name in stamps}
+    if _is_replacing():
+        return new | {_REPLACED: {str(parent.id): times}}
+    steps, task, task_id = _steps_of(parent), headers.get("task"), str(headers.get("id"))
+    if replaced := _mapping(_mapping(times.get(_REPLACED)).get(task_id)):
+        return dict.fromkeys(stamps, now_ms) | dict(replaced)
+    inherited = {name: times.get(name, times.get(ID, now_ms)) for name in stamps}
+    if (task, task_id) in steps or (task == _UNLOCK and (task, None) in steps):
+        return carried | inherited
+    return new | inherited if (task, None) in steps else new
+
+
+def _mapping(value: object) -> Mapping[str, Any]:
+    return value if isinstance(value, Mapping) else {}
+
+
+def _is_replacing() -> bool:
+    """Return whether the caller is within `Task.replace`. The steps of a canvas have no header that says so."""
+    frames = traceback.walk_stack(None)
+    return any(
+        frame.f_code.co_name == "replace" and frame.f_globals.get("__name__") == _TASK_MODULE for frame, _ in frames
+    )
 
 
 def _is_retry_or_replacement(headers: Mapping[str, Any], parent: Any) -> bool:

@@ -9,7 +9,7 @@ from celery.app.task import Context
 from celery.concurrency.solo import TaskPool
 from celery.worker.request import Request
 
-from penstock.client.celery import revoked, starts
+from penstock.client.celery import revoked, starts, successors
 from penstock.client.celery.revoked import Revocation, RevokedNames, revocations_in
 from penstock.client.celery.successors import since_of
 from penstock.client.consumer.queue.jobs import Lease
@@ -157,3 +157,26 @@ def test_the_task_of_another_broker_starts_as_usual(monkeypatch: pytest.MonkeyPa
         message = connection.default_channel.basic_get("notes")
         Request(message, app=app, task=noting).execute_using_pool(TaskPool())
     assert started == [1]
+
+
+def test_a_canvas_goes_on_with_its_time_after_a_task_was_replaced_by_several() -> None:
+    app, sent = Celery(set_as_current=False), []
+
+    @app.task(bind=True, name="replacing")
+    def replacing(self: Any) -> None:
+        self.replace(step(OTHER))
+
+    def on_replace(_: Any) -> None:
+        sent.append(since_of(task(OTHER), NOW_MS + 1, replacing.request))
+
+    def sends(task_id: str, parent_id: str, since: Any) -> Any:
+        request = Context(task(parent_id) | {successors._NEXT: step(task_id), "properties": {revoked.SINCE: since}})
+        return since_of(task(task_id), NOW_MS + 2, request)
+
+    replacing.on_replace = on_replace
+    replacing.push_request(id="first", properties={revoked.SINCE: since_of(task("first"), NOW_MS - 1)})
+    replacing.run()
+    table = table_of(task_id=[OTHER, RANDOM])
+    assert not table.stops(task(OTHER), sent[0], EXCHANGE, "a")
+    last_of_replacement = sends("first", OTHER, sent[0])
+    assert table.stops(task(RANDOM), sends(RANDOM, "first", last_of_replacement), EXCHANGE, "a")
