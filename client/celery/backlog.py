@@ -13,6 +13,7 @@ from penstock.client import (
     QueueDescription,
     QueueLimitError,
     QueuePartitionDescription,
+    QueueSummary,
     Record,
     TopicPartition,
     UnknownQueueError,
@@ -31,6 +32,10 @@ RETURN_S = 3.0
 """How long a purge waits for workers to return to a coordinator before 0.21, which does not say whether it is new."""
 REACH_RETRIES = 30
 """How often a queue is asked again to drop jobs that it has not reached in time. Each call opens more of them."""
+_SPARED = (
+    "%d tasks that are not due stay in queue %r, since it has workers, or may have had some in the last seconds. "
+    "`penstock queue purge %s` drops them too"
+)
 
 
 def count(cluster: Cluster, queue: str, *, only_due: bool) -> int:
@@ -60,7 +65,10 @@ def purge(cluster: Cluster, queue: str, *, only_due: bool) -> int:
     for one in delayed:
         offsets = _unread_due(cluster, one, end_of.get((one.topic, one.partition), 0))
         due.update((one.topic, one.partition, offset) for offset in offsets)
-    return purged + _drop(cluster, name, sorted(due, key=lambda job: job[2]))
+    purged += _drop(cluster, name, sorted(due, key=lambda job: job[2]))
+    if (left := sum(one.counts.waiting for one in delayed) - len(due)) > 0:
+        LOG.warning(_SPARED, left, name, name)
+    return purged
 
 
 def _described_if_sparing(cluster: Cluster, queue: str) -> QueueDescription | None:
@@ -93,13 +101,19 @@ def _may_have_workers(cluster: Cluster, described: QueueDescription) -> bool:
     if described.knows_workers is False:
         return True
     for other in cluster.admin.list_queues():
-        if not other.name.startswith(f"{cluster.names.prefix}."):
+        if not _is_of_transport(cluster, other):
             continue
         if other.counts is None or (other.workers and described.knows_workers is None):
             return True
         if other.counts.leased and _has_old_holder(cluster, other.name):
             return True
     return False
+
+
+def _is_of_transport(cluster: Cluster, summary: QueueSummary) -> bool:
+    """Return whether a queue may be one of kombu's. The program may have queues of its own under the same prefix."""
+    prefix, _, queue = summary.name.partition(".")
+    return prefix == cluster.names.prefix and (summary.counts is None or f"{prefix}.tasks.{queue}" in summary.topics)
 
 
 def _has_old_holder(cluster: Cluster, name: str) -> bool:

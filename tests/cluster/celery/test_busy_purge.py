@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 from kombu import Queue
 
+from penstock.client import blocking
 from penstock.client.celery import backlog, readers
 from penstock.client.celery.cluster import Cluster
 from penstock.client.local.cluster import DevCluster
@@ -35,10 +36,20 @@ def count_and_purge(queue: Queue) -> tuple[int, int]:
     return queue.queue_declare(passive=True).message_count, queue.purge()
 
 
-def test_a_full_worker_counts_at_each_of_its_queues(kombu: Messaging) -> None:
+def test_a_full_worker_counts_at_each_of_its_queues(kombu: Messaging, caplog: pytest.LogCaptureFixture) -> None:
     mail = mail_beside_a_full_worker(kombu, consumes_mail=True)
     wait_until(lambda: kombu.admin.describe_queue(f"{kombu.prefix}.mail").summary.workers == 1)
     assert count_and_purge(mail) == (1, 1)
+    assert "1 tasks that are not due stay" in caplog.text
+
+
+def test_a_worker_of_a_queue_that_is_not_kombus_spares_nothing(kombu: Messaging) -> None:
+    name, bootstrap = f"{kombu.prefix}.orders", kombu.cluster.bootstrap
+    kombu.admin.create_topic(name, 1)
+    with blocking.Producer(bootstrap) as producer, blocking.Consumer(bootstrap, queue=name, topics=[name]) as worker:
+        producer.send_and_wait(name, b"order")
+        wait_until(lambda: worker.poll_jobs(1, 1))
+        assert count_and_purge(mail_beside_a_full_worker(kombu, consumes_mail=False)) == (2, 2)
 
 
 def test_a_worker_of_other_queues_spares_nothing(kombu: Messaging) -> None:
