@@ -179,6 +179,6 @@ def sized(workload: Workload, turn_s: float, records_s: float | None) -> Workloa
 
 def _whole(workload: Workload, records: float) -> int:
     """Round up to whole rounds, takes and batches, and so that each client and each partition has some."""
-    step = math.lcm(RECORDS_STEP, workload.per_round or 1, workload.per_take or 1)
+    step = math.lcm(RECORDS_STEP, workload.per_round or 1, (workload.per_take or 1) * (workload.priorities or 1))
     least = max(workload.clients * (workload.per_take or 1), workload.partitions)
     return math.ceil(max(records, least) / step) * step
