@@ -26,6 +26,7 @@ from penstock.client.mirror.queues import QueueFollower
 from penstock.client.mirror.quotas import MirroredTopics, QuotaFollower
 from penstock.client.mirror.schema_barrier import SchemaBarrier
 from penstock.client.mirror.source import MirrorSource, SchemaCopier, SourceCluster, SourceTopic
+from penstock.client.mirror.switch_check import SwitchCheck
 from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import (
     GroupSelection,
@@ -156,6 +157,7 @@ class MirrorRunner:
         self._problems: dict[str, str] = {}
         """Why a topic's settings do not follow the source, by its name here."""
         self._coverage = MirrorCoverage(offsets_ms=NEVER_MS if options.with_groups else None)
+        self._switch_check = SwitchCheck(source, target, self._coverage, tell)
         self._partitions: dict[str, int] = {}
         """The partition count of each wanted topic at the last complete refresh, by its name at the source."""
         self._left_out: dict[str, Sequence[str]] = {}
@@ -248,6 +250,7 @@ class MirrorRunner:
 
         async def records() -> None:  # the copier has begun with each topic that it holds
             tasks.spawn(self._watch(copier))
+            tasks.spawn(self._switch_check.run())
             tasks.spawn(self._notice_topics(copier, tasks))
 
         async def positions() -> None:
@@ -338,7 +341,9 @@ class MirrorRunner:
             self._leave_out("topics", [*(plan.note for plan in plans if plan.action in _LEFT_OUT), *refused])
             self._partitions = {name: one.partitions for name, one in cluster.topics.items()}
             self._coverage.topics_ms = max(self._coverage.topics_ms, began_ms)
-        self._quotas.follow_soon(MirroredTopics(cluster.cluster_id, selection, _copied_names(plans), present))
+        mirrored = MirroredTopics(cluster.cluster_id, selection, _copied_names(plans), present)
+        self._quotas.follow_soon(mirrored)
+        self._switch_check.note_topics(mirrored)
         await self._watch_promoted(cluster, plans)
         return not is_retry_due and all(plan.action is not TopicAction.PROMOTING for plan in plans)
 
