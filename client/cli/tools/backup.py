@@ -5,11 +5,10 @@ the backups. It may also hold tiers: the old records that topics with `remote_st
 """
 
 import asyncio
-import signal
 import sys
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack, ExitStack, suppress
+from contextlib import AsyncExitStack, ExitStack
 from functools import partial
 from typing import Annotated, Any
 
@@ -19,9 +18,9 @@ from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.backup.calls.reports import RunReporter
 from penstock.client.backup.create import prune_job
 from penstock.client.backup.create.backup_job import BackupJob, BackupProgress
-from penstock.client.backup.create.backup_run import PruneError, back_up
+from penstock.client.backup.create.backup_run import back_up
 from penstock.client.backup.create.prune_job import KeptBackups
-from penstock.client.backup.errors import NAMED, BackupError
+from penstock.client.backup.errors import NAMED
 from penstock.client.backup.formats.backup_format import BackupManifest, LostOffsets
 from penstock.client.backup.locations import leases
 from penstock.client.backup.locations.repository import BackupRepository
@@ -31,21 +30,19 @@ from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions, RestoreProgress
 from penstock.client.backup.restore.verify_job import Damage, leased_verify_job
 from penstock.client.cli.common.arguments import bytes_option
-from penstock.client.cli.common.hangup import survive_hangups
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, EXIT_UNHEALTHY, Cell, OutputTable, say, show
 from penstock.client.cli.common.terminal import ProgressBar
 from penstock.client.cli.common.times import parse_duration, parse_time
 from penstock.client.cli.settings import Settings, command
 from penstock.client.cli.tools.backup_reports import register_unregister
-from penstock.protocol.errors import PenstockError
+from penstock.client.cli.tools.backup_service import RETRY_MS as RETRY_MS
+from penstock.client.cli.tools.backup_service import repeat
 from penstock.protocol.printable import printable
 
 EXIT_INTERRUPTED = 130
 MIN_EVERY_MS = 1_000
 LAST_TIME_MS = 253_402_300_799_000
 """The end of the year 9999, after which no backup can be named."""
-RETRY_MS = 30_000
-"""With --every, a failed backup is tried again after this time at the latest."""
 
 Place = Annotated[str, typer.Argument(metavar="PLACE", help="A folder, or s3://BUCKET/PREFIX.", show_default=False)]
 Name = Annotated[
@@ -201,7 +198,7 @@ def create(  # noqa: PLR0913  the options of the command
             say(line)
         return EXIT_UNHEALTHY if progress.lost else EXIT_OK
 
-    return with_cluster(settings, once) if every_ms is None else asyncio.run(_repeat(settings, once, every_ms))
+    return with_cluster(settings, once) if every_ms is None else asyncio.run(repeat(settings, once, every_ms))
 
 
 def _every_option(text: str | None, *, is_for_once: bool) -> int | None:
@@ -216,33 +213,6 @@ def _every_option(text: str | None, *, is_for_once: bool) -> int | None:
             "run it once with --take-over or --skip-missing, and then without", param_hint="--every"
         )
     return every_ms
-
-
-async def _repeat(settings: Settings, once: Callable[[BackupAdmin], Awaitable[int]], every_ms: int) -> int:
-    """Make backups until SIGTERM or SIGINT. Each has new connections, and a failed one is soon tried again."""
-
-    async def for_ever() -> None:
-        while True:
-            due_ms = now_ms() + every_ms
-            try:
-                async with settings.admin(BackupAdmin) as cluster:
-                    await settings.check_identity(cluster)
-                    await once(cluster)
-            except PruneError as error:  # another backup would not help
-                say(f"penstock: {error}")
-            except (BackupError, PenstockError, OSError) as error:
-                due_ms = min(due_ms, now_ms() + RETRY_MS)
-                say(f"penstock: the backup failed, and is tried again: {error}")
-            await asyncio.sleep(max(0.0, due_ms - now_ms()) / 1000)
-
-    survive_hangups()
-    task = asyncio.create_task(for_ever())
-    for number in (signal.SIGTERM, signal.SIGINT):
-        with suppress(NotImplementedError):  # Windows
-            asyncio.get_running_loop().add_signal_handler(number, task.cancel)
-    with suppress(asyncio.CancelledError):
-        await task
-    return EXIT_OK
 
 
 def _show_created(settings: Settings, manifest: BackupManifest, progress: BackupProgress, *, is_service: bool) -> None:
