@@ -74,6 +74,8 @@ class MirrorOptions:
     with_groups: bool = True
     groups: GroupSelection = field(default_factory=GroupSelection)
     with_acls: bool = False
+    with_users: bool = False
+    """Keep users, tokens, roles and ACLs in step. This replaces `with_acls`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -86,7 +86,12 @@ def run(  # noqa: PLR0913  the options of the command
     schemas: Annotated[
         bool, typer.Option("--schemas/--no-schemas", help="Copy schemas. From Kafka, that needs --schema-registry.")
     ] = True,
-    acls: Annotated[bool, typer.Option("--acls", help="Add the source's ACLs here, once at the start.")] = False,
+    acls: Annotated[
+        bool, typer.Option("--acls", help="Add the ACLs that the source has at the start. Removes none.")
+    ] = False,
+    users: Annotated[
+        bool, typer.Option("--users", help="Keep users, tokens, passwords, roles and ACLs in step. Not from Kafka.")
+    ] = False,
 ) -> int:
     """Copy topics with their offsets, settings, groups' offsets and schemas, and follow them until it is stopped.
 
@@ -105,8 +110,11 @@ def run(  # noqa: PLR0913  the options of the command
     except (MirrorError, InvalidRequestError) as error:
         raise typer.BadParameter(getattr(error, "message", str(error))) from None
     chosen_groups = groups_option(group, exclude_group, with_groups=groups)
-    options = MirrorOptions(selection, CopyOptions(memory_bytes(memory), accept_gap), groups, chosen_groups, acls)
+    records = CopyOptions(memory_bytes(memory), accept_gap)
+    options = MirrorOptions(selection, records, groups, chosen_groups, acls, users)
     source_options = given.resolve()
+    if users and source_options.is_kafka:
+        raise typer.BadParameter("Kafka does not hand out its users. --acls copies its ACLs", param_hint="--users")
 
     async def work(target: MirrorTarget) -> int:
         async with open_source(settings, source_options, target, with_schemas=schemas) as source:
