@@ -285,6 +285,8 @@ _SERVICES: dict[str, dict[str, MethodAccessRule]] = {
         "CopyOffsets": MethodAccessRule(_mirrored(_offsets)),
         "UpdateMirrorState": MethodAccessRule(_mirrored(_items(WRITE, "partitions"))),
         "ListMirrors": FILTERED,
+        "ReadAccess": MethodAccessRule(_cluster(READ)),
+        "CopyAccess": MethodAccessRule(_cluster(ALTER)),
     },
     "penstock.v1.ClusterService": {
         "GetMetadata": FILTERED,

@@ -23,10 +23,11 @@ _sym_db = _symbol_database.Default()
 
 
 from google.rpc import status_pb2 as google_dot_rpc_dot_status__pb2
+from penstock.v1 import access_service_pb2 as penstock_dot_v1_dot_access__service__pb2
 from penstock.v1 import record_pb2 as penstock_dot_v1_dot_record__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n penstock/v1/mirror_service.proto\x12\x0bpenstock.v1\x1a\x17google/rpc/status.proto\x1a\x18penstock/v1/record.proto\"b\n\x12\x43opyBatchesRequest\x12.\n\npartitions\x18\x01 \x03(\x0b\x32\x1a.penstock.v1.CopiedBatches\x12\x1c\n\x14min_metadata_version\x18\x02 \x01(\x04\"\x88\x01\n\rCopiedBatches\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\r\n\x05token\x18\x03 \x01(\t\x12)\n\x07\x62\x61tches\x18\x04 \x03(\x0b\x32\x18.penstock.v1.StoredBatch\x12\x18\n\x10log_start_offset\x18\x05 \x01(\x03\"H\n\x13\x43opyBatchesResponse\x12\x31\n\x07results\x18\x01 \x03(\x0b\x32 .penstock.v1.CopiedBatchesResult\"w\n\x13\x43opiedBatchesResult\x12!\n\x05\x65rror\x18\x01 \x01(\x0b\x32\x12.google.rpc.Status\x12\x12\n\nend_offset\x18\x02 \x01(\x03\x12\x18\n\x10log_start_offset\x18\x03 \x01(\x03\x12\x0f\n\x07no_room\x18\x04 \x01(\t\"\x7f\n\x12\x43opyOffsetsRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12*\n\x07offsets\x18\x02 \x03(\x0b\x32\x19.penstock.v1.CopiedOffset\x12\r\n\x05\x66inal\x18\x03 \x01(\x08\x12\x1c\n\x14min_metadata_version\x18\x04 \x01(\x04\"d\n\x0c\x43opiedOffset\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\r\n\x05token\x18\x03 \x01(\t\x12\x0e\n\x06offset\x18\x04 \x01(\x03\x12\x10\n\x08metadata\x18\x05 \x01(\t\"G\n\x13\x43opyOffsetsResponse\x12\x30\n\x07results\x18\x01 \x03(\x0b\x32\x1f.penstock.v1.CopiedOffsetResult\"q\n\x12\x43opiedOffsetResult\x12!\n\x05\x65rror\x18\x01 \x01(\x0b\x32\x12.google.rpc.Status\x12\x0c\n\x04kept\x18\x02 \x01(\x08\x12\x19\n\x0c\x66inal_offset\x18\x03 \x01(\x03H\x00\x88\x01\x01\x42\x0f\n\r_final_offset\"l\n\x18UpdateMirrorStateRequest\x12\x32\n\npartitions\x18\x01 \x03(\x0b\x32\x1e.penstock.v1.MirrorStateUpdate\x12\x1c\n\x14min_metadata_version\x18\x02 \x01(\x04\"y\n\x11MirrorStateUpdate\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\r\n\x05token\x18\x03 \x01(\t\x12\x30\n\x05state\x18\x04 \x01(\x0b\x32!.penstock.v1.MirrorPartitionState\"L\n\x19UpdateMirrorStateResponse\x12/\n\x07results\x18\x01 \x03(\x0b\x32\x1e.penstock.v1.MirrorStateResult\"h\n\x11MirrorStateResult\x12!\n\x05\x65rror\x18\x01 \x01(\x0b\x32\x12.google.rpc.Status\x12\x30\n\x05state\x18\x02 \x01(\x0b\x32!.penstock.v1.MirrorPartitionState\"\xa5\x01\n\x14MirrorPartitionState\x12\x19\n\x0csource_epoch\x18\x01 \x01(\x05H\x00\x88\x01\x01\x12\x1b\n\x13may_lack_tombstones\x18\x02 \x01(\x08\x12\x15\n\rskipped_below\x18\x03 \x01(\x03\x12-\n\x08progress\x18\x04 \x01(\x0b\x32\x1b.penstock.v1.MirrorProgressB\x0f\n\r_source_epoch\"\xd6\x02\n\x0eMirrorProgress\x12\x12\n\nend_offset\x18\x01 \x01(\x03\x12\x1b\n\x13source_start_offset\x18\x02 \x01(\x03\x12\x19\n\x11source_end_offset\x18\x03 \x01(\x03\x12\x11\n\tbehind_ms\x18\x04 \x01(\x04\x12\x15\n\rhas_caught_up\x18\x05 \x01(\x08\x12\x13\n\x0binterval_ms\x18\x06 \x01(\r\x12\x30\n\nstop_cause\x18\x07 \x01(\x0e\x32\x1c.penstock.v1.MirrorStopCause\x12\x0f\n\x07problem\x18\x08 \x01(\t\x12\x0e\n\x06\x61ge_ms\x18\t \x01(\x04\x12\x10\n\x08left_out\x18\n \x01(\t\x12\x1e\n\x11offsets_behind_ms\x18\x0b \x01(\x04H\x00\x88\x01\x01\x12\x1e\n\x16offsets_have_caught_up\x18\x0c \x01(\x08\x42\x14\n\x12_offsets_behind_ms\"\x85\x01\n\x12ListMirrorsRequest\x12\x0e\n\x06topics\x18\x01 \x03(\t\x12\x1a\n\x12include_partitions\x18\x02 \x01(\x08\x12\x11\n\tpage_size\x18\x03 \x01(\r\x12\x12\n\npage_token\x18\x04 \x01(\t\x12\x1c\n\x14min_metadata_version\x18\x05 \x01(\x04\"Z\n\x13ListMirrorsResponse\x12*\n\x06topics\x18\x01 \x03(\x0b\x32\x1a.penstock.v1.MirroredTopic\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\xb0\x02\n\rMirroredTopic\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x16\n\x0esource_cluster\x18\x03 \x01(\t\x12\x14\n\x0csource_topic\x18\x04 \x01(\t\x12)\n\x06status\x18\x05 \x01(\x0e\x32\x19.penstock.v1.MirrorStatus\x12\x16\n\x0e\x62\x65hind_records\x18\x06 \x01(\x04\x12\x11\n\tbehind_ms\x18\x07 \x01(\x04\x12\x17\n\x0fpartition_count\x18\x08 \x01(\r\x12\x1a\n\x12stopped_partitions\x18\t \x01(\r\x12\x0f\n\x07problem\x18\n \x01(\t\x12\x35\n\npartitions\x18\x0b \x03(\x0b\x32!.penstock.v1.MirrorPartitionState*\xd1\x01\n\x0fMirrorStopCause\x12!\n\x1dMIRROR_STOP_CAUSE_UNSPECIFIED\x10\x00\x12\x1e\n\x1aMIRROR_STOP_CAUSE_DIVERGED\x10\x01\x12\x1f\n\x1bMIRROR_STOP_CAUSE_RECREATED\x10\x02\x12\x1d\n\x19MIRROR_STOP_CAUSE_DELETED\x10\x03\x12\x19\n\x15MIRROR_STOP_CAUSE_GAP\x10\x04\x12 \n\x1cMIRROR_STOP_CAUSE_UNREADABLE\x10\x05*\xdd\x01\n\x0cMirrorStatus\x12\x1d\n\x19MIRROR_STATUS_UNSPECIFIED\x10\x00\x12\x1b\n\x17MIRROR_STATUS_FOLLOWING\x10\x01\x12\x1c\n\x18MIRROR_STATUS_FIRST_COPY\x10\x02\x12\x1c\n\x18MIRROR_STATUS_INCOMPLETE\x10\x06\x12\x1d\n\x19MIRROR_STATUS_NOT_RUNNING\x10\x03\x12\x19\n\x15MIRROR_STATUS_STOPPED\x10\x04\x12\x1b\n\x17MIRROR_STATUS_PROMOTING\x10\x05\x32\xe9\x02\n\rMirrorService\x12P\n\x0b\x43opyBatches\x12\x1f.penstock.v1.CopyBatchesRequest\x1a .penstock.v1.CopyBatchesResponse\x12P\n\x0b\x43opyOffsets\x12\x1f.penstock.v1.CopyOffsetsRequest\x1a .penstock.v1.CopyOffsetsResponse\x12\x62\n\x11UpdateMirrorState\x12%.penstock.v1.UpdateMirrorStateRequest\x1a&.penstock.v1.UpdateMirrorStateResponse\x12P\n\x0bListMirrors\x12\x1f.penstock.v1.ListMirrorsRequest\x1a .penstock.v1.ListMirrorsResponseB;\n\x0f\x64\x65v.penstock.v1P\x01Z&penstock.dev/go/penstock/v1;penstockv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n penstock/v1/mirror_service.proto\x12\x0bpenstock.v1\x1a\x17google/rpc/status.proto\x1a penstock/v1/access_service.proto\x1a\x18penstock/v1/record.proto\"b\n\x12\x43opyBatchesRequest\x12.\n\npartitions\x18\x01 \x03(\x0b\x32\x1a.penstock.v1.CopiedBatches\x12\x1c\n\x14min_metadata_version\x18\x02 \x01(\x04\"\x88\x01\n\rCopiedBatches\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\r\n\x05token\x18\x03 \x01(\t\x12)\n\x07\x62\x61tches\x18\x04 \x03(\x0b\x32\x18.penstock.v1.StoredBatch\x12\x18\n\x10log_start_offset\x18\x05 \x01(\x03\"H\n\x13\x43opyBatchesResponse\x12\x31\n\x07results\x18\x01 \x03(\x0b\x32 .penstock.v1.CopiedBatchesResult\"w\n\x13\x43opiedBatchesResult\x12!\n\x05\x65rror\x18\x01 \x01(\x0b\x32\x12.google.rpc.Status\x12\x12\n\nend_offset\x18\x02 \x01(\x03\x12\x18\n\x10log_start_offset\x18\x03 \x01(\x03\x12\x0f\n\x07no_room\x18\x04 \x01(\t\"\x7f\n\x12\x43opyOffsetsRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12*\n\x07offsets\x18\x02 \x03(\x0b\x32\x19.penstock.v1.CopiedOffset\x12\r\n\x05\x66inal\x18\x03 \x01(\x08\x12\x1c\n\x14min_metadata_version\x18\x04 \x01(\x04\"d\n\x0c\x43opiedOffset\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\r\n\x05token\x18\x03 \x01(\t\x12\x0e\n\x06offset\x18\x04 \x01(\x03\x12\x10\n\x08metadata\x18\x05 \x01(\t\"G\n\x13\x43opyOffsetsResponse\x12\x30\n\x07results\x18\x01 \x03(\x0b\x32\x1f.penstock.v1.CopiedOffsetResult\"q\n\x12\x43opiedOffsetResult\x12!\n\x05\x65rror\x18\x01 \x01(\x0b\x32\x12.google.rpc.Status\x12\x0c\n\x04kept\x18\x02 \x01(\x08\x12\x19\n\x0c\x66inal_offset\x18\x03 \x01(\x03H\x00\x88\x01\x01\x42\x0f\n\r_final_offset\"@\n\x11ReadAccessRequest\x12\x14\n\x0cknown_origin\x18\x01 \x01(\t\x12\x15\n\rknown_version\x18\x02 \x01(\x04\"p\n\x12ReadAccessResponse\x12\x11\n\tunchanged\x18\x01 \x01(\x08\x12\'\n\x05users\x18\x02 \x01(\x0b\x32\x18.penstock.v1.SourceUsers\x12\x1e\n\x04\x61\x63ls\x18\x03 \x03(\x0b\x32\x10.penstock.v1.Acl\"V\n\x0bSourceUsers\x12\x0e\n\x06origin\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\x15\n\rsince_version\x18\x03 \x01(\x04\x12\x0f\n\x07\x63ontent\x18\x04 \x01(\x0c\"s\n\x11\x43opyAccessRequest\x12\'\n\x05users\x18\x01 \x01(\x0b\x32\x18.penstock.v1.SourceUsers\x12\x1e\n\x04\x61\x63ls\x18\x02 \x03(\x0b\x32\x10.penstock.v1.Acl\x12\x15\n\rvalidate_only\x18\x03 \x01(\x08\"\xd4\x01\n\x12\x43opyAccessResponse\x12\x10\n\x08outdated\x18\x01 \x01(\x08\x12\x0f\n\x07\x63hanges\x18\x02 \x03(\t\x12\x14\n\x0c\x63hange_count\x18\x03 \x01(\r\x12,\n\x08left_out\x18\x04 \x03(\x0b\x32\x1a.penstock.v1.LeftOutAccess\x12\x16\n\x0eleft_out_count\x18\x05 \x01(\r\x12\x12\n\nuser_count\x18\x06 \x01(\r\x12\x11\n\tacl_count\x18\x07 \x01(\r\x12\x18\n\x10metadata_version\x18\x08 \x01(\x04\"@\n\rLeftOutAccess\x12\x11\n\tprincipal\x18\x01 \x01(\t\x12\x0c\n\x04what\x18\x02 \x01(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\"l\n\x18UpdateMirrorStateRequest\x12\x32\n\npartitions\x18\x01 \x03(\x0b\x32\x1e.penstock.v1.MirrorStateUpdate\x12\x1c\n\x14min_metadata_version\x18\x02 \x01(\x04\"y\n\x11MirrorStateUpdate\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\r\n\x05token\x18\x03 \x01(\t\x12\x30\n\x05state\x18\x04 \x01(\x0b\x32!.penstock.v1.MirrorPartitionState\"L\n\x19UpdateMirrorStateResponse\x12/\n\x07results\x18\x01 \x03(\x0b\x32\x1e.penstock.v1.MirrorStateResult\"h\n\x11MirrorStateResult\x12!\n\x05\x65rror\x18\x01 \x01(\x0b\x32\x12.google.rpc.Status\x12\x30\n\x05state\x18\x02 \x01(\x0b\x32!.penstock.v1.MirrorPartitionState\"\xa5\x01\n\x14MirrorPartitionState\x12\x19\n\x0csource_epoch\x18\x01 \x01(\x05H\x00\x88\x01\x01\x12\x1b\n\x13may_lack_tombstones\x18\x02 \x01(\x08\x12\x15\n\rskipped_below\x18\x03 \x01(\x03\x12-\n\x08progress\x18\x04 \x01(\x0b\x32\x1b.penstock.v1.MirrorProgressB\x0f\n\r_source_epoch\"\xd6\x02\n\x0eMirrorProgress\x12\x12\n\nend_offset\x18\x01 \x01(\x03\x12\x1b\n\x13source_start_offset\x18\x02 \x01(\x03\x12\x19\n\x11source_end_offset\x18\x03 \x01(\x03\x12\x11\n\tbehind_ms\x18\x04 \x01(\x04\x12\x15\n\rhas_caught_up\x18\x05 \x01(\x08\x12\x13\n\x0binterval_ms\x18\x06 \x01(\r\x12\x30\n\nstop_cause\x18\x07 \x01(\x0e\x32\x1c.penstock.v1.MirrorStopCause\x12\x0f\n\x07problem\x18\x08 \x01(\t\x12\x0e\n\x06\x61ge_ms\x18\t \x01(\x04\x12\x10\n\x08left_out\x18\n \x01(\t\x12\x1e\n\x11offsets_behind_ms\x18\x0b \x01(\x04H\x00\x88\x01\x01\x12\x1e\n\x16offsets_have_caught_up\x18\x0c \x01(\x08\x42\x14\n\x12_offsets_behind_ms\"\x85\x01\n\x12ListMirrorsRequest\x12\x0e\n\x06topics\x18\x01 \x03(\t\x12\x1a\n\x12include_partitions\x18\x02 \x01(\x08\x12\x11\n\tpage_size\x18\x03 \x01(\r\x12\x12\n\npage_token\x18\x04 \x01(\t\x12\x1c\n\x14min_metadata_version\x18\x05 \x01(\x04\"Z\n\x13ListMirrorsResponse\x12*\n\x06topics\x18\x01 \x03(\x0b\x32\x1a.penstock.v1.MirroredTopic\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\xb0\x02\n\rMirroredTopic\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x16\n\x0esource_cluster\x18\x03 \x01(\t\x12\x14\n\x0csource_topic\x18\x04 \x01(\t\x12)\n\x06status\x18\x05 \x01(\x0e\x32\x19.penstock.v1.MirrorStatus\x12\x16\n\x0e\x62\x65hind_records\x18\x06 \x01(\x04\x12\x11\n\tbehind_ms\x18\x07 \x01(\x04\x12\x17\n\x0fpartition_count\x18\x08 \x01(\r\x12\x1a\n\x12stopped_partitions\x18\t \x01(\r\x12\x0f\n\x07problem\x18\n \x01(\t\x12\x35\n\npartitions\x18\x0b \x03(\x0b\x32!.penstock.v1.MirrorPartitionState*\xd1\x01\n\x0fMirrorStopCause\x12!\n\x1dMIRROR_STOP_CAUSE_UNSPECIFIED\x10\x00\x12\x1e\n\x1aMIRROR_STOP_CAUSE_DIVERGED\x10\x01\x12\x1f\n\x1bMIRROR_STOP_CAUSE_RECREATED\x10\x02\x12\x1d\n\x19MIRROR_STOP_CAUSE_DELETED\x10\x03\x12\x19\n\x15MIRROR_STOP_CAUSE_GAP\x10\x04\x12 \n\x1cMIRROR_STOP_CAUSE_UNREADABLE\x10\x05*\xdd\x01\n\x0cMirrorStatus\x12\x1d\n\x19MIRROR_STATUS_UNSPECIFIED\x10\x00\x12\x1b\n\x17MIRROR_STATUS_FOLLOWING\x10\x01\x12\x1c\n\x18MIRROR_STATUS_FIRST_COPY\x10\x02\x12\x1c\n\x18MIRROR_STATUS_INCOMPLETE\x10\x06\x12\x1d\n\x19MIRROR_STATUS_NOT_RUNNING\x10\x03\x12\x19\n\x15MIRROR_STATUS_STOPPED\x10\x04\x12\x1b\n\x17MIRROR_STATUS_PROMOTING\x10\x05\x32\x87\x04\n\rMirrorService\x12P\n\x0b\x43opyBatches\x12\x1f.penstock.v1.CopyBatchesRequest\x1a .penstock.v1.CopyBatchesResponse\x12P\n\x0b\x43opyOffsets\x12\x1f.penstock.v1.CopyOffsetsRequest\x1a .penstock.v1.CopyOffsetsResponse\x12\x62\n\x11UpdateMirrorState\x12%.penstock.v1.UpdateMirrorStateRequest\x1a&.penstock.v1.UpdateMirrorStateResponse\x12P\n\x0bListMirrors\x12\x1f.penstock.v1.ListMirrorsRequest\x1a .penstock.v1.ListMirrorsResponse\x12M\n\nReadAccess\x12\x1e.penstock.v1.ReadAccessRequest\x1a\x1f.penstock.v1.ReadAccessResponse\x12M\n\nCopyAccess\x12\x1e.penstock.v1.CopyAccessRequest\x1a\x1f.penstock.v1.CopyAccessResponseB;\n\x0f\x64\x65v.penstock.v1P\x01Z&penstock.dev/go/penstock/v1;penstockv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,44 +35,56 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'penstock.v1.mirror_service_
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\017dev.penstock.v1P\001Z&penstock.dev/go/penstock/v1;penstockv1'
-  _globals['_MIRRORSTOPCAUSE']._serialized_start=2419
-  _globals['_MIRRORSTOPCAUSE']._serialized_end=2628
-  _globals['_MIRRORSTATUS']._serialized_start=2631
-  _globals['_MIRRORSTATUS']._serialized_end=2852
-  _globals['_COPYBATCHESREQUEST']._serialized_start=100
-  _globals['_COPYBATCHESREQUEST']._serialized_end=198
-  _globals['_COPIEDBATCHES']._serialized_start=201
-  _globals['_COPIEDBATCHES']._serialized_end=337
-  _globals['_COPYBATCHESRESPONSE']._serialized_start=339
-  _globals['_COPYBATCHESRESPONSE']._serialized_end=411
-  _globals['_COPIEDBATCHESRESULT']._serialized_start=413
-  _globals['_COPIEDBATCHESRESULT']._serialized_end=532
-  _globals['_COPYOFFSETSREQUEST']._serialized_start=534
-  _globals['_COPYOFFSETSREQUEST']._serialized_end=661
-  _globals['_COPIEDOFFSET']._serialized_start=663
-  _globals['_COPIEDOFFSET']._serialized_end=763
-  _globals['_COPYOFFSETSRESPONSE']._serialized_start=765
-  _globals['_COPYOFFSETSRESPONSE']._serialized_end=836
-  _globals['_COPIEDOFFSETRESULT']._serialized_start=838
-  _globals['_COPIEDOFFSETRESULT']._serialized_end=951
-  _globals['_UPDATEMIRRORSTATEREQUEST']._serialized_start=953
-  _globals['_UPDATEMIRRORSTATEREQUEST']._serialized_end=1061
-  _globals['_MIRRORSTATEUPDATE']._serialized_start=1063
-  _globals['_MIRRORSTATEUPDATE']._serialized_end=1184
-  _globals['_UPDATEMIRRORSTATERESPONSE']._serialized_start=1186
-  _globals['_UPDATEMIRRORSTATERESPONSE']._serialized_end=1262
-  _globals['_MIRRORSTATERESULT']._serialized_start=1264
-  _globals['_MIRRORSTATERESULT']._serialized_end=1368
-  _globals['_MIRRORPARTITIONSTATE']._serialized_start=1371
-  _globals['_MIRRORPARTITIONSTATE']._serialized_end=1536
-  _globals['_MIRRORPROGRESS']._serialized_start=1539
-  _globals['_MIRRORPROGRESS']._serialized_end=1881
-  _globals['_LISTMIRRORSREQUEST']._serialized_start=1884
-  _globals['_LISTMIRRORSREQUEST']._serialized_end=2017
-  _globals['_LISTMIRRORSRESPONSE']._serialized_start=2019
-  _globals['_LISTMIRRORSRESPONSE']._serialized_end=2109
-  _globals['_MIRROREDTOPIC']._serialized_start=2112
-  _globals['_MIRROREDTOPIC']._serialized_end=2416
-  _globals['_MIRRORSERVICE']._serialized_start=2855
-  _globals['_MIRRORSERVICE']._serialized_end=3216
+  _globals['_MIRRORSTOPCAUSE']._serialized_start=3119
+  _globals['_MIRRORSTOPCAUSE']._serialized_end=3328
+  _globals['_MIRRORSTATUS']._serialized_start=3331
+  _globals['_MIRRORSTATUS']._serialized_end=3552
+  _globals['_COPYBATCHESREQUEST']._serialized_start=134
+  _globals['_COPYBATCHESREQUEST']._serialized_end=232
+  _globals['_COPIEDBATCHES']._serialized_start=235
+  _globals['_COPIEDBATCHES']._serialized_end=371
+  _globals['_COPYBATCHESRESPONSE']._serialized_start=373
+  _globals['_COPYBATCHESRESPONSE']._serialized_end=445
+  _globals['_COPIEDBATCHESRESULT']._serialized_start=447
+  _globals['_COPIEDBATCHESRESULT']._serialized_end=566
+  _globals['_COPYOFFSETSREQUEST']._serialized_start=568
+  _globals['_COPYOFFSETSREQUEST']._serialized_end=695
+  _globals['_COPIEDOFFSET']._serialized_start=697
+  _globals['_COPIEDOFFSET']._serialized_end=797
+  _globals['_COPYOFFSETSRESPONSE']._serialized_start=799
+  _globals['_COPYOFFSETSRESPONSE']._serialized_end=870
+  _globals['_COPIEDOFFSETRESULT']._serialized_start=872
+  _globals['_COPIEDOFFSETRESULT']._serialized_end=985
+  _globals['_READACCESSREQUEST']._serialized_start=987
+  _globals['_READACCESSREQUEST']._serialized_end=1051
+  _globals['_READACCESSRESPONSE']._serialized_start=1053
+  _globals['_READACCESSRESPONSE']._serialized_end=1165
+  _globals['_SOURCEUSERS']._serialized_start=1167
+  _globals['_SOURCEUSERS']._serialized_end=1253
+  _globals['_COPYACCESSREQUEST']._serialized_start=1255
+  _globals['_COPYACCESSREQUEST']._serialized_end=1370
+  _globals['_COPYACCESSRESPONSE']._serialized_start=1373
+  _globals['_COPYACCESSRESPONSE']._serialized_end=1585
+  _globals['_LEFTOUTACCESS']._serialized_start=1587
+  _globals['_LEFTOUTACCESS']._serialized_end=1651
+  _globals['_UPDATEMIRRORSTATEREQUEST']._serialized_start=1653
+  _globals['_UPDATEMIRRORSTATEREQUEST']._serialized_end=1761
+  _globals['_MIRRORSTATEUPDATE']._serialized_start=1763
+  _globals['_MIRRORSTATEUPDATE']._serialized_end=1884
+  _globals['_UPDATEMIRRORSTATERESPONSE']._serialized_start=1886
+  _globals['_UPDATEMIRRORSTATERESPONSE']._serialized_end=1962
+  _globals['_MIRRORSTATERESULT']._serialized_start=1964
+  _globals['_MIRRORSTATERESULT']._serialized_end=2068
+  _globals['_MIRRORPARTITIONSTATE']._serialized_start=2071
+  _globals['_MIRRORPARTITIONSTATE']._serialized_end=2236
+  _globals['_MIRRORPROGRESS']._serialized_start=2239
+  _globals['_MIRRORPROGRESS']._serialized_end=2581
+  _globals['_LISTMIRRORSREQUEST']._serialized_start=2584
+  _globals['_LISTMIRRORSREQUEST']._serialized_end=2717
+  _globals['_LISTMIRRORSRESPONSE']._serialized_start=2719
+  _globals['_LISTMIRRORSRESPONSE']._serialized_end=2809
+  _globals['_MIRROREDTOPIC']._serialized_start=2812
+  _globals['_MIRROREDTOPIC']._serialized_end=3116
+  _globals['_MIRRORSERVICE']._serialized_start=3555
+  _globals['_MIRRORSERVICE']._serialized_end=4074
 # @@protoc_insertion_point(module_scope)

@@ -9,6 +9,7 @@ from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.rpc import status_pb2 as _status_pb2
+from penstock.v1 import access_service_pb2 as _access_service_pb2
 from penstock.v1 import record_pb2 as _record_pb2
 import builtins as _builtins
 import sys
@@ -337,6 +338,207 @@ class CopiedOffsetResult(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__final_offset) -> _WhichOneofReturnType__final_offset | None: ...
 
 Global___CopiedOffsetResult: _TypeAlias = CopiedOffsetResult  # noqa: Y015
+
+@_typing.final
+class ReadAccessRequest(_message.Message):
+    """---- users and ACLs"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KNOWN_ORIGIN_FIELD_NUMBER: _builtins.int
+    KNOWN_VERSION_FIELD_NUMBER: _builtins.int
+    known_origin: _builtins.str
+    """The `origin` and `version` of the last answer. If nothing has changed since, the answer is `unchanged`."""
+    known_version: _builtins.int
+    def __init__(
+        self,
+        *,
+        known_origin: _builtins.str = ...,
+        known_version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["known_origin", b"known_origin", "known_version", b"known_version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadAccessRequest: _TypeAlias = ReadAccessRequest  # noqa: Y015
+
+@_typing.final
+class ReadAccessResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    UNCHANGED_FIELD_NUMBER: _builtins.int
+    USERS_FIELD_NUMBER: _builtins.int
+    ACLS_FIELD_NUMBER: _builtins.int
+    unchanged: _builtins.bool
+    """the other fields are absent"""
+    @_builtins.property
+    def users(self) -> Global___SourceUsers: ...
+    @_builtins.property
+    def acls(self) -> _containers.RepeatedCompositeFieldContainer[_access_service_pb2.Acl]:
+        """all, at the same moment"""
+
+    def __init__(
+        self,
+        *,
+        unchanged: _builtins.bool = ...,
+        users: Global___SourceUsers | None = ...,
+        acls: _abc.Iterable[_access_service_pb2.Acl] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["users", b"users"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acls", b"acls", "unchanged", b"unchanged", "users", b"users"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadAccessResponse: _TypeAlias = ReadAccessResponse  # noqa: Y015
+
+@_typing.final
+class SourceUsers(_message.Message):
+    """A source's users at one moment. A mirror passes this on as it is, and never shows or logs it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ORIGIN_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    SINCE_VERSION_FIELD_NUMBER: _builtins.int
+    CONTENT_FIELD_NUMBER: _builtins.int
+    origin: _builtins.str
+    """the source's cluster id, `/`, and its UUID"""
+    version: _builtins.int
+    """Users and ACLs were the same from the metadata version `since_version` to `version`."""
+    since_version: _builtins.int
+    content: _builtins.bytes
+    """The users with their roles and hashes, and the copies that were removed at the source. Only nodes read it. At most
+    48 MiB.
+    """
+    def __init__(
+        self,
+        *,
+        origin: _builtins.str = ...,
+        version: _builtins.int = ...,
+        since_version: _builtins.int = ...,
+        content: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["content", b"content", "origin", b"origin", "since_version", b"since_version", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SourceUsers: _TypeAlias = SourceUsers  # noqa: Y015
+
+@_typing.final
+class CopyAccessRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    USERS_FIELD_NUMBER: _builtins.int
+    ACLS_FIELD_NUMBER: _builtins.int
+    VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+    validate_only: _builtins.bool
+    @_builtins.property
+    def users(self) -> Global___SourceUsers:
+        """If this cluster has copied a later state of the source, nothing changes, and the answer is `outdated`."""
+
+    @_builtins.property
+    def acls(self) -> _containers.RepeatedCompositeFieldContainer[_access_service_pb2.Acl]:
+        """All ACLs that this source's copies should consist of, with the names that resources have here. Include those that
+        exist already: a copied ACL that is missing from the list is removed.
+        """
+
+    def __init__(
+        self,
+        *,
+        users: Global___SourceUsers | None = ...,
+        acls: _abc.Iterable[_access_service_pb2.Acl] | None = ...,
+        validate_only: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["users", b"users"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acls", b"acls", "users", b"users", "validate_only", b"validate_only"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CopyAccessRequest: _TypeAlias = CopyAccessRequest  # noqa: Y015
+
+@_typing.final
+class CopyAccessResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OUTDATED_FIELD_NUMBER: _builtins.int
+    CHANGES_FIELD_NUMBER: _builtins.int
+    CHANGE_COUNT_FIELD_NUMBER: _builtins.int
+    LEFT_OUT_FIELD_NUMBER: _builtins.int
+    LEFT_OUT_COUNT_FIELD_NUMBER: _builtins.int
+    USER_COUNT_FIELD_NUMBER: _builtins.int
+    ACL_COUNT_FIELD_NUMBER: _builtins.int
+    METADATA_VERSION_FIELD_NUMBER: _builtins.int
+    outdated: _builtins.bool
+    """read the source again, without `known_version`"""
+    change_count: _builtins.int
+    left_out_count: _builtins.int
+    user_count: _builtins.int
+    """the source's users that exist here"""
+    acl_count: _builtins.int
+    """the request's ACLs that exist here"""
+    metadata_version: _builtins.int
+    @_builtins.property
+    def changes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """What was changed, in words such as `add token 1f2e of user 'alice'`. At most 1,000."""
+
+    @_builtins.property
+    def left_out(self) -> _containers.RepeatedCompositeFieldContainer[Global___LeftOutAccess]:
+        """at most 1,000"""
+
+    def __init__(
+        self,
+        *,
+        outdated: _builtins.bool = ...,
+        changes: _abc.Iterable[_builtins.str] | None = ...,
+        change_count: _builtins.int = ...,
+        left_out: _abc.Iterable[Global___LeftOutAccess] | None = ...,
+        left_out_count: _builtins.int = ...,
+        user_count: _builtins.int = ...,
+        acl_count: _builtins.int = ...,
+        metadata_version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acl_count", b"acl_count", "change_count", b"change_count", "changes", b"changes", "left_out", b"left_out", "left_out_count", b"left_out_count", "metadata_version", b"metadata_version", "outdated", b"outdated", "user_count", b"user_count"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CopyAccessResponse: _TypeAlias = CopyAccessResponse  # noqa: Y015
+
+@_typing.final
+class LeftOutAccess(_message.Message):
+    """Something that differs from the source after a copy. It holds nothing secret."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PRINCIPAL_FIELD_NUMBER: _builtins.int
+    WHAT_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    principal: _builtins.str
+    """whom it concerns, as `User:alice` or `Role:writers`"""
+    what: _builtins.str
+    """as `the password of user 'alice'`"""
+    reason: _builtins.str
+    def __init__(
+        self,
+        *,
+        principal: _builtins.str = ...,
+        what: _builtins.str = ...,
+        reason: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["principal", b"principal", "reason", b"reason", "what", b"what"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LeftOutAccess: _TypeAlias = LeftOutAccess  # noqa: Y015
 
 @_typing.final
 class UpdateMirrorStateRequest(_message.Message):

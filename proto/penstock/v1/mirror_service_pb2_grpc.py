@@ -58,6 +58,16 @@ class MirrorServiceStub(object):
                 request_serializer=penstock_dot_v1_dot_mirror__service__pb2.ListMirrorsRequest.SerializeToString,
                 response_deserializer=penstock_dot_v1_dot_mirror__service__pb2.ListMirrorsResponse.FromString,
                 _registered_method=True)
+        self.ReadAccess = channel.unary_unary(
+                '/penstock.v1.MirrorService/ReadAccess',
+                request_serializer=penstock_dot_v1_dot_mirror__service__pb2.ReadAccessRequest.SerializeToString,
+                response_deserializer=penstock_dot_v1_dot_mirror__service__pb2.ReadAccessResponse.FromString,
+                _registered_method=True)
+        self.CopyAccess = channel.unary_unary(
+                '/penstock.v1.MirrorService/CopyAccess',
+                request_serializer=penstock_dot_v1_dot_mirror__service__pb2.CopyAccessRequest.SerializeToString,
+                response_deserializer=penstock_dot_v1_dot_mirror__service__pb2.CopyAccessResponse.FromString,
+                _registered_method=True)
 
 
 class MirrorServiceServicer(object):
@@ -95,6 +105,21 @@ class MirrorServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReadAccess(self, request, context):
+        """Returns the users and ACLs of a mirror's source, with the hashes of passwords and tokens. Any node answers.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CopyAccess(self, request, context):
+        """Brings the copies of a source's users and ACLs in step with it. It names no token. Any node answers. It may be
+        repeated, and writes nothing if nothing has changed.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_MirrorServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -117,6 +142,16 @@ def add_MirrorServiceServicer_to_server(servicer, server):
                     servicer.ListMirrors,
                     request_deserializer=penstock_dot_v1_dot_mirror__service__pb2.ListMirrorsRequest.FromString,
                     response_serializer=penstock_dot_v1_dot_mirror__service__pb2.ListMirrorsResponse.SerializeToString,
+            ),
+            'ReadAccess': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadAccess,
+                    request_deserializer=penstock_dot_v1_dot_mirror__service__pb2.ReadAccessRequest.FromString,
+                    response_serializer=penstock_dot_v1_dot_mirror__service__pb2.ReadAccessResponse.SerializeToString,
+            ),
+            'CopyAccess': grpc.unary_unary_rpc_method_handler(
+                    servicer.CopyAccess,
+                    request_deserializer=penstock_dot_v1_dot_mirror__service__pb2.CopyAccessRequest.FromString,
+                    response_serializer=penstock_dot_v1_dot_mirror__service__pb2.CopyAccessResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -231,6 +266,60 @@ class MirrorService(object):
             '/penstock.v1.MirrorService/ListMirrors',
             penstock_dot_v1_dot_mirror__service__pb2.ListMirrorsRequest.SerializeToString,
             penstock_dot_v1_dot_mirror__service__pb2.ListMirrorsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadAccess(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.v1.MirrorService/ReadAccess',
+            penstock_dot_v1_dot_mirror__service__pb2.ReadAccessRequest.SerializeToString,
+            penstock_dot_v1_dot_mirror__service__pb2.ReadAccessResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CopyAccess(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.v1.MirrorService/CopyAccess',
+            penstock_dot_v1_dot_mirror__service__pb2.CopyAccessRequest.SerializeToString,
+            penstock_dot_v1_dot_mirror__service__pb2.CopyAccessResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -45,6 +45,12 @@ class MirrorServiceStub:
     """Stores a mirror's state and progress for partitions. Any node answers. It may be repeated."""
     ListMirrors: _grpc.UnaryUnaryMultiCallable[_mirror_service_pb2.ListMirrorsRequest, _mirror_service_pb2.ListMirrorsResponse]
     """Lists the mirrored topics that the caller may describe, and how far behind they are. Any node answers."""
+    ReadAccess: _grpc.UnaryUnaryMultiCallable[_mirror_service_pb2.ReadAccessRequest, _mirror_service_pb2.ReadAccessResponse]
+    """Returns the users and ACLs of a mirror's source, with the hashes of passwords and tokens. Any node answers."""
+    CopyAccess: _grpc.UnaryUnaryMultiCallable[_mirror_service_pb2.CopyAccessRequest, _mirror_service_pb2.CopyAccessResponse]
+    """Brings the copies of a source's users and ACLs in step with it. It names no token. Any node answers. It may be
+    repeated, and writes nothing if nothing has changed.
+    """
 
 @_typing.type_check_only
 class MirrorServiceAsyncStub(MirrorServiceStub):
@@ -63,6 +69,12 @@ class MirrorServiceAsyncStub(MirrorServiceStub):
     """Stores a mirror's state and progress for partitions. Any node answers. It may be repeated."""
     ListMirrors: _aio.UnaryUnaryMultiCallable[_mirror_service_pb2.ListMirrorsRequest, _mirror_service_pb2.ListMirrorsResponse]  # type: ignore[assignment]
     """Lists the mirrored topics that the caller may describe, and how far behind they are. Any node answers."""
+    ReadAccess: _aio.UnaryUnaryMultiCallable[_mirror_service_pb2.ReadAccessRequest, _mirror_service_pb2.ReadAccessResponse]  # type: ignore[assignment]
+    """Returns the users and ACLs of a mirror's source, with the hashes of passwords and tokens. Any node answers."""
+    CopyAccess: _aio.UnaryUnaryMultiCallable[_mirror_service_pb2.CopyAccessRequest, _mirror_service_pb2.CopyAccessResponse]  # type: ignore[assignment]
+    """Brings the copies of a source's users and ACLs in step with it. It names no token. Any node answers. It may be
+    repeated, and writes nothing if nothing has changed.
+    """
 
 class MirrorServiceServicer(metaclass=_abc_1.ABCMeta):
     """The calls that a mirror makes to its target cluster: see docs/protocol/mirrors.md.
@@ -102,5 +114,23 @@ class MirrorServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_mirror_service_pb2.ListMirrorsResponse, _abc.Awaitable[_mirror_service_pb2.ListMirrorsResponse]]:
         """Lists the mirrored topics that the caller may describe, and how far behind they are. Any node answers."""
+
+    @_abc_1.abstractmethod
+    def ReadAccess(
+        self,
+        request: _mirror_service_pb2.ReadAccessRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_mirror_service_pb2.ReadAccessResponse, _abc.Awaitable[_mirror_service_pb2.ReadAccessResponse]]:
+        """Returns the users and ACLs of a mirror's source, with the hashes of passwords and tokens. Any node answers."""
+
+    @_abc_1.abstractmethod
+    def CopyAccess(
+        self,
+        request: _mirror_service_pb2.CopyAccessRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_mirror_service_pb2.CopyAccessResponse, _abc.Awaitable[_mirror_service_pb2.CopyAccessResponse]]:
+        """Brings the copies of a source's users and ACLs in step with it. It names no token. Any node answers. It may be
+        repeated, and writes nothing if nothing has changed.
+        """
 
 def add_MirrorServiceServicer_to_server(servicer: MirrorServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
