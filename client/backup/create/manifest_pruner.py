@@ -6,6 +6,7 @@ Invariants (replication-rules/backups.md): nothing is deleted on the word of a l
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import replace
+from typing import NamedTuple
 
 from penstock.client.backup.errors import MISSING, BackupError, DamagedObjectError
 from penstock.client.backup.formats.backup_format import BackupManifest, decode_manifest, path_of
@@ -16,7 +17,24 @@ from penstock.client.backup.plans.expiry import BackupExpiry, BackupOutline, Kep
 
 REMEMBERED_BYTES = 16 * 1024 * 1024
 """Manifests of this size together are read only once. About as many are deleted at a time."""
-Spare = Callable[[BackupManifest], Awaitable[None]]
+REMEMBERED_PATHS = 50_000
+"""Whatever their size, the newest manifests are read only once if they stay, until they name this many objects."""
+
+
+class BackupObjects(NamedTuple):
+    """The objects that a backup needs. The fields mean what those of `BackupManifest` do."""
+
+    name: str
+    catalog: str
+    objects: list[str]
+    indexes: list[str]
+
+
+Spare = Callable[[BackupObjects], Awaitable[None]]
+
+
+def _objects_of(manifest: BackupManifest) -> BackupObjects:
+    return BackupObjects(manifest.name, manifest.catalog, [*manifest.objects], manifest.indexes)
 
 
 class ManifestPruner:
@@ -44,18 +62,22 @@ class ManifestPruner:
         self._outlines: list[BackupOutline] = []
         """The newest backup comes first."""
         self._remembered: dict[str, bytes] = {}
+        self._objects: dict[str, BackupObjects] = {}
         self._replaced: set[str] = set()
         """The segments of the expired backups."""
 
     async def read(self) -> BackupManifest | None:
         """List and read all manifests, and return the newest one."""
-        self._listed, newest, size = await self._repository.listing(), None, 0
+        self._listed, newest, size, paths = await self._repository.listing(), None, 0, 0
         for name in reversed(names_in(self._listed)):
             if (found := await self._read(name)) is not None:
                 newest, size = newest or found[0], size + len(found[1])
                 self._outlines.append(replace(outline_of(found[0]), name=name))
                 if size <= REMEMBERED_BYTES:
                     self._remembered[name] = found[1]
+                if paths < REMEMBERED_PATHS:
+                    self._objects[name] = _objects_of(found[0])
+                    paths += len(self._objects[name].objects)
         for name in filter(None, (self._made, *(newest.earlier if newest else ()))):
             if path_of(name) not in self._listed and await self._repository.exists(path_of(name)):
                 text = f"{self._repository.address} does not list backup {name}, although it has it"
@@ -96,10 +118,13 @@ class ManifestPruner:
     async def _spare_all(self, names: Iterable[str], listed: Iterable[str], spare: Spare) -> None:
         """Spare these backups, and the manifests in a listing that have other names. Those are never deleted."""
         for copy in (await self._repository.copies(listed)).values():
-            await spare(copy)
+            await spare(_objects_of(copy))
         for name in names:
-            if (found := await self._read(name)) is not None:
-                await spare(found[0])
+            if name in self._objects:
+                self._remembered.pop(name, None)
+                await spare(self._objects.pop(name))
+            elif (found := await self._read(name)) is not None:
+                await spare(_objects_of(found[0]))
 
     async def _delete(self, contents: Mapping[str, bytes], spare: Spare) -> None:
         protected = set[str]()

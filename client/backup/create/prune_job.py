@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.create.manifest_pruner import ManifestPruner
+from penstock.client.backup.create.manifest_pruner import BackupObjects, ManifestPruner
 from penstock.client.backup.errors import BackupError, DamagedObjectError
 from penstock.client.backup.formats.backup_format import METADATA, SEGMENTS, BackupManifest, path_of
 from penstock.client.backup.formats.log_end import LogId
@@ -23,10 +23,13 @@ from penstock.client.backup.locations.tier_listing import TierListing, list_part
 from penstock.client.backup.plans.backup_plan import StoredObjectInfo, unneeded_in_tiers
 from penstock.client.backup.plans.expiry import BackupExpiry
 from penstock.client.backup.plans.expiry import KeptBackups as KeptBackups
+from penstock.protocol.printable import printable
 from penstock.v1.backup_service_pb2 import ListTiersResponse
 
 KEPT_CATALOG_BYTES = 16 * 1024 * 1024
 """The memory for catalogs between two rounds. That is 250 of them for 1,000 slow partitions."""
+SURPLUS_FACTOR, MIN_SURPLUS = 3, 100
+"""The operator is warned if topics keep more than so many times the backups that the options count, and this many."""
 
 
 class PruneOutcome(NamedTuple):
@@ -37,6 +40,17 @@ class PruneOutcome(NamedTuple):
     plan: BackupExpiry
     is_held_up: bool
     """Whether a restore or another run has kept the objects of tiers from being deleted."""
+
+
+def surplus_warning(plan: BackupExpiry, kept: KeptBackups) -> str:
+    """Return the cause and the remedy if far more backups stay than the options count, or else ""."""
+    if len(plan.for_topics) <= max(MIN_SURPLUS, SURPLUS_FACTOR * sum(kept)):
+        return ""
+    return (
+        f"{len(plan.for_topics):,} backups stay beyond the {sum(kept):,} that the options count, since they have the "
+        f"last records of deleted or trimmed topics, such as {printable(plan.for_topics[max(plan.for_topics)])}. "
+        "Name only the lasting topics with `backup create --topics`, or lower --keep-days and --keep-hours"
+    )
 
 
 async def prune(
@@ -148,7 +162,7 @@ class PruneJob:
         topics = await self._cluster.list_topics() if lacking else ()
         return any(one.topic_id in lacking and not one.config.restoring for one in topics)
 
-    async def _spare_backup(self, manifest: BackupManifest) -> None:
+    async def _spare_backup(self, manifest: BackupObjects) -> None:
         listed = self._unneeded.get(manifest.catalog)
         self._spare(manifest.objects)
         self._walked.update(manifest.indexes)  # a manifest lists all segments of an index of format 1

@@ -1,18 +1,41 @@
-"""Decides which backups may be deleted. Pure.
+"""Decides which backups may be deleted. Pure. See rules 118 and 119 in replication-rules/backups.md.
 
-A backup replaces an older one only for what it contains, and only if it is of the same cluster or of a successor. So
-the options are applied as restic applies them to groups of snapshots: to the backups of each cluster, and to those of
-each topic. A backup stays if any of these series keeps it (rules 118 and 119 in replication-rules/backups.md).
+A *series* is a list of backups that replace each other. As restic does with groups of snapshots, `expiry` applies the
+options to each series by itself, and a backup stays if any series keeps it:
 
-Nothing expires by the clock alone: only later backups of a series move its hours and days on.
+- A cluster's series has the cluster's backups, and then those of its successors.
+- A topic's series has the backups with the topic, and then the *witnesses* of its deletion: the later backups of that
+  cluster or a successor which lack the topic, and have not merely left it out.
+
+A *period* is an hour or a day. A series keeps its newest backups, and the last backup of each of its latest periods.
+Those periods are *covered*. So nothing expires by the clock alone: only later backups move the covered periods on.
+Within a covered period, a topic's series also keeps the backups from just before a deletion or a trim.
+
+For example, with `--keep 1 --keep-days 2`, Tuesday and Wednesday are covered:
+
+    backup     topics, with offsets     fate   why
+    Mon 23:00  orders 0-10, audit 0-5   goes   Monday is not covered
+    Tue 08:00  orders 0-20, audit 0-6   goes   the next backup has all of it
+    Tue 09:00  orders 0-30, audit 0-7   stays  it is the last with audit, which was then deleted
+    Tue 10:00  orders 0-40              stays  it is the last with offsets 30-40 of orders, which was then trimmed
+    Tue 11:00  orders 40-50             goes   the next backup has all of it
+    Tue 23:00  orders 40-60             stays  it is the last of Tuesday
+    Wed 08:00  orders 40-70             goes   the next backup has all of it
+    Wed 09:00  orders 40-80             stays  it is the newest, and the last of Wednesday
+
+The first backup of Thursday ends the cover of Tuesday, and Tuesday's three backups go.
+
+The work is in proportion to the size of the manifests: no topic walks through all the backups that lack it.
 """
 
 from array import array
+from bisect import bisect_left, bisect_right
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
+from enum import StrEnum
 from functools import cached_property
-from itertools import islice, pairwise
+from itertools import groupby, pairwise
 from typing import NamedTuple
 
 from penstock.client.backup.formats.backup_format import BackupManifest, time_of
@@ -40,6 +63,11 @@ class TopicOutline(NamedTuple):
     ends: Sequence[int]
     readers: Set[str] = frozenset()
     """The groups and queues that have a position in it."""
+
+    @property
+    def is_unused(self) -> bool:
+        """Whether the topic has never had a record, and has no reader."""
+        return not any(self.ends) and not self.readers
 
 
 @dataclass(frozen=True, eq=False)
@@ -121,24 +149,29 @@ def expiry(backups: Iterable[BackupOutline], kept: KeptBackups, protected: Colle
         staying.update(one.name for one in _Series([*own, *successors], kept).chosen.intersection(own))
         if not successors and own[-1] is not ordered[-1]:
             without_successor.append(own[-1].name)
-    for_topics, unrestored = dict[str, str](), dict[str, str]()
-    for (having, lacking), topic_ids in _topic_series(ordered, succession).items():
-        series = _Series([*having, *lacking], kept)
-        for topic_id in topic_ids:
-            if lacking and not succession.has_given_up(topic_id, having[-1], lacking):
-                last = _Series(having, KeptBackups(1)).chosen
-                unrestored |= {one.name: one.topics[topic_id].name for one in last}
-            for backup in _kept_for_topic(topic_id, having, series):
-                if backup.name not in staying:
-                    for_topics.setdefault(backup.name, backup.topics[topic_id].name)
+    histories = _topic_histories(ordered, succession)
+    for_topics = {need.backup: need.topic for need in _needs_of_topics(histories, kept) if need.backup not in staying}
+    unrestored = {need.backup: need.topic for history in histories for need in _unrestored(history, succession)}
     staying.update(for_topics, unrestored)
-    expired = [one.name for one in ordered if one.name not in staying]
     return BackupExpiry(
-        expired, dict(sorted(for_topics.items())), sorted(without_successor), dict(sorted(unrestored.items()))
+        expired=[one.name for one in ordered if one.name not in staying],
+        for_topics=dict(sorted(for_topics.items())),
+        of_other_clusters=sorted(without_successor),
+        unrestored=dict(sorted(unrestored.items())),
     )
 
 
 # ---- Which cluster has written what.
+
+
+class _Origin(NamedTuple):
+    """All that decides which backups may replace a backup, apart from being later."""
+
+    cluster: str
+    names_cluster: bool
+    """False up to version 0.19."""
+    earlier_take_overs: int
+    """How many of the location's take-overs end before the backup. All the others include it."""
 
 
 class ClusterSuccession:
@@ -148,6 +181,7 @@ class ClusterSuccession:
         """`ordered` has the oldest backup first."""
         self._ordered = ordered
         self._cluster_of = _clusters_of(ordered)
+        self._take_overs = sorted({backup.taken_over for backup in ordered})
         self.by_cluster = defaultdict[str, list[BackupOutline]](list)
         self._restored = defaultdict[str, set[str]](set)
         """For each cluster, the topics that its own have continued."""
@@ -155,9 +189,14 @@ class ClusterSuccession:
             self.by_cluster[self._cluster_of[backup]].append(backup)
             self._restored[self._cluster_of[backup]].update(backup.ancestors)
 
+    def origin_of(self, backup: BackupOutline) -> _Origin:
+        """Return a value that is equal for backups which have the same successors."""
+        return _Origin(self._cluster_of[backup], bool(backup.clusters), bisect_left(self._take_overs, backup.name))
+
     def after(self, older: BackupOutline) -> list[BackupOutline]:
-        """Return the later backups that are of the same cluster as this one, or of a successor."""
+        """Return the later backups that are of the same cluster as `older`, or of a successor."""
         cluster = self._cluster_of[older]
+        # Up to version 0.19 a manifest names no cluster, so only the lineage of topics shows who was restored from it.
         own = () if older.clusters else {topic_id for one in self.by_cluster[cluster] for topic_id in one.topics}
         by_lineage = {other for other, restored in self._restored.items() if not restored.isdisjoint(own)}
 
@@ -166,6 +205,10 @@ class ClusterSuccession:
             return self._cluster_of[one] == cluster or is_restored or older.name <= one.taken_over
 
         return [one for one in self._ordered if one.name > older.name and follows(one)]
+
+    def writer_of(self, backup: BackupOutline) -> Hashable:
+        """Return a value that is equal for witnesses which `has_given_up` cannot tell apart."""
+        return self._cluster_of[backup], backup.taken_over
 
     def has_given_up(self, topic_id: str, last: BackupOutline, lacking: Iterable[BackupOutline]) -> bool:
         """Return whether a backup that lacks a topic is of a cluster that has had it, or has taken it over."""
@@ -212,79 +255,247 @@ def is_continued(older: BackupManifest, newer: BackupManifest) -> bool:
     return bool(ClusterSuccession(pair).after(pair[0]))
 
 
-# ---- The series of one cluster or one topic.
+# ---- Hours and days.
 
-_Backups = tuple[BackupOutline, ...]
-_Period = tuple[int, bool, int, bool]
-"""An hour or a day: its length, whether it is by the backup's own clock, its number, and whether it is misnamed."""
+
+class _Clock(StrEnum):
+    """A source of a backup's time. After a wrong clock, either may be the true one, so periods are counted by both."""
+
+    NAME = "name"
+    MANIFEST = "manifest"
+
+
+class _Period(NamedTuple):
+    """One hour or one day."""
+
+    length_ms: int
+    clock: _Clock
+    number: int
+    """Counted from 1970."""
+    is_misnamed: bool
+    """Whether its backups have names from the far future. They replace no backup that has a true name."""
+
+
+@dataclass(frozen=True)
+class _Calendar:
+    """One way to divide backups into periods, such as into hours by their names."""
+
+    length_ms: int
+    clock: _Clock
+    covered: int
+    """How many periods are covered: the latest ones that have a backup."""
+
+    def __call__(self, backup: BackupOutline) -> _Period:
+        """Return a backup's period. Names only rise, so after a clock was far ahead only manifests have true times."""
+        time_ms = backup.name_ms if self.clock is _Clock.NAME else backup.created_ms
+        is_misnamed = time_ms > backup.created_ms + MISNAMED_MS
+        number = (backup.created_ms if is_misnamed else time_ms) // self.length_ms
+        return _Period(self.length_ms, self.clock, number, is_misnamed)
+
+
+def _calendars(kept: KeptBackups) -> list[_Calendar]:
+    counts = {DAY_MS: kept.days, HOUR_MS: kept.hours}
+    return [_Calendar(length_ms, clock, count) for length_ms, count in counts.items() if count for clock in _Clock]
+
+
+# ---- The witnesses of a topic's deletion.
+
+_Property = Callable[[BackupOutline], Hashable]
+
+
+class _Streak(NamedTuple):
+    """Consecutive backups for which a property has the same value, such as the backups of one hour."""
+
+    value: Hashable
+    positions: range
+
+
+class _Timeline:
+    """The backups that may witness the deletions of one origin's topics, the oldest first. Those topics share it."""
+
+    def __init__(self, later: Iterable[BackupOutline]) -> None:
+        self.backups = [one for one in later if one.omitted is not None]  # older versions do not say what they omit
+        self.omissions = defaultdict[str, list[int]](list)
+        """For each topic, the positions of the backups that have left it out."""
+        self._streaks: dict[_Property, list[_Streak]] = {}
+        for position, backup in enumerate(self.backups):
+            for topic_id in backup.omitted or ():
+                self.omissions[topic_id].append(position)
+
+    def witnesses(self, topic_id: str, last: BackupOutline) -> "_Witnesses":
+        """Return the witnesses for a topic whose last backup is `last`."""
+        start = bisect_right(self.backups, last.name, key=lambda backup: backup.name)
+        return _Witnesses(self, start, frozenset(at for at in self.omissions.get(topic_id, ()) if at >= start))
+
+    def streaks(self, of: _Property) -> list[_Streak]:
+        """Return the streaks of a property, the oldest first. They are computed once."""
+        if of not in self._streaks:
+            self._streaks[of], start = [], 0
+            for value, equal in groupby(map(of, self.backups)):
+                positions = range(start, start := start + len([*equal]))
+                self._streaks[of].append(_Streak(value, positions))
+        return self._streaks[of]
+
+
+@dataclass(frozen=True)
+class _Witnesses:
+    """The backups that show a topic to be deleted: those of a timeline from `start` on, except the `omitting` ones."""
+
+    timeline: _Timeline
+    start: int = 0
+    omitting: frozenset[int] = frozenset()
+
+    def __len__(self) -> int:
+        return len(self.timeline.backups) - self.start - len(self.omitting)
+
+    def samples(self, of: _Property) -> Iterator[tuple[Hashable, BackupOutline]]:
+        """Yield the value and the newest witness of each streak of a property, the newest first."""
+        for value, positions in reversed(self.timeline.streaks(of)):
+            for position in reversed(positions):
+                if position < self.start:
+                    return
+                if position not in self.omitting:
+                    yield value, self.timeline.backups[position]
+                    break
+
+    def latest_periods(self, calendar: _Calendar) -> set[Hashable]:
+        """Return the covered periods that have a witness."""
+        periods = set[Hashable]()
+        for period, _ in self.samples(calendar):
+            periods.add(period)
+            if len(periods) == calendar.covered:
+                break
+        return periods
+
+
+def _is_complete(backup: BackupOutline) -> bool:
+    return not backup.is_incomplete
+
+
+# ---- The series of one cluster or one topic.
 
 
 class _Series:
-    """Backups that replace each other, with the options applied to them."""
+    """The options, applied to some backups and then to their `witnesses`. Only the former are in the results."""
 
-    def __init__(self, ordered: Sequence[BackupOutline], kept: KeptBackups) -> None:
-        newest_first = ordered[::-1]
-        self.chosen = {*newest_first[: kept.last], *islice((one for one in newest_first if not one.is_incomplete), 1)}
+    def __init__(
+        self, ordered: Sequence[BackupOutline], kept: KeptBackups, witnesses: _Witnesses | None = None
+    ) -> None:
+        newest_first, witnesses = ordered[::-1], witnesses or _Witnesses(_Timeline(()))
+        self.chosen = set(newest_first[: max(0, kept.last - len(witnesses))])
+        """The backups that the options count, and the newest complete one."""
         self.periods = defaultdict[BackupOutline, list[_Period]](list)
-        """The hours and days of each backup that the options still cover."""
-        for length_ms, count in ((DAY_MS, kept.days), (HOUR_MS, kept.hours)):
-            # After a wrong clock, either the names or the manifests' own times are true.
-            for by_own_clock in (False, True):
-                known = set[_Period]()
-                for backup in newest_first:
-                    period = _period_of(backup, length_ms, by_own_clock=by_own_clock)
-                    if period not in known and len(known) < count:
-                        known.add(period)
-                        self.chosen.add(backup)
-                    if period in known:
-                        self.periods[backup].append(period)
+        """The covered periods that each backup lies in."""
+        if not any(is_complete for is_complete, _ in witnesses.samples(_is_complete)):
+            self.chosen.update([*filter(_is_complete, newest_first)][:1])
+        for calendar in _calendars(kept):
+            covered = witnesses.latest_periods(calendar)
+            for backup in newest_first:
+                period = calendar(backup)
+                if period not in covered and len(covered) < calendar.covered:
+                    covered.add(period)
+                    self.chosen.add(backup)
+                if period in covered:
+                    self.periods[backup].append(period)
 
 
-def _period_of(backup: BackupOutline, length_ms: int, *, by_own_clock: bool) -> _Period:
-    """Names only rise. So after a clock was far ahead, only the manifests have the true times."""
-    name_ms = backup.created_ms if by_own_clock else backup.name_ms
-    is_misnamed = name_ms > backup.created_ms + MISNAMED_MS
-    return length_ms, by_own_clock, (backup.created_ms if is_misnamed else name_ms) // length_ms, is_misnamed
+# ---- What stays for topics.
 
 
-def _topic_series(
-    ordered: Sequence[BackupOutline], succession: ClusterSuccession
-) -> dict[tuple[_Backups, _Backups], list[str]]:
-    """Group the topics by the backups that have them, and by the later ones whose cluster no longer has them."""
-    having = defaultdict[str, list[BackupOutline]](list)
+class _TopicHistory(NamedTuple):
+    """Topics that are in the same backups and have the same witnesses, so that they share one series."""
+
+    topic_ids: list[str]
+    having: tuple[BackupOutline, ...]
+    """The backups that have these topics, the oldest first."""
+    witnesses: _Witnesses
+
+
+class _Need(NamedTuple):
+    """The name of a backup, and of a topic for which it stays."""
+
+    backup: str
+    topic: str
+
+
+def _need(backup: BackupOutline, topic_id: str) -> _Need:
+    return _Need(backup.name, backup.topics[topic_id].name)
+
+
+class _MinorLosses:
+    """Backups from before losses that may happen all the time. Each period keeps only the first and the last."""
+
+    def __init__(self) -> None:
+        self._by_period = defaultdict[_Period, list[_Need]](list)
+
+    def add(self, need: _Need, periods: Iterable[_Period]) -> None:
+        """Note a backup with its covered periods."""
+        for period in periods:
+            self._by_period[period].append(need)
+
+    def kept(self) -> Iterator[_Need]:
+        """Yield the backups that stay."""
+        for needs in self._by_period.values():
+            yield from (min(needs), max(needs))
+
+
+def _topic_histories(ordered: Sequence[BackupOutline], succession: ClusterSuccession) -> list[_TopicHistory]:
+    """Group all topics by the backups that have them, and by their witnesses."""
+    having, timelines = defaultdict[str, list[BackupOutline]](list), dict[_Origin, _Timeline]()
     for backup in ordered:
         for topic_id in backup.topics:
             having[topic_id].append(backup)
-    later = {last: succession.after(last) for last in {backups[-1] for backups in having.values()}}
-    groups = defaultdict[tuple[_Backups, _Backups], list[str]](list)
+    for last in sorted({backups[-1] for backups in having.values()}, key=lambda backup: backup.name):
+        if (origin := succession.origin_of(last)) not in timelines:  # the oldest backup's timeline serves later ones
+            timelines[origin] = _Timeline(succession.after(last))
+    histories = dict[Hashable, _TopicHistory]()
     for topic_id, backups in having.items():
-        lacking = (one for one in later[backups[-1]] if one.omitted is not None and topic_id not in one.omitted)
-        groups[tuple(backups), tuple(lacking)].append(topic_id)
-    return groups
+        witnesses = timelines[succession.origin_of(backups[-1])].witnesses(topic_id, backups[-1])
+        new = _TopicHistory([], tuple(backups), witnesses)
+        histories.setdefault((new.having, witnesses), new).topic_ids.append(topic_id)
+    return [*histories.values()]
 
 
-def _kept_for_topic(topic_id: str, having: _Backups, series: _Series) -> Iterator[BackupOutline]:
-    """Yield the backups that stay for a topic: the chosen ones, its last one, and those that later ones fall short of.
+def _needs_of_topics(histories: Iterable[_TopicHistory], kept: KeptBackups) -> Iterator[_Need]:
+    """Yield what stays for topics: the backups that the options count, and those before a deletion or a trim."""
+    unused_topics = _MinorLosses()
+    for topic_ids, having, witnesses in histories:
+        series, last = _Series(having, kept, witnesses), having[-1]
+        yield from (_need(backup, topic_ids[0]) for backup in series.chosen)
+        for topic_id in topic_ids:
+            yield from _before_trims(topic_id, having, series)
+            if last.topics[topic_id].is_unused:
+                unused_topics.add(_need(last, topic_id), series.periods[last])
+            elif series.periods[last]:
+                yield _need(last, topic_id)
+    yield from unused_topics.kept()
 
-    A program may trim a topic between any two backups. So of the latter, each hour and day has only its first and last.
-    """
-    yield from series.chosen.intersection(having)
-    if series.periods.get(having[-1]):
-        yield having[-1]
-    earlier, before_losses = None, defaultdict[_Period, list[BackupOutline]](list)
+
+def _unrestored(history: _TopicHistory, succession: ClusterSuccession) -> Iterator[_Need]:
+    """Yield the last backup, and the last complete one, of each topic that is missing because it was not restored."""
+    lacking = [witness for _, witness in history.witnesses.samples(succession.writer_of)]
+    for topic_id in history.topic_ids:
+        if lacking and not succession.has_given_up(topic_id, history.having[-1], lacking):
+            yield from (_need(backup, topic_id) for backup in _Series(history.having, KeptBackups(1)).chosen)
+
+
+def _before_trims(topic_id: str, having: Sequence[BackupOutline], series: _Series) -> Iterator[_Need]:
+    """Yield the backups that stay since the next one lacks records of a topic, or a group or a queue that reads it."""
+    earlier, losses = None, _MinorLosses()
     for backup, following in pairwise(having):
         topic = backup.topics[topic_id]
         if backup in series.chosen:
             earlier = topic
         elif (periods := series.periods.get(backup)) and _has_more(topic, earlier, following.topics[topic_id]):
-            for period in periods:
-                before_losses[period].append(backup)
-    for backups in before_losses.values():
-        yield from (backups[0], backups[-1])
+            losses.add(_need(backup, topic_id), periods)
+    return losses.kept()
 
 
 def _has_more(topic: TopicOutline, earlier: TopicOutline | None, following: TopicOutline) -> bool:
-    """Return whether a backup is the last with a reader of a topic, or has offsets that both its neighbours lack."""
+    """Return whether a backup is the last with a reader of a topic, or has offsets that both its neighbours lack.
+
+    `earlier` is the topic in the last chosen backup before, and `following` in the next backup.
+    """
     if not topic.readers <= following.readers:
         return True
     others = [following] if earlier is None else [earlier, following]

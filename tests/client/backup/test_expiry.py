@@ -295,23 +295,23 @@ MUTANTS = {
     "a deleted topic goes at once": SourceMutant(
         test_rule_119_the_last_backup_of_a_deleted_topic_stays_for_the_promised_days,
         plans,
-        "_kept_for_topic",
-        "if series.periods.get(having[-1]):",
-        "if False:",
+        "_needs_of_topics",
+        "elif series.periods[last]:",
+        "elif False:",
     ),
     "a deleted topic stays for ever": SourceMutant(
         test_rule_119_the_last_backup_of_a_deleted_topic_stays_for_the_promised_days,
         plans,
-        "_kept_for_topic",
-        "if series.periods.get(having[-1]):",
-        "if True:",
+        "_needs_of_topics",
+        "elif series.periods[last]:",
+        "elif True:",
     ),
     "an omitted topic counts as deleted": SourceMutant(
         test_rule_119_a_backup_that_leaves_a_topic_out_replaces_none_of_its_backups,
-        plans,
-        "_topic_series",
-        " and topic_id not in one.omitted",
-        "",
+        plans._Timeline,
+        "witnesses",
+        "if at >= start",
+        "if False",
     ),
     "a topic that was never restored counts as deleted": SourceMutant(
         lambda: test_rule_119_a_topic_that_was_never_restored_keeps_its_last_backup_until_a_take_over({}),
@@ -330,15 +330,15 @@ MUTANTS = {
     "retention is a loss": SourceMutant(
         test_retention_keeps_no_further_backups_and_constant_trims_only_a_few,
         plans,
-        "_kept_for_topic",
+        "_before_trims",
         "earlier = topic",
         "pass",
     ),
     "an incomplete backup replaces a complete one": SourceMutant(
-        test_the_last_complete_backup_stays, plans._Series, "__init__", " if not one.is_incomplete", ""
+        test_the_last_complete_backup_stays, plans, "_is_complete", "not backup.is_incomplete", "True"
     ),
     "hours are not kept": SourceMutant(
-        test_the_last_backups_and_the_last_of_each_hour_and_day_stay, plans._Series, "__init__", "kept.hours", "0"
+        test_the_last_backups_and_the_last_of_each_hour_and_day_stay, plans, "_calendars", "kept.hours", "0"
     ),
 }
 
