@@ -1,22 +1,24 @@
-"""Copies the ACLs of a mirror's source, once. No user gets more rights to the mirrored topics than at the source.
+"""Translates and adds the ACLs of a mirror's source. Nobody gets more rights to the copies than at the source.
 
 A mirror copies topics from a source cluster to a target cluster, and "here" means the target. ACLs of topics are
-renamed like the topics, and those of topics that are not mirrored are left out. A deny ACL is never left out if an
-allow ACL that it restricts is copied. In the target, no ACL is removed, nobody becomes an administrator, and nobody
-gets a right to a topic that is not mirrored. Callers without a login get nothing, unless the source admits them too.
+renamed like the topics, and those of topics that the mirror would not copy are left out. A deny ACL is never left
+out if an allow ACL that it restricts is copied. In the target, no ACL is removed, nobody becomes an administrator, and
+nobody gets a right to a topic that is not mirrored. Callers without a login get nothing, unless the source admits them.
 """
 
 import ipaddress
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import astuple, dataclass, replace
 from typing import NamedTuple
 
 from penstock.client.admin import Admin
 from penstock.client.admin.access import CLUSTER_NAME, OPERATIONS, RESOURCE_TYPES, Acl
 from penstock.client.backup.plans.acl_text import ANONYMOUS, ANYONE, acl_text
-from penstock.client.mirror.errors import MirrorError
+from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.client.mirror.source import MirrorSource
+from penstock.client.mirror.topics import TopicAction, TopicPlan, TopicSelection
+from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_ACLS, MAX_USER_NAME
 from penstock.protocol.printable import command_line, printable, shell_word
 
@@ -25,6 +27,7 @@ NAMED = 10
 """One note names at most this many principals or resources."""
 ANY = "*"
 _COMMON_NAME = re.compile(r'User:CN=([^,+=\\"*]+)')
+_COPIED = frozenset({TopicAction.CREATE, TopicAction.CONTINUE})
 _IMPLIED_BY = {"describe": {"read", "write", "delete", "alter"}, "describe_configs": {"alter_configs"}}
 
 
@@ -41,6 +44,42 @@ class AclCopy:
     notes: Sequence[str] = ()
     """Sentences that the operator must see, the most urgent first."""
     added_names: Sequence[str] = ()
+    planned: Sequence[Acl] = ()
+    """The ACLs that were added, or were here already."""
+
+
+@dataclass(frozen=True, slots=True)
+class LaterTopics:
+    """The topics that will be copied under their own names, if the source gets them. By default there are none."""
+
+    selections: Sequence[TopicSelection] = ()
+    left_out: Collection[str] = ()
+    """Topics that the source has already, and that are not copied although they are selected."""
+    known: Collection[Acl] = ()
+    """ACLs whose topics are expected in any case, because a mirror with another selection may have copied them."""
+
+    @classmethod
+    def of(cls, selections: Sequence[TopicSelection], plans: Iterable[TopicPlan]) -> "LaterTopics":
+        """Return them for a mirror with these plans."""
+        left_out = (one for one in plans if one.action in {TopicAction.SKIP, TopicAction.TAKEN})
+        return cls(selections, {one.source.name for one in left_out if one.source})
+
+    def include_all(self, acl: Acl) -> bool:
+        """Return whether they include all new topics that an ACL concerns."""
+        if _is_pattern(acl):
+            return acl in self.known or any(one.wants_all(_prefix_of(acl)) for one in self.selections)
+        name = acl.resource_name
+        is_wanted = acl in self.known or any(one.wants(name) and name not in one.renames for one in self.selections)
+        return is_wanted and name not in self.left_out
+
+    def include_some(self, acl: Acl) -> bool:
+        """Return whether they may include a topic that an ACL concerns."""
+        if _is_pattern(acl):
+            return any(one.may_want(_prefix_of(acl)) for one in self.selections)
+        return self.include_all(acl)
+
+
+NO_LATER_TOPICS = LaterTopics()
 
 
 class AclPlan(NamedTuple):
@@ -51,28 +90,134 @@ class AclPlan(NamedTuple):
     notes: list[str]
 
 
-async def copy_acls(source: MirrorSource, target: Admin, names: Mapping[str, str], *, validate_only: bool) -> AclCopy:
+async def copy_acls(
+    source: MirrorSource,
+    target: Admin,
+    names: Mapping[str, str],
+    *,
+    validate_only: bool,
+    later: LaterTopics = NO_LATER_TOPICS,
+) -> AclCopy:
     """Add the source's ACLs. It may be repeated. Raises MirrorError and PenstockError.
 
     `names` maps the source's mirrored topics to their names here. With `validate_only` nothing is changed.
     """
-    source_acls, unsupported_notes = await source.acls()
-    existing = set(await target.list_acls())
-    plan = plan_acls(source_acls, names, [topic.name for topic in await target.list_topics()], existing)
-    if not (await target.identity()).require_login and await source.requires_login():
+    return await _copy(await _read(source, target), target, names, later, validate_only=validate_only)
+
+
+class _SourceAcls(NamedTuple):
+    acls: list[Acl]
+    unsupported_notes: list[str]
+    is_stricter: bool
+    """See `is_stricter`."""
+
+
+async def _read(source: MirrorSource, target: Admin) -> _SourceAcls:
+    return _SourceAcls(*await source.acls(), await is_stricter(source, target))
+
+
+async def is_stricter(source: MirrorSource, target: Admin) -> bool:
+    """Return whether the target admits callers without a login, and the source may not."""
+    return not (await target.identity()).require_login and await source.requires_login()
+
+
+async def _copy(
+    found: _SourceAcls, target: Admin, names: Mapping[str, str], later: LaterTopics, *, validate_only: bool
+) -> AclCopy:
+    existing, unsupported_notes = set(await target.list_acls()), found.unsupported_notes
+    plan = plan_acls(found.acls, names, [topic.name for topic in await target.list_topics()], existing, later)
+    if found.is_stricter:
         plan = closed_to_anonymous(plan, existing)
     new = [acl for acl in plan.acls if acl not in existing]
+    _check_room(existing, new)
+    notes = [*plan.notes, *unsupported_notes, *(await _target_notes(target, plan.acls) if plan.acls else ())]
+    if not validate_only:
+        await _add(target, new)
+    counts = len(new), len(plan.acls) - len(new), plan.left_out + len(unsupported_notes)
+    return AclCopy(*counts, tuple(map(printable, notes)), tuple(map(acl_text, new)), plan.acls)
+
+
+def _check_room(existing: Collection[Acl], new: Collection[Acl]) -> None:
     if new and len(existing) + len(new) > MAX_ACLS:
         text = f"this cluster would have {len(existing) + len(new)} ACLs, the limit is {MAX_ACLS}"
         raise MirrorError(f"{text}: replace some at the source with prefixed ones, or mirror fewer topics")
-    notes = [*plan.notes, *unsupported_notes, *(await _target_notes(target, plan.acls) if plan.acls else ())]
-    if not validate_only:
-        for first in range(0, len(new), ACLS_IN_REQUEST):
-            await target.add_acls(new[first : first + ACLS_IN_REQUEST])
-    left_out = plan.left_out + len(unsupported_notes)
-    return AclCopy(
-        len(new), len(plan.acls) - len(new), left_out, tuple(map(printable, notes)), tuple(map(acl_text, new))
-    )
+
+
+async def _add(target: Admin, acls: Sequence[Acl]) -> None:
+    for first in range(0, len(acls), ACLS_IN_REQUEST):
+        await target.add_acls(acls[first : first + ACLS_IN_REQUEST])
+
+
+class AclAdder:
+    """The work of `--acls`: adds the source's ACLs at the start, and then those of each new topic.
+
+    It adds no ACL twice, so what the operator removes here stays away while it runs.
+    """
+
+    def __init__(self, source: MirrorSource, target: Admin, tell: Callable[[str], None]) -> None:
+        self._source = source
+        self._target = target
+        self._tell = tell
+        self._found = _SourceAcls([], [], is_stricter=False)
+        self._planned: set[Acl] = set()
+        self._covered: set[str] = set()
+        """The topics that have their ACLs, by their names at the source."""
+        self._trouble = ""
+
+    async def start(self, selection: TopicSelection, plans: Sequence[TopicPlan]) -> None:
+        """Add the ACLs of the present topics and of the selection. Raises MirrorError and PenstockError."""
+        later = LaterTopics.of([selection], plans)
+        names = {one.source.name: one.name for one in plans if one.source and one.source.name not in later.left_out}
+        self._found = await _read(self._source, self._target)
+        copied = await _copy(self._found, self._target, names, later, validate_only=False)
+        self._planned, self._covered = set(copied.planned), set(names)
+        self._tell(f"ACLs: {copied.added:,} added, {copied.present:,} here already, {copied.left_out:,} left out")
+        for note in (*copied.notes, *(f"added the ACL that {name}" for name in copied.added_names)):
+            self._tell(note)
+
+    async def prepare(self, plans: Sequence[TopicPlan]) -> dict[str, str]:
+        """Add the ACLs of new topics. Return why a topic must not be created yet, by its name here."""
+        names = {one.source.name: one.name for one in plans if one.source and one.action in _COPIED}
+        self._covered &= {one.source.name for one in plans if one.source}
+        if not (new := {name: here for name, here in names.items() if name not in self._covered}):
+            return {}
+        try:
+            await self._cover(new)
+        except (MirrorError, PenstockError) as error:
+            trouble = f"cannot add the ACLs of new topics; trying again: {error}"
+            if trouble != self._trouble:
+                self._tell(trouble)
+            self._trouble = trouble
+            return held_back(error, self._found.acls, new, self._planned)
+        self._covered |= new.keys()
+        self._trouble = ""
+        return {}
+
+    async def _cover(self, names: Mapping[str, str]) -> None:
+        try:
+            self._found = await _read(self._source, self._target)
+        except SourceUnavailableError:
+            raise
+        except MirrorError as error:
+            self._tell(f"new topics get the ACLs that were read before: {error}")
+        existing = set(await self._target.list_acls())
+        plan = plan_new_topics(self._found.acls, names, self._planned | existing)
+        if self._found.is_stricter:
+            plan = closed_to_anonymous(plan, existing)
+        new = [acl for acl in plan.acls if acl not in existing]
+        _check_room(existing, new)
+        await _add(self._target, new)
+        self._planned.update(new)
+        for note in (*plan.notes, *(f"added the ACL that {acl_text(acl)}" for acl in new)) if new else ():
+            self._tell(printable(note))
+
+
+def held_back(error: Exception, found: Iterable[Acl], names: Mapping[str, str], known: Iterable[Acl]) -> dict[str, str]:
+    """Return why new topics must wait after their ACLs could not be copied. Only those with denials have to."""
+    waiting: Iterable[str] = names.values()
+    if not isinstance(error, SourceUnavailableError):  # else the source may have new denials, and will tell soon
+        waiting = (one.resource_name for one in plan_new_topics(found, names, known).acls if one.denies)
+    return dict.fromkeys(waiting, f"its ACLs must come first: {error}")
 
 
 async def _target_notes(target: Admin, acls: Sequence[Acl]) -> list[str]:
@@ -97,7 +242,11 @@ async def _target_notes(target: Admin, acls: Sequence[Acl]) -> list[str]:
 
 
 def plan_acls(
-    found: Iterable[Acl], names: Mapping[str, str], present: Iterable[str] = (), here: Collection[Acl] = ()
+    found: Iterable[Acl],
+    names: Mapping[str, str],
+    present: Iterable[str] = (),
+    here: Collection[Acl] = (),
+    later: LaterTopics = NO_LATER_TOPICS,
 ) -> AclPlan:
     """Return the ACLs that give everybody the same rights to the mirrored topics under their names here.
 
@@ -106,11 +255,12 @@ def plan_acls(
     `present` and `here` are the target's topics and ACLs. A *pattern* is a prefixed or `*` ACL. One that the
     target has already is not narrowed, so the denials that limit it are copied too.
     """
-    source, renaming = sorted(set(found), key=astuple), TopicRenaming(names)
+    unmirrored_topics = set(present) - set(names.values())
+    later = replace(later, left_out={*later.left_out, *unmirrored_topics})
+    source, renaming = sorted(set(found), key=astuple), TopicRenaming(names, later)
     withheld = {acl: why for acl in source if not acl.denies and (why := _why_not_allowed(acl))}
     # `allowing`, `denying` and `copied` map each ACL of the source to its translations.
     allowing = {acl: renaming.allowing(acl) for acl in source if not acl.denies and acl not in withheld}
-    unmirrored_topics = set(present) - set(names.values())
     new_translations = {acl: [one for one in translated if one not in here] for acl, translated in allowing.items()}
     opening_unmirrored = {
         acl: opened_topics
@@ -119,8 +269,8 @@ def plan_acls(
     }
     # A pattern that would also open unmirrored topics here is replaced by one ACL for each mirrored topic.
     allowing |= {acl: renaming.one_by_one(acl) for acl in opening_unmirrored}
-    patterns = {one for translated in allowing.values() for one in translated if _is_pattern(one)}
-    denying = {acl: renaming.denying(acl, patterns) for acl in source if acl.denies}
+    wide = {one for translated in allowing.values() for one in translated if renaming.goes_beyond(one)}
+    denying = {acl: renaming.denying(acl, wide) for acl in source if acl.denies}
     for acl, translated in denying.items():  # if a denial cannot be copied, neither is what it restricts
         if problem := next(filter(None, map(_problem, translated)), None):
             withheld[acl] = problem
@@ -147,6 +297,22 @@ def plan_acls(
         ),
     ]
     return AclPlan(acls, len(source) - len(copied), notes)
+
+
+def plan_new_topics(found: Iterable[Acl], names: Mapping[str, str], known: Iterable[Acl]) -> AclPlan:
+    """Return ACLs that name these topics, and concern no other. What one of the `known` ACLs says is left out."""
+    said = set(_spelled_out(known, set(names.values())))
+    plan = plan_acls(_spelled_out(found, names), names)
+    return plan._replace(acls=[acl for acl in plan.acls if acl not in said])
+
+
+def _spelled_out(acls: Iterable[Acl], topics: Collection[str]) -> Iterator[Acl]:
+    """Yield what the ACLs say about these topics, without patterns."""
+    for acl in (acl for acl in acls if acl.resource_type == "topic"):
+        if _is_pattern(acl):
+            yield from (replace(acl, resource_name=name, prefixed=False) for name in topics if _concerns(acl, name))
+        elif acl.resource_name in topics:
+            yield acl
 
 
 def closed_to_anonymous(plan: AclPlan, here: Collection[Acl]) -> AclPlan:
@@ -179,6 +345,11 @@ def closed_to_anonymous(plan: AclPlan, here: Collection[Acl]) -> AclPlan:
     return AclPlan(acls, plan.left_out + len(withheld), [*notes, *plan.notes])
 
 
+def without_closed(here: Collection[Acl]) -> set[Acl]:
+    """Return the target's ACLs as `closed_to_anonymous` found them, so that it plans its denials again."""
+    return {acl for acl in here if acl.denies or acl.principal != ANYONE or _denial(acl) not in here}
+
+
 def _denial(acl: Acl) -> Acl:
     """Return the ACL that keeps callers without a login from all that `acl` is about."""
     return replace(acl, principal=ANONYMOUS, operation="all", denies=True, host=ANY)
@@ -187,7 +358,8 @@ def _denial(acl: Acl) -> Acl:
 class TopicRenaming:
     """Translates the source's ACLs to the names that the mirrored topics have in the target."""
 
-    def __init__(self, names: Mapping[str, str]) -> None:
+    def __init__(self, names: Mapping[str, str], later: LaterTopics = NO_LATER_TOPICS) -> None:
+        self.later = later
         self._names = names
         self._names_here = set(names.values())
         prefixes = {here.removesuffix(name) if here.endswith(name) else None for name, here in names.items()}
@@ -200,13 +372,28 @@ class TopicRenaming:
             return [acl]
         if not _is_pattern(acl):
             here = self._names.get(acl.resource_name)
-            return [] if here is None else [replace(acl, resource_name=here)]
+            return self._for_later(acl) if here is None else [replace(acl, resource_name=here)]
         target_names = {here for name, here in self._names.items() if _concerns(acl, name)}
-        if target_names and self.prefix is not None:
+        if not target_names:
+            return self._for_later(acl)
+        if self.prefix is not None:
             return [self._with_prefix(acl)]
-        if target_names and target_names == {here for here in self._names_here if _concerns(acl, here)}:
+        if target_names == {here for here in self._names_here if _concerns(acl, here)}:
             return [acl]
         return self.one_by_one(acl)
+
+    def _for_later(self, acl: Acl) -> list[Acl]:
+        """Keep an ACL that concerns no mirrored topic yet, if it can concern only topics that will be mirrored."""
+        if self.prefix or not self.later.include_all(acl):
+            return []
+        if _is_pattern(acl):
+            return [] if any(_concerns(acl, here) for here in self._names_here) else [acl]
+        return [] if acl.resource_name in self._names_here else [acl]
+
+    def goes_beyond(self, translated: Acl) -> bool:
+        """Return whether an ACL of the target may concern topics that are not mirrored now."""
+        is_for_later = translated.resource_type == "topic" and translated.resource_name not in self._names_here
+        return is_for_later or _is_pattern(translated)
 
     def one_by_one(self, acl: Acl) -> list[Acl]:
         """Return an ACL for each mirrored topic that a pattern concerns at the source."""
@@ -214,7 +401,7 @@ class TopicRenaming:
         return [replace(acl, resource_name=here, prefixed=False) for here in target_names]
 
     def denying(self, acl: Acl, allowed: Collection[Acl]) -> list[Acl]:
-        """Translate an ACL that denies. Also limit the `allowed` patterns, which cover unmirrored topics too."""
+        """Translate an ACL that denies. Also limit the `allowed` ACLs, which cover unmirrored topics too."""
         translated, prefixed_acl = self.allowing(acl), self._with_prefix(acl)
         is_replaced = not _is_pattern(acl) and (
             acl.resource_name in self._names or prefixed_acl.resource_name in self._names_here
@@ -233,6 +420,10 @@ class TopicRenaming:
 
 def _is_pattern(acl: Acl) -> bool:
     return acl.prefixed or acl.resource_name == ANY
+
+
+def _prefix_of(pattern: Acl) -> str:
+    return pattern.resource_name if pattern.prefixed else ""
 
 
 def _concerns(acl: Acl, name: str) -> bool:
@@ -294,25 +485,46 @@ def _for_certificates(acl: Acl) -> Iterator[Acl]:
 def _write_denial_notes(copied: Mapping[Acl, Sequence[Acl]], names: Mapping[str, str]) -> Iterator[str]:
     """Warn of copied denials of WRITE: they may be meant only to stop the source's producers before a promotion."""
     for acl, translated in copied.items():
-        denies_writing = acl.denies and acl.resource_type == "topic" and acl.operation in {"write", "all"}
-        if denies_writing and any(_concerns(acl, name) for name in names):
-            resources = sorted(f"topic:{one.resource_name}{ANY * one.prefixed}" for one in translated)
-            options = "--deny" + "".join(f" --{acl.operation} {shell_word(one)}" for one in resources[:NAMED])
-            options += "" if acl.host == ANY else f" --host {shell_word(acl.host)}"
-            command = command_line("penstock acl remove", acl.principal, options=options)
+        if denies_writing(acl, names):
+            command = _removal(acl, translated)
             too = ", and the mirror's user unless it is an administrator" if acl.principal == ANYONE else ""
-            more = f", and the same for {len(resources) - NAMED} more topics" if len(resources) > NAMED else ""
+            more = f", and the same for {len(translated) - NAMED} more topics" if len(translated) > NAMED else ""
             yield (
                 f"{_text(acl)} is copied, so it stops these producers here too{too}. If it was meant to stop them "
                 f"only at the source, run `{command}` here{more}"
             )
 
 
+def denies_writing(acl: Acl, topics: Collection[str]) -> bool:
+    """Return whether an ACL stops producers of one of these topics."""
+    is_denial = acl.denies and acl.resource_type == "topic" and acl.operation in {"write", "all"}
+    return is_denial and any(_concerns(acl, name) for name in topics)
+
+
+def promotion_notes(here: Iterable[Acl], promoted: Collection[str]) -> list[str]:
+    """Name the target's ACLs that stop producers of promoted topics, each with the command that removes it."""
+    denials = sorted((acl for acl in here if denies_writing(acl, promoted)), key=astuple)
+    notes = [
+        f"{_text(acl)} stops these producers here. If it was only meant for a switch, run `{_removal(acl, [acl])}` here"
+        for acl in denials[:NAMED]
+    ]
+    more = len(denials) - NAMED
+    return notes + [f"{more} more ACLs deny writing to these topics: see `penstock acl list`"] * (more > 0)
+
+
+def _removal(denial: Acl, translated: Sequence[Acl]) -> str:
+    """Return the command that removes the first NAMED translations of a denial."""
+    resources = sorted(f"topic:{one.resource_name}{ANY * one.prefixed}" for one in translated)
+    options = "--deny" + "".join(f" --{denial.operation} {shell_word(one)}" for one in resources[:NAMED])
+    options += "" if denial.host == ANY else f" --host {shell_word(denial.host)}"
+    return command_line("penstock acl remove", denial.principal, options=options)
+
+
 def _pattern_notes(copied: Mapping[Acl, Sequence[Acl]], too_wide: Mapping[Acl, Collection[str]]) -> Iterator[str]:
     if narrowed := too_wide.keys() & copied.keys():
         patterns = _some(acl.resource_name + ANY * acl.prefixed for acl in narrowed)
         yield (
-            f"ACLs that allow {patterns} are copied for each mirrored topic, and not for later ones. As patterns they "
+            f"ACLs that allow {patterns} are copied for each mirrored topic when it arrives. As patterns they "
             f"would open other topics of this cluster: {_some(name for acl in narrowed for name in too_wide[acl])}"
         )
     allowing = [
@@ -338,7 +550,11 @@ def _other_notes(copied: Collection[Acl], unrelated: Sequence[Acl], renaming: To
             f"these are subjects of certificates: {_some(subjects)}. Here `CN=alice` is the user `alice`, who gets its "
             "ACLs too; other subjects are used whole, unless `certificate_names` has rules for them"
         )
-    if unrelated:
+    waiting = {acl for acl in unrelated if renaming.later.include_some(acl)}
+    if waiting:
+        resources = _some(acl.resource_name + ANY * acl.prefixed for acl in waiting)
+        yield f"these ACLs concern no topic yet, and are copied for each mirrored topic when it arrives: {resources}"
+    if unrelated := [acl for acl in unrelated if acl not in waiting]:
         resources = _some(acl.resource_name + ANY * acl.prefixed for acl in unrelated)
         yield f"ACLs of topics that are not mirrored are left out: {resources}"
 

@@ -122,6 +122,7 @@ class ForcedPromotionJob:
             kinds.SCHEMAS: None,  # no record has come before its schema (rule 67)
             kinds.PREFIX_QUOTAS: None,
             kinds.ACLS: None,
+            kinds.USERS: None,
             kinds.TOPICS: None if validate_only else topics,
             kinds.RECORDS: records,
             kinds.GROUP_OFFSETS: groups,

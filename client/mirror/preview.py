@@ -14,10 +14,11 @@ from penstock.client.admin.topic_config import names_of_none
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.plans import state_kinds as kinds
 from penstock.client.backup.restore.queue_restore import queue_names
-from penstock.client.mirror.acls import copy_acls
+from penstock.client.mirror.acls import LaterTopics, copy_acls
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.groups import COPIED_GROUPS, fitting, named_like_queues
 from penstock.client.mirror.partition import open_transaction
+from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.queues import QueueFollower, first_jobs
 from penstock.client.mirror.quotas import MirroredTopics, copy_quotas
 from penstock.client.mirror.retention import KEEP_UNREAD, expiring_offsets, retention_findings, still_reading
@@ -46,6 +47,7 @@ from penstock.client.mirror.topics import (
     resets_for,
     tier_note,
 )
+from penstock.client.mirror.users import PROMOTED, MirrorScope, UserCopier, is_promoted
 from penstock.client.records import TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
@@ -131,12 +133,13 @@ async def preview_mirror(
     cluster = await source.describe(options.topics.wants)
     plans = plan_topics(cluster, present, options.topics)
     check_names(options.topics, plans, cluster)
-    job = _PreviewJob(source, target, options, cluster)
+    job, with_acls = _PreviewJob(source, target, options, cluster), with_acls or options.with_acls
     await job.choose_topics(plans)
     steps: dict[kinds.StateKind, Callable[[], Awaitable[list[str]]] | None] = {
         kinds.SCHEMAS: None if schemas is None else partial(job.add_schemas, schemas),
         kinds.PREFIX_QUOTAS: partial(job.add_quotas, present),
-        kinds.ACLS: job.add_acls if with_acls or options.with_acls else None,
+        kinds.ACLS: partial(job.add_acls, plans) if with_acls and not options.with_users else None,
+        kinds.USERS: partial(job.add_users, present, plans) if options.with_users else None,
         kinds.TOPICS: job.add_topics,
         kinds.RECORDS: job.add_records,
         kinds.GROUP_OFFSETS: job.add_groups if options.with_groups else None,
@@ -368,17 +371,34 @@ class _PreviewJob:
         self.result.notes += plan.notes
         return [change.prefix for change in plan.changes if change.limits]
 
-    async def add_acls(self) -> list[str]:
+    async def add_acls(self, plans: Sequence[TopicPlan]) -> list[str]:
         names = {one.source_name: one.name for one in self.result.topics}
-        call = copy_acls(self._source, self._target, names, validate_only=True)
+        later = LaterTopics.of([self._options.topics], plans)
+        call = copy_acls(self._source, self._target, names, validate_only=True, later=later)
         if (acl_result := await _or_say(call, self.result.obstacles, "ACLs cannot be copied")) is not None:
             self.result.acls = acl_result.added
             self.result.notes += acl_result.notes
         return [] if acl_result is None else list(acl_result.added_names)
 
+    async def add_users(self, present: Mapping[str, TargetTopic], plans: Sequence[TopicPlan]) -> list[str]:
+        result, selection = self.result, self._options.topics
+        if is_promoted(present.values(), self._cluster.cluster_id, selection):
+            result.obstacles.append(PROMOTED)
+            return []
+        call = UserCopier(self._source, self._target).copy(MirrorScope(selection, plans), validate_only=True)
+        if (done := await _or_say(call, result.obstacles, "users cannot be copied")) is None:
+            return []
+        result.acls = len(set(done.acls).difference(await self._target.list_acls()))
+        result.notes += done.notes
+        return done.changes
+
     async def add_unmovable(self) -> None:
-        notes = self.result.notes
-        notes += await _or_say(self._source.unmovable(), notes, "what else the source has is not known") or ()
+        notes, source = self.result.notes, self._source
+        if isinstance(source, PenstockSource):
+            call = source.unmovable(with_users=self._options.with_users)
+        else:
+            call = source.unmovable()
+        notes += await _or_say(call, notes, "what else the source has is not known") or ()
 
 
 def _partitions(topic: SourceTopic) -> list[TopicPartition]:

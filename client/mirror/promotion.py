@@ -58,6 +58,7 @@ from penstock.client.mirror.source import (
 )
 from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import GroupSelection, TargetTopic, deletes_sooner, stop_of_topic
+from penstock.client.mirror.users import MirrorScope, UserCopier
 from penstock.client.mirror.waiting import BackgroundTasks, background_tasks
 from penstock.client.records import TopicPartition
 from penstock.protocol.errors import PenstockError
@@ -87,6 +88,8 @@ class PromotionOptions:
     validate_only: bool = False
     """Only check whether the promotion would be refused, and change nothing."""
     groups: GroupSelection = field(default_factory=GroupSelection)
+    with_users: bool = True
+    """Copy users and ACLs a last time, if the topics' mirror keeps them in step."""
 
 
 @dataclass(slots=True)
@@ -201,6 +204,7 @@ class PromotionJob:
                 await act()
         if self._options.validate_only:
             return
+        await self._follow_users()  # copying the rest may have taken long
         await self._persist(lambda: self._look_last(ends), "the copies cannot be compared", "Try again")
         await for_each(list(self._topics.values()), lambda topic: self._open(topic, cluster, ends), TOPICS_AT_ONCE)
         await self._look_for_late_records(topics, ends)
@@ -211,8 +215,8 @@ class PromotionJob:
         return {
             kinds.SCHEMAS: _Step(self.check_schemas, None if self._schemas is None else self._schemas.wait),
             kinds.PREFIX_QUOTAS: _Step(None, None),  # only `run` copies them, since it knows the selection
-            # Only `run --acls` copies them. By now the source may deny its producers what they need here.
-            kinds.ACLS: _Step(None, None),
+            kinds.ACLS: _Step(None, None),  # they go with the users. Those of `run --acls` stay as they are
+            kinds.USERS: _Step(self._follow_users, self._follow_users),
             # Only `run` copies the settings, since it knows those that the operator has overridden.
             kinds.TOPICS: _Step(None, take),
             kinds.RECORDS: _Step(self._check_records, partial(self._copy_records, cluster, ends)),
@@ -427,6 +431,23 @@ class PromotionJob:
             if self._clock.monotonic_ms() >= deadline_ms:
                 _refuse([f"{failure} ({why}). {next_step}"])
             await self._clock.sleep_ms(LOOK_MS)
+
+    async def _follow_users(self) -> None:
+        if self._options.with_users and any(one.follows_users for one in self._topics.values()):
+            await self._persist(self._copy_users, "users and ACLs cannot be copied", "--no-users leaves them")
+
+    async def _copy_users(self) -> str:
+        """Copy users and ACLs, and return a temporary failure."""
+        validate_only = self._options.validate_only
+        try:
+            done = await UserCopier(self._source, self._target).copy(MirrorScope(), validate_only=validate_only)
+        except (MirrorError, PenstockError) as error:
+            if isinstance(error, SourceUnavailableError) or (isinstance(error, PenstockError) and may_pass(error)):
+                return str(error)
+            raise PromotionRefusedError([f"users and ACLs cannot be copied: {error}. --no-users leaves them"]) from None
+        for change in () if validate_only else done.changes:
+            self._tell(f"as at the source: {change}")
+        return ""
 
     async def _follow_groups(self, ends: Ends) -> None:
         """Copy the groups' offsets. Without `with_groups`, only raise those copied earlier to the log starts."""

@@ -17,7 +17,6 @@ from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import TargetTopic, TopicSelection
 from penstock.client.network.failures import UnknownCallError
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.mirror_setting import PROMOTED_FROM
 from penstock.protocol.prefix_quotas import overlapping_prefix
 from penstock.v1.quota_service_pb2 import ListPrefixQuotasResponse
 
@@ -130,7 +129,7 @@ def plan_quotas(there: ListPrefixQuotasResponse, here: ListPrefixQuotasResponse,
     """
     source = {f"{topics.cluster_id} {one.prefix}": one for one in _by_prefix(there).values()}
     present, plan = _by_prefix(here), QuotaPlan(notes=[_PARTIAL] if there.is_partial else [])
-    promoted = [name for name, topic in topics.present.items() if _is_promoted(topic)]
+    promoted = [name for name, topic in topics.present.items() if topic.is_promoted]
     for copy in present.values():
         limits = source[copy.origin].limits if copy.origin in source else {}
         is_known = copy.origin.startswith(f"{topics.cluster_id} ") and (limits or not there.is_partial)
@@ -156,10 +155,6 @@ def _by_prefix(answer: ListPrefixQuotasResponse) -> dict[str, PrefixLimits]:
     for one in answer.quotas:
         quotas.setdefault(one.prefix, PrefixLimits(one.prefix, {}, one.mirror_origin)).limits[one.key] = one.limit
     return quotas
-
-
-def _is_promoted(topic: TargetTopic) -> bool:
-    return not topic.mirror and any(one.startswith(PROMOTED_FROM) for one in topic.explicit)
 
 
 def _prefixes_here(prefix: str, topics: MirroredTopics, notes: list[str]) -> list[str]:

@@ -9,14 +9,15 @@ Rule numbers refer to docs/internals/replication-rules.md.
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import count
 
 from penstock.client.admin.topic_config import names_of_none
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.plans import state_kinds as kinds
 from penstock.client.errors import is_retriable, is_unknown
-from penstock.client.mirror.acls import copy_acls
+from penstock.client.mirror.acls import AclAdder
 from penstock.client.mirror.copier import CopyOptions, HeldTopic, RecordCopier
 from penstock.client.mirror.ends import source_logs
 from penstock.client.mirror.errors import FINAL_ERRORS, MirrorError, MirrorReplacedError, SourceUnavailableError
@@ -29,6 +30,7 @@ from penstock.client.mirror.source import MirrorSource, SchemaCopier, SourceClus
 from penstock.client.mirror.switch_check import SwitchCheck
 from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import (
+    WITH_USERS,
     GroupSelection,
     TargetTopic,
     TopicAction,
@@ -41,6 +43,7 @@ from penstock.client.mirror.topics import (
     tier_note,
     wants_tier,
 )
+from penstock.client.mirror.users import UserFollower
 from penstock.client.mirror.waiting import BackgroundTasks, background_tasks
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
@@ -59,7 +62,7 @@ TOPICS_AT_ONCE = 8
 OUTLINE_PAUSES = 10
 """The pause between two queries for new topics is this many times the duration of the quickest query."""
 _NOT_COPIED = frozenset({TopicAction.SKIP, TopicAction.TAKEN, TopicAction.WAIT})
-"""SKIP: promoted, or a service's own. TAKEN: another topic has its name here. WAIT: its settings are not known yet."""
+"""SKIP: promoted, or a service's own. TAKEN: another topic has its name here. WAIT: it lacks settings or ACLs."""
 _LEFT_OUT = frozenset({TopicAction.TAKEN, TopicAction.WAIT})
 _OVERTAKEN = frozenset({Reason.MIRROR_FENCED, Reason.TOPIC_EXISTS, Reason.UNKNOWN_TOPIC})
 """The errors which mean that somebody else has taken, created or deleted the topic meanwhile."""
@@ -144,6 +147,9 @@ class MirrorRunner:
         self._messages = _OperatorMessages(tell)
         self._schemas = None if schemas is None else SchemaBarrier(schemas, target.clock)
         self._quotas = QuotaFollower(source, target, tell)
+        self._access: UserFollower | AclAdder | None = AclAdder(source, target, tell) if options.with_acls else None
+        if options.with_users:
+            self._access = UserFollower(source, target, tell, partial(self._leave_out, "users"))
         self._copier: RecordCopier | None = None
         self._prefix = target.unique() + "-"
         self._tokens: Iterator[str] = (f"{self._prefix}{number}" for number in count(1))
@@ -186,7 +192,7 @@ class MirrorRunner:
         """
         await self._target.check_support()
         await self._target.check_own_addresses()
-        if self._schemas is not None or self._options.with_acls:  # these are written before the topics
+        if self._schemas is not None or self._access is not None:  # these are written before the topics
             await self._check_topics()
         async with background_tasks() as tasks:
             copier = RecordCopier(self._source, self._target, self._schemas, self._options.records, tasks)
@@ -236,7 +242,7 @@ class MirrorRunner:
     def _steps(
         self, copier: RecordCopier, tasks: BackgroundTasks
     ) -> dict[kinds.StateKind, Callable[[], Awaitable[None]]]:
-        """Return what starts the copying of each kind of state. One task follows both groups and queues."""
+        """Return what starts the copying of each kind of state. Users go with ACLs, and queues with groups."""
 
         async def schemas() -> None:
             if self._schemas is not None:
@@ -259,26 +265,24 @@ class MirrorRunner:
             if self._options.with_groups:
                 tasks.spawn(self._follow_groups(copier))
 
+        access = partial(self._start_access, tasks)
         return {
             kinds.SCHEMAS: schemas,
             kinds.PREFIX_QUOTAS: quotas,
-            kinds.ACLS: self._copy_acls,
+            kinds.ACLS: access,
+            kinds.USERS: access,
             kinds.TOPICS: topics,
             kinds.RECORDS: records,
             kinds.GROUP_OFFSETS: positions,
             kinds.QUEUES: positions,
         }
 
-    async def _copy_acls(self) -> None:
-        """Copy the ACLs. This comes before the topics, so that nobody reads here what the source denies them."""
-        if not self._options.with_acls:
-            return
-        (_, plans), left_out = await self._plan_start(), {TopicAction.SKIP, TopicAction.TAKEN}
-        names = {one.source.name: one.name for one in plans if one.source and one.action not in left_out}
-        copied = await copy_acls(self._source, self._target, names, validate_only=False)
-        self._tell(f"ACLs: {copied.added:,} added, {copied.present:,} here already, {copied.left_out:,} left out")
-        for note in (*copied.notes, *(f"added the ACL that {name}" for name in copied.added_names)):
-            self._tell(note)
+    async def _start_access(self, tasks: BackgroundTasks) -> None:
+        """Copy ACLs and users. This comes before the topics, so that nobody reads here what the source denies them."""
+        if self._access is not None:
+            await self._access.start(self._options.topics, (await self._plan_start())[1])
+        if isinstance(self._access, UserFollower):
+            tasks.spawn(self._access.run())
 
     async def _pause(self, tasks: BackgroundTasks, most_ms: int) -> None:
         await self._target.clock.sleep_ms(WATCH_MS)  # a minimum pause, even if `wake` is called
@@ -311,6 +315,7 @@ class MirrorRunner:
         if self._untaken is None:
             check_names(selection, plans, cluster)
             self._untaken = {plan.name for plan in plans if plan.action not in _NOT_COPIED}
+        plans, lacks_acls = await self._after_their_acls(plans)
         self._problems = {plan.name: plan.source.problem for plan in plans if plan.source is not None}
         own = [plan for plan in plans if self._is_own(plan)]
         self._let_go(copier, own, present)
@@ -321,19 +326,7 @@ class MirrorRunner:
         machines = await self._target.machine_count() if is_creating else 0
         if any(plan.source is not None and wants_tier(plan.source, selection) for plan in own):
             self._can_tier = await self._target.can_tier()
-        failures: dict[str, PenstockError] = {}
-
-        async def follow(plan: TopicPlan) -> None:
-            try:
-                await self._follow(copier, plan, cluster.cluster_id, machines)
-            except PenstockError as error:
-                failures[plan.name] = error
-                if error.reason not in _OVERTAKEN:
-                    self._messages.say("failed", plan.name, f"topic {plan.name}: {error.message}; trying again")
-            else:
-                self._messages.say("failed", plan.name, "")
-
-        await for_each(own, follow, TOPICS_AT_ONCE)
+        failures = await self._follow_each(copier, own, cluster.cluster_id, machines)
         is_retry_due = any(map(_may_pass, failures.values()))
         taken = [plan.note for plan in plans if plan.action is TopicAction.TAKEN]
         if not self.has_started and (failures or taken) and not is_retry_due and not copier.topics:
@@ -347,7 +340,36 @@ class MirrorRunner:
         self._quotas.follow_soon(mirrored)
         self._switch_check.note_topics(mirrored)
         await self._watch_promoted(cluster, plans)
-        return not is_retry_due and all(plan.action is not TopicAction.PROMOTING for plan in plans)
+        return not (is_retry_due or lacks_acls) and all(plan.action is not TopicAction.PROMOTING for plan in plans)
+
+    async def _follow_each(
+        self, copier: RecordCopier, own: Sequence[TopicPlan], cluster_id: str, machines: int
+    ) -> dict[str, PenstockError]:
+        """Carry out the plans, and return the failures by topic."""
+        failures: dict[str, PenstockError] = {}
+
+        async def follow(plan: TopicPlan) -> None:
+            try:
+                await self._follow(copier, plan, cluster_id, machines)
+            except PenstockError as error:
+                failures[plan.name] = error
+                if error.reason not in _OVERTAKEN:
+                    self._messages.say("failed", plan.name, f"topic {plan.name}: {error.message}; trying again")
+            else:
+                self._messages.say("failed", plan.name, "")
+
+        await for_each(own, follow, TOPICS_AT_ONCE)
+        return failures
+
+    async def _after_their_acls(self, plans: list[TopicPlan]) -> tuple[list[TopicPlan], bool]:
+        """Copy the ACLs of new topics. Return the plans, and whether a topic in them now waits for its ACLs."""
+        reasons = {} if self._access is None else await self._access.prepare(plans)
+        return [
+            replace(one, action=TopicAction.WAIT, note=f"topic {one.name} is not copied yet: {reasons[one.name]}")
+            if one.action is TopicAction.CREATE and one.name in reasons
+            else one
+            for one in plans
+        ], bool(reasons)
 
     async def _watch_promoted(self, cluster: SourceCluster, plans: Sequence[TopicPlan]) -> None:
         """Warn if the source still gets records for a promoted topic, as in a failover drill. Nothing copies them."""
@@ -430,7 +452,7 @@ class MirrorRunner:
         selection = self._options.topics
         notes = filter(None, [*source.notes, tier_note(source, selection, can_tier=self._can_tier)])
         self._messages.say("notes", plan.name, "\n".join(f"topic {plan.name}: {note}" for note in notes))
-        config = config_of(source, selection, topic.replication_factor, can_tier=self._can_tier)
+        config = self._config(source, topic.replication_factor)
         if self._configs.get(topic.topic_id) != config:
             await self._target.set_config(topic, config, names_of_none(selection.config))
             self._configs[topic.topic_id] = config
@@ -449,11 +471,16 @@ class MirrorRunner:
             return topic
         return await self._target.set_mirror(topic, MirrorSetting(setting.origin, next(self._tokens)))
 
+    def _config(self, source: SourceTopic, replication_factor: int) -> topic_service_pb2.TopicConfig:
+        config = config_of(source, self._options.topics, replication_factor, can_tier=self._can_tier)
+        if self._options.with_users:  # so a promotion knows that it must copy them a last time
+            config.explicit.append(f"{WITH_USERS}true")
+        return config
+
     def _creation(self, name: str, source: SourceTopic, machines: int) -> topic_service_pb2.CreateTopicRequest:
         factor = replication_factor_of(source, self._options.topics, machines)
-        config = config_of(source, self._options.topics, factor, can_tier=self._can_tier)
         return topic_service_pb2.CreateTopicRequest(
-            name=name, partitions=source.partitions, replication_factor=factor, config=config
+            name=name, partitions=source.partitions, replication_factor=factor, config=self._config(source, factor)
         )
 
     async def _create(self, name: str, source: SourceTopic, cluster_id: str, machines: int) -> TargetTopic:
@@ -461,7 +488,7 @@ class MirrorRunner:
         factor = request.replication_factor
         origin = MirrorOrigin(cluster_id, source.name, source.topic_id)
         topic = await self._target.create_copy(request, MirrorSetting(origin, next(self._tokens)))
-        self._configs[topic.topic_id] = config_of(source, self._options.topics, factor, can_tier=self._can_tier)
+        self._configs[topic.topic_id] = self._config(source, factor)
         if factor < source.replication_factor and self._options.topics.replication_factor is None:
             self._messages.say(
                 "replicas",

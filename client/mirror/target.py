@@ -9,12 +9,13 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Literal
 
 from penstock.client.admin import quotas
+from penstock.client.admin.access import Acl, acl_message
 from penstock.client.admin.calls import PAGE_SIZE
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.clock import Clock
 from penstock.client.errors import UnknownGroupError, is_unknown
 from penstock.client.mirror.partition import STATE_TIMEOUT_MS
-from penstock.client.mirror.topics import TargetTopic, promoted_from, resets_for
+from penstock.client.mirror.topics import WITH_USERS, TargetTopic, promoted_from, resets_for
 from penstock.client.network.connection import BrokerConnection
 from penstock.client.network.failures import UnknownCallError
 from penstock.client.network.list_offsets import ask_leaders
@@ -106,7 +107,7 @@ class MirrorTarget(BackupAdmin):
             request.config.mirror = wanted
         else:
             # In `explicit`, the topic drops the mirror's selection, and records its origin and its end offsets.
-            request.reset.extend(["mirror", CHOSEN_TOPICS])
+            request.reset.extend(["mirror", CHOSEN_TOPICS, *[WITH_USERS] * topic.follows_users])
             request.config.explicit.append(promoted_from(topic.setting.origin))
             request.config.explicit.extend(one for one in topic.explicit if one.startswith(PROMOTED_AT))
             if topic.lineage.is_final:
@@ -153,6 +154,19 @@ class MirrorTarget(BackupAdmin):
         await quotas.alter_prefix_quota(
             self._caller, prefix, limits, removed, validate_only=validate_only, mirror_origin=origin
         )
+
+    async def copy_access(
+        self, users: pb.SourceUsers, acls: Iterable[Acl], *, validate_only: bool
+    ) -> pb.CopyAccessResponse:
+        """Make the copies of a source's users and ACLs equal to these."""
+        request = pb.CopyAccessRequest(users=users, acls=map(acl_message, acls), validate_only=validate_only)
+        try:
+            return await self._caller.change(
+                lambda c: MirrorServiceStub(c.channel).CopyAccess, request, pb.CopyAccessResponse, repeatable=True
+            )
+        except UnknownCallError:
+            text = "this cluster cannot take copies of users: upgrade its nodes to 0.21, or use --acls for --users"
+            raise UnknownCallError(Reason.UNSUPPORTED, text) from None
 
     # ---- records
 

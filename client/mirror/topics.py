@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from fnmatch import fnmatchcase
+from itertools import takewhile
 
 from penstock.client.admin.descriptions import TopicConfig
 from penstock.client.admin.topic_config import ConfigValue, config_message, names_of_none
@@ -38,6 +39,8 @@ _OWN_SETTINGS = ("mirror", "restoring")
 _OF_TIERS = tuple(setting.field for setting in TIER_SETTINGS)
 _COMPACTING = frozenset({common_pb2.CLEANUP_POLICY_COMPACT, common_pb2.CLEANUP_POLICY_COMPACT_AND_DELETE})
 _WILDCARDS = frozenset("*?[")
+WITH_USERS = "mirror.chosen.users="
+"""The prefix of the entry by which a copy remembers that its mirror keeps users in step."""
 ORIGIN_CHARACTERS = 450
 """A promoted topic keeps this many characters of the text that names its origin. A longer selection is not kept."""
 
@@ -58,6 +61,15 @@ class GroupSelection:
 def _is_chosen(name: str, patterns: Sequence[str], excluded: Sequence[str]) -> bool:
     is_named = not patterns or any(fnmatchcase(name, pattern) for pattern in patterns)
     return is_named and not any(fnmatchcase(name, pattern) for pattern in excluded)
+
+
+def _matches_all(pattern: str, prefix: str) -> bool:
+    return pattern.endswith("*") and fnmatchcase(prefix, pattern)
+
+
+def _may_match(pattern: str, prefix: str) -> bool:
+    start = "".join(takewhile(lambda character: character not in _WILDCARDS, pattern))
+    return start.startswith(prefix) or (start != pattern and prefix.startswith(start))
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +108,16 @@ class TopicSelection:
     def asks_for(self, name: str) -> bool:
         """Return whether a topic is asked for specifically: renamed, or matched by a pattern with a literal start."""
         return name in self.renames or any(one[:1] == name[:1] and fnmatchcase(name, one) for one in self.patterns)
+
+    def wants_all(self, prefix: str) -> bool:
+        """Return whether every name with this prefix is sure to be wanted."""
+        is_named = not self.patterns or any(_matches_all(one, prefix) for one in self.patterns)
+        return is_named and not any(_may_match(one, prefix) for one in self.excluded)
+
+    def may_want(self, prefix: str) -> bool:
+        """Return False if no name with this prefix is wanted, except for renamed ones."""
+        is_named = not self.patterns or any(_may_match(one, prefix) for one in self.patterns)
+        return is_named and not any(_matches_all(one, prefix) for one in self.excluded)
 
     def name_here(self, name: str) -> str:
         """Return the name of a topic's copy."""
@@ -146,6 +168,24 @@ class TargetTopic:
         texts = (one.removeprefix(PROMOTED_AT) for one in self.explicit if one.startswith(PROMOTED_AT))
         return next((int(text) for text in texts if text.isdecimal()), None)
 
+    @property
+    def is_promoted(self) -> bool:
+        """Whether the topic is a former copy."""
+        return not self.mirror and any(one.startswith(PROMOTED_FROM) for one in self.explicit)
+
+    @property
+    def follows_users(self) -> bool:
+        """Whether the topic's mirror was last started with `--users`."""
+        return any(one.startswith(WITH_USERS) for one in self.explicit)
+
+    def name_at(self, cluster_id: str) -> str | None:
+        """Return the topic of that cluster of which this one is a copy, or was one until its promotion."""
+        if self.mirror:
+            origin = self.setting.origin
+            return origin.topic if origin.cluster_id == cluster_id else None
+        origins = (one.split(" ", 2)[1:] for one in self.explicit if one.startswith(PROMOTED_FROM))
+        return next((one[0] for one in origins if one[1:] == [cluster_id]), None)
+
     def ending_at(self, ends: Iterable[int | None]) -> "TargetTopic":
         """Return the topic as a promotion at these end offsets leaves it. None stands for an end that is not known.
 
@@ -178,7 +218,7 @@ class TopicAction(Enum):
     TAKEN = auto()
     """Another topic has its name here."""
     WAIT = auto()
-    """The topic is created once the source reports its settings."""
+    """The topic is created once the source reports its settings, and its ACLs are here."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -325,7 +365,7 @@ def config_of(
     """Return the settings of a copy, without `mirror`. `can_tier`: the target can keep copies in a tier."""
     config, changes = pb.TopicConfig(), config_message(selection.config)
     config.CopyFrom(source.config)
-    config.explicit[:] = [one for one in config.explicit if not one.startswith(MIRROR_ENTRIES)]
+    config.explicit[:] = [one for one in config.explicit if not one.startswith((*MIRROR_ENTRIES, WITH_USERS))]
     config.explicit.extend(filter(None, [selection.entry]))
     if config.HasField("min_insync_replicas"):
         wanted = config.min_insync_replicas

@@ -118,6 +118,8 @@ def run(  # noqa: PLR0913  the options of the command
 
     async def work(target: MirrorTarget) -> int:
         async with open_source(settings, source_options, target, with_schemas=schemas) as source:
+            if users and source.is_target:
+                raise MirrorError("--users needs two clusters, and the source is the cluster that is copied to")
             chosen = replace(options, topics=_within_one_cluster(selection)) if source.is_target else options
             if schemas and await lacks_registry(source, target):
                 say(NO_REGISTRY)

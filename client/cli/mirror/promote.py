@@ -33,6 +33,7 @@ from penstock.client.cli.mirror.preview_text import listed
 from penstock.client.cli.mirror.source_options import GivenSource, SourceOptions, with_source
 from penstock.client.cli.settings import Format, Settings, command
 from penstock.client.cli.tools.backup import count_text
+from penstock.client.mirror.acls import promotion_notes
 from penstock.client.mirror.errors import MirrorError, PromotionRefusedError
 from penstock.client.mirror.failover import ForcedPromotion, ForcedPromotionJob
 from penstock.client.mirror.promotion import QUIET_MS, Promotion, PromotionJob, PromotionOptions
@@ -80,6 +81,9 @@ def promote(  # noqa: PLR0913  the options of the command
     ] = True,
     group: Groups = None,
     exclude_group: ExcludedGroups = None,
+    users: Annotated[
+        bool, typer.Option("--users/--no-users", help="After `run --users`, copy users and ACLs a last time.")
+    ] = True,
     quiet_time: Annotated[
         float | None, typer.Option(metavar="SECONDS", help="For so long the source must not grow. Default: 10.")
     ] = None,
@@ -111,6 +115,7 @@ def promote(  # noqa: PLR0913  the options of the command
         with_groups=groups,
         validate_only=settings.dry_run,
         groups=groups_option(group, exclude_group, with_groups=groups),
+        with_users=users,
     )
     source = given.resolve()
     return with_target(settings, lambda target: _promote(settings, source, target, choice, options))
@@ -143,6 +148,7 @@ async def _promote(
                 await _note_uncopied(source.records, present, job.result)
     result = job.result
     promoted = sorted(set(names) - set(result.not_mirrored))
+    result.notes += await _write_denials(target, promoted)
     try:
         was_locked = await _release(settings, target, choice)
     except PenstockError:
@@ -150,6 +156,14 @@ async def _promote(
         raise
     _show_promotion(settings, result, promoted, was_locked, addresses)
     return EXIT_UNHEALTHY if result.late else EXIT_OK
+
+
+async def _write_denials(target: MirrorTarget, promoted: Sequence[str]) -> list[str]:
+    """Name the ACLs that stop producers here, such as the one that has stopped them at the source."""
+    try:
+        return promotion_notes(await target.list_acls(), promoted) if promoted else []
+    except PenstockError:  # the topics are promoted, even if this user may not list ACLs
+        return []
 
 
 async def _check_registry(source: OpenSource, target: MirrorTarget) -> None:
@@ -273,6 +287,7 @@ def _force(settings: Settings, choice: _Choice) -> int:
         nonlocal seen, names
         names = await choice.names(target)
         seen = await ForcedPromotionJob(target, int(settings.timeout_s * 1000), say).run(names, validate_only=True)
+        seen.notes += await _write_denials(target, _topics_of(seen))
         if settings.dry_run:
             _show_forced(settings, seen, await _release(settings, target, choice), await ClientAddresses.of(target))
         return EXIT_OK
@@ -286,6 +301,7 @@ def _force(settings: Settings, choice: _Choice) -> int:
         except (MirrorError, PenstockError):
             _report_partial_promotion(job.result.promoted)
             raise
+        job.result.notes += await _write_denials(target, job.result.promoted)
         _show_forced(settings, job.result, was_locked, addresses)
         return EXIT_OK
 

@@ -20,12 +20,16 @@ from penstock.client.records import Timestamp, TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import INTERNAL_TOPICS
 from penstock.protocol.lineage import TopicLineage
+from penstock.protocol.printable import command_line
+from penstock.v1.mirror_service_pb2 import ReadAccessRequest, ReadAccessResponse, SourceUsers
+from penstock.v1.mirror_service_pb2_grpc import MirrorServiceStub
 from penstock.v1.topic_service_pb2 import Topic, TopicConfig
 
 CALL_TIMEOUT_MS = 30_000
 METADATA_AGE_MS = 3_000
 """A fetch refreshes metadata that is older than this, because a leader that hangs reports no fault."""
 _INTERNAL_PREFIX = "__"
+_OF_USERS = ", nor are passwords and tokens, except with --users"
 
 
 class PenstockSource:
@@ -125,18 +129,33 @@ class PenstockSource:
         async with _reading("its ACLs"):
             return await self.admin.list_acls(), []
 
+    async def read_access(self, known: SourceUsers) -> ReadAccessResponse:
+        """Return the users and ACLs, or `unchanged` if `known` is still the latest state."""
+        request = ReadAccessRequest(known_origin=known.origin if known.version else "", known_version=known.version)
+        async with _reading("its users"):
+            try:
+                return await self._caller.read(
+                    lambda c: MirrorServiceStub(c.channel).ReadAccess, request, ReadAccessResponse
+                )
+            except UnknownCallError:
+                advice = "upgrade its nodes to 0.21, or use --acls for --users"
+            except AccessDeniedError:
+                user = (await self.admin.identity()).user
+                advice = f"run `{command_line('penstock acl add', user, options='--read cluster')}` there"
+        raise MirrorError(f"the source does not tell its users: {advice}")
+
     async def requires_login(self) -> bool:
         """See MirrorSource. A node that asks for a certificate may ask every client for one."""
         async with _reading("its ACLs"):
             identity = await self.admin.identity()
         return identity.require_login or identity.method == "certificate"
 
-    async def unmovable(self) -> list[str]:
-        """See MirrorSource."""
+    async def unmovable(self, *, with_users: bool = False) -> list[str]:
+        """See MirrorSource. `with_users` says that the mirror copies the users."""
         admin = self.admin
         async with _reading("its users and quotas"):
             sentences = [
-                await _left_behind(admin.list_users(), "user", ", nor are passwords and tokens"),
+                "" if with_users else await _left_behind(admin.list_users(), "user", _OF_USERS),
                 await _left_behind(admin.list_quotas(), "quota", ", except those of prefixes"),
             ]
         return [sentence for sentence in sentences if sentence]

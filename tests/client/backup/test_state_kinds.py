@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from penstock.client.backup.plans.state_kinds import QUEUES, STATE_KINDS, USERS, CopyTool, walk
+from penstock.client.backup.plans.state_kinds import QUEUES, QUOTAS, STATE_KINDS, CopyTool, walk
 from penstock.internal.v1 import offsets_pb2, queues_pb2, transactions_pb2
 from penstock.raft.metadata import image
 from penstock.raft.metadata.access import AccessControlImage
@@ -33,10 +33,11 @@ def test_all_that_a_cluster_stores_is_in_exactly_one_row():
 def test_a_kind_is_written_after_all_that_it_refers_to(tool):
     steps = {kind: None for kind in reversed(STATE_KINDS) if tool in kind.carried_by}
     order = [kind for kind, _ in walk(tool, steps)]
-    assert [kind.name for at, kind in enumerate(order) if not set(kind.refers_to) <= set(order[:at])] == []
+    left_behind = {QUOTAS} if tool is CopyTool.MIRROR else set()  # users work without their quotas
+    assert [kind.name for at, kind in enumerate(order) if not set(kind.refers_to) <= {*order[:at], *left_behind}] == []
 
 
-@pytest.mark.parametrize("odd", [QUEUES, USERS], ids=["missing", "not carried"])
+@pytest.mark.parametrize("odd", [QUEUES, QUOTAS], ids=["missing", "not carried"])
 def test_a_tool_cannot_have_a_list_of_its_own(odd):
     kinds = {kind for kind in STATE_KINDS if CopyTool.MIRROR in kind.carried_by} ^ {odd}
     with pytest.raises(LookupError, match=odd.name):
