@@ -162,7 +162,7 @@ class Broker:
         calls = TransactionCalls(node.config.node_id, cluster, lambda: self._parts.transactions)
         partitions = add(PartitionSubsystem(node, storage, cluster, membership, calls.registrar))
         records = add(RecordSubsystem(node, cluster, membership, access, partitions, calls.owners))
-        groups = add(ConsumerGroupSubsystem(node, cluster, membership, partitions, records))
+        groups = add(ConsumerGroupSubsystem(node, cluster, membership, access, partitions, records))
         prefix_quotas = add(
             PrefixQuotaSubsystem(node, storage, cluster, membership, partitions, lambda: transactions.coordinators)
         )

@@ -61,6 +61,8 @@ class TokenDescription:
     created_ms: int
     expires_ms: int | None
     """None means that the token is valid until it is revoked."""
+    copied_from: tuple[str, ...] = field(default=(), repr=False, compare=False)
+    """See `UserDescription.copied_from`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +89,10 @@ class UserDescription:
     tokens: tuple[TokenDescription, ...]
     configured_administrator: bool = False
     """The user is in `security.administrators` of the node that answered, so it may do everything there in any case."""
+    copied_from: tuple[str, ...] = field(default=(), repr=False, compare=False)
+    """The clusters whose mirrors keep it in step, each as `ID/UUID`. It is empty for what was made here."""
+    copied_roles: tuple[str, ...] = field(default=(), repr=False, compare=False)
+    has_copied_password: bool = field(default=False, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +111,8 @@ class Acl:
     denies: bool = False
     host: str = "*"
     """The client's address, or `*` for any."""
+    copied_from: tuple[str, ...] = field(default=(), repr=False, compare=False)
+    """Only `list_acls` sets it: see `UserDescription.copied_from`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -232,6 +240,7 @@ def acl_of(message: pb.Acl) -> Acl:
         prefixed=message.prefixed,
         denies=message.denies,
         host=message.host,
+        copied_from=tuple(message.copied_from),
     )
 
 
@@ -257,12 +266,16 @@ def user_of(message: pb.User) -> UserDescription:
         passwords=tuple(_MECHANISM_NAMES.get(number, str(number)) for number in message.passwords),
         tokens=tuple(map(token_of, message.tokens)),
         configured_administrator=message.configured_administrator,
+        copied_from=tuple(message.copied_from),
+        copied_roles=tuple(message.copied_roles),
+        has_copied_password=message.has_copied_password,
     )
 
 
 def token_of(message: pb.Token) -> TokenDescription:
     """Convert the API's message to the description of a token."""
-    return TokenDescription(message.token_id, message.description, message.created_ms, message.expires_ms or None)
+    expires_ms, origins = message.expires_ms or None, tuple(message.copied_from)
+    return TokenDescription(message.token_id, message.description, message.created_ms, expires_ms, origins)
 
 
 # ---- Requests.

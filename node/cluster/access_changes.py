@@ -108,6 +108,10 @@ class AccessChangeSubmitter:
         acls = metadata.AlterAcls(add=map(acl_record, add), remove=map(acl_record, remove))
         await self._submit(controller_pb2.AlterAccessRequest(acls=acls), timeout_s)
 
+    async def copy(self, step: metadata.CopyAccess, timeout_s: float) -> bool:
+        """Submit a step of a mirror's copy. Return False if users or ACLs have changed since it was planned."""
+        return await self._submit(controller_pb2.AlterAccessRequest(copy=step), timeout_s)
+
     async def alter_quotas(self, quotas: metadata.AlterQuotas, timeout_s: float) -> None:
         """Set and remove limits of users, clients and addresses."""
         note_quotas(quotas, self._view.image)

@@ -36,6 +36,7 @@ from penstock.node.parts.subsystem import (
 from penstock.node.process.clock import agreed_ms, loop_s
 from penstock.node.process.message_file import load_message, save_message
 from penstock.node.process.threads import Work, in_thread
+from penstock.node.services.admin.access_copy_service import AccessCopyService
 from penstock.node.services.admin.access_service import AccessService
 from penstock.node.services.admin.quota_service import QuotaService
 from penstock.node.services.rpc.metadata_reader import MetadataReader
@@ -101,6 +102,7 @@ class AccessControlSubsystem(Subsystem):
         )
         """The guard in front of the APIs, or None if everything is allowed and nothing is audited."""
         self.changes = AccessChangeSubmitter(view, membership.client, cluster.others)
+        self.copies = AccessCopyService(view, self.changes, self.authorizer, self.audit)
         self._open_by_wildcard: tuple[object, list[str]] = (None, [])
         """A set of ACLs, and what its wildcards allow callers without a login."""
 

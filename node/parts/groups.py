@@ -20,6 +20,7 @@ from penstock.node.coordinators.group.membership.subscription import Subscribabl
 from penstock.node.coordinators.group.mirrors.states import MIRRORS_KEY
 from penstock.node.coordinators.group.mirrors.status import mirror_status
 from penstock.node.coordinators.group.offsets.committer import LogEndOffsetCache
+from penstock.node.parts.access import AccessControlSubsystem
 from penstock.node.parts.cluster import ClusterSubsystem
 from penstock.node.parts.context import NodeContext
 from penstock.node.parts.membership import MembershipSubsystem
@@ -55,9 +56,11 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
         node: NodeContext,
         cluster: ClusterSubsystem,
         membership: MembershipSubsystem,
+        access: AccessControlSubsystem,
         partitions: PartitionSubsystem,
         records: RecordSubsystem,
     ) -> None:
+        self._access_copies = access.copies
         self._config, self._cluster, self._partitions = node.config, cluster, partitions
         self._view, self._forwarder = cluster.view, cluster.forwarder
         self._membership, self._controller, self._locator = membership, membership.client, records.locator
@@ -150,7 +153,9 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
     def mirror_service(self, reader: MetadataReader, *, forwards: bool = True) -> MirrorService:
         """Return the service for mirrors, whose offsets and states these coordinators keep."""
         batches = CopiedBatchWriter(self._locator, self._partitions.copy_room.why_wait)
-        return MirrorService(batches, self.coordinators, reader, self._forwarder if forwards else None)
+        return MirrorService(
+            batches, self.coordinators, reader, self._forwarder if forwards else None, self._access_copies
+        )
 
     def _high_watermark(self, partition: GroupPartition) -> int:
         replica = self._partitions.replicas.find(PartitionKey(partition.topic_id, partition.partition))

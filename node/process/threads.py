@@ -60,6 +60,7 @@ class Work(Enum):
     SCRUB = ThreadLimits("a check of stored records", 1, 16, is_quick_disk_work=True)
 
     # These take long by their nature, or depend on something other than the node's disk.
+    ACCESS_COPY = ThreadLimits("a mirror's copy of users and ACLs", 1, 2)
     STORE_FILES = ThreadLimits("work on the store's files", 2, 2)
     REWRITE = ThreadLimits("the preparation of a compaction or a repair", 2, 16)
     LOAD = ThreadLimits("the loading of a coordinator", 4, 4)

@@ -4,12 +4,25 @@ The values are frozen, so any thread may read them. Equal tables have equal byte
 Only hashes are stored, but they allow offline guessing of passwords.
 """
 
-from collections.abc import Mapping
+import hashlib
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.record_set import varint
+from penstock.raft.metadata.access_copies import (
+    ACL,
+    NO_COPIES,
+    PASSWORD,
+    ROLE,
+    TOKEN,
+    USER,
+    AccessCopies,
+    AccessItem,
+    copies_of,
+    copies_record,
+)
 
 ANYONE = "User:*"
 """The principal of ACLs that apply to everybody."""
@@ -87,10 +100,30 @@ class AccessControlImage:
     acls: frozenset[AclInfo] = frozenset()
     token_users: Mapping[str, str] = field(default_factory=dict)
     """The user of each token_id. It is derived from the users, and not stored."""
+    copies: AccessCopies = NO_COPIES
 
 
 NO_ACCESS_TABLE = AccessControlImage()
 """The table before the first user or ACL."""
+
+
+def acl_item(acl: AclInfo) -> AccessItem:
+    """Return the item that stands for an ACL."""
+    return AccessItem(ACL, acl=acl)
+
+
+def password_item(user: str, credential: ScramCredential) -> AccessItem:
+    """Return the item that stands for a password. A new password is another item."""
+    digest = hashlib.sha256(credential.salt + credential.stored_key).hexdigest()
+    return AccessItem(PASSWORD, user, f"{credential.mechanism}:{digest[:16]}")
+
+
+def items_of(user: UserInfo) -> Iterator[AccessItem]:
+    """Yield the items that stand for a user, its tokens, its passwords and its roles."""
+    yield AccessItem(USER, user.name)
+    yield from (AccessItem(TOKEN, user.name, token_id) for token_id in user.tokens)
+    yield from (password_item(user.name, one) for one in user.scram.values())
+    yield from (AccessItem(ROLE, user.name, role) for role in user.roles)
 
 
 def scram_of(record: pb.ScramRecord) -> ScramCredential:
@@ -128,6 +161,16 @@ def table_of(record: pb.AccessRecord) -> AccessControlImage:
         users=users,
         acls=frozenset(acl_of(acl) for acl in record.acls),
         token_users={token_id: user.name for user in users.values() for token_id in user.tokens},
+        copies=copies_of(record.copies),
+    )
+
+
+def access_record(table: AccessControlImage) -> pb.AccessRecord:
+    """Return the stored form of all users and ACLs."""
+    return pb.AccessRecord(
+        users=[_user_record(table.users[name]) for name in sorted(table.users)],
+        acls=[acl_record(acl) for acl in sorted(table.acls)],
+        copies=copies_record(table.copies) if table.copies.sources else None,
     )
 
 
@@ -168,13 +211,9 @@ class AccessSnapshotEncoder:
 
     @staticmethod
     def _encoded(table: AccessControlImage) -> bytes:
-        if not table.users and not table.acls:
+        if not table.users and not table.acls and not table.copies.sources:
             return b""
-        record = pb.AccessRecord(
-            users=[_user_record(table.users[name]) for name in sorted(table.users)],
-            acls=[acl_record(acl) for acl in sorted(table.acls)],
-        )
-        content = record.SerializeToString(deterministic=True)
+        content = access_record(table).SerializeToString(deterministic=True)
         return _TAG + varint(len(content)) + content
 
 

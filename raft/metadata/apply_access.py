@@ -20,19 +20,30 @@ from penstock.protocol.limits import (
     MAX_USERS,
 )
 from penstock.raft.metadata.access import AccessControlImage, UserInfo, acl_of, scram_of, token_of
-from penstock.raft.metadata.command import malformed, over_limit, stale
+from penstock.raft.metadata.apply_access_copies import after_copy, after_local_change
+from penstock.raft.metadata.command import CommandRefused, malformed, over_limit, stale
 from penstock.raft.metadata.draft import MetadataImageBuilder
 from penstock.raft.metadata.quotas import Limits, QuotaEntity, entity_of
 
 _HASH_BYTES = 32
+MAX_SOURCES = 1_000
+"""The most clusters from which users were ever copied. A source that is rebuilt counts again."""
 
 
 def alter_users(draft: MetadataImageBuilder, command: pb.AlterUsers, index: int) -> pb.MetadataResult:
     """Create, change and delete users."""
-    del index
     table = draft.access
     if command.founding and (table.users or table.acls):
         raise stale("the cluster has users or ACLs already, so it needs no founding administrator")
+    after = _with_users(table, command)
+    if len(after.users) > max(MAX_USERS, len(table.users)):
+        text = f"the cluster would have {len(after.users)} users, the limit is {MAX_USERS}"
+        raise over_limit(CountLimit.USERS, text)
+    draft.access = after_local_change(table, after, {change.name for change in command.changes}, index)
+    return pb.MetadataResult()
+
+
+def _with_users(table: AccessControlImage, command: pb.AlterUsers) -> AccessControlImage:
     users = dict(table.users)
     for change in command.changes:
         if not 0 < len(change.name) <= MAX_USER_NAME:
@@ -41,11 +52,7 @@ def alter_users(draft: MetadataImageBuilder, command: pb.AlterUsers, index: int)
             users.pop(change.name, None)
         else:
             users[change.name] = _changed(users.get(change.name) or UserInfo(change.name), change)
-    if len(users) > max(MAX_USERS, len(table.users)):
-        raise over_limit(CountLimit.USERS, f"the cluster would have {len(users)} users, the limit is {MAX_USERS}")
-    if users != table.users:
-        draft.access = AccessControlImage(users, table.acls, _token_users(users))
-    return pb.MetadataResult()
+    return table if users == table.users else replace(table, users=users, token_users=_token_users(users))
 
 
 def _changed(user: UserInfo, change: pb.UserChange) -> UserInfo:
@@ -81,17 +88,36 @@ def _token_users(users: dict[str, UserInfo]) -> dict[str, str]:
 
 def alter_acls(draft: MetadataImageBuilder, command: pb.AlterAcls, index: int) -> pb.MetadataResult:
     """Add ACLs and remove others."""
-    del index
+    table = draft.access
+    after = _with_acls(table, command)
+    if len(after.acls) > max(MAX_ACLS, len(table.acls)):
+        raise over_limit(CountLimit.ACLS, f"the cluster would have {len(after.acls)} ACLs, the limit is {MAX_ACLS}")
+    draft.access = after_local_change(table, after, (), index)
+    return pb.MetadataResult()
+
+
+def _with_acls(table: AccessControlImage, command: pb.AlterAcls) -> AccessControlImage:
     added = [acl_of(record) for record in command.add]
     for acl in added:
         if not (acl.principal and acl.host and acl.operation and acl.resource_type and acl.resource_name):
             raise malformed("an ACL lacks its principal, host, operation or resource")
-    table = draft.access
     acls = table.acls.difference(acl_of(record) for record in command.remove).union(added)
-    if len(acls) > max(MAX_ACLS, len(table.acls)):
-        raise over_limit(CountLimit.ACLS, f"the cluster would have {len(acls)} ACLs, the limit is {MAX_ACLS}")
-    if acls != table.acls:
-        draft.access = replace(table, acls=acls)
+    return table if acls == table.acls else replace(table, acls=acls)
+
+
+def copy_access(draft: MetadataImageBuilder, command: pb.CopyAccess, index: int) -> pb.MetadataResult:
+    """Apply a step of a mirror's copy.
+
+    Its plan keeps the limits of users and ACLs. A step may exceed them, since new denials come before old ones go.
+    """
+    table = draft.access
+    if not 0 < len(command.origin) <= MAX_USER_NAME:
+        raise malformed(f"an origin has 1 to {MAX_USER_NAME} characters")
+    if command.revision != table.copies.revision:
+        raise stale("users or ACLs have changed since the copy was planned")
+    if command.origin not in table.copies.sources and len(table.copies.sources) >= MAX_SOURCES:
+        raise CommandRefused(pb.REFUSAL_LIMIT, f"users were copied from {MAX_SOURCES} clusters, which is the limit")
+    draft.access = after_copy(table, _with_acls(_with_users(table, command.users), command.acls), command, index)
     return pb.MetadataResult()
 
 

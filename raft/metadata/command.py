@@ -118,6 +118,9 @@ RESERVE_LEVEL = 22
 PRIORITY_LEVEL = 23
 """First feature level at which a queue can prefer some of its topics."""
 
+ACCESS_COPY_LEVEL = 23
+"""First feature level at which a mirror keeps users and ACLs in step with its source."""
+
 _LEVELS = {
     "genesis": 0,
     "reassign_partitions": REASSIGNMENT_LEVEL,
@@ -140,6 +143,7 @@ _LEVELS = {
     "alter_backup_reports": BACKUP_REPORT_LEVEL,
     "alter_prefix_quota": PREFIX_QUOTA_LEVEL,
     "note_prefix_usage": PREFIX_QUOTA_LEVEL,
+    "copy_access": ACCESS_COPY_LEVEL,
 }
 """The feature level that a kind of command needs, if it is not 1."""
 

@@ -60,6 +60,8 @@ def _removes_rights(before: MetadataImage, draft: MetadataImageBuilder, command:
             return not before.access.users.keys() <= draft.access.users.keys()
         case "alter_acls":
             return not before.access.acls <= draft.access.acls
+        case "copy_access":
+            return bool(command.copy_access.acls.remove or any(one.delete for one in command.copy_access.users.changes))
         case "alter_quotas":
             return not before.quotas.keys() <= draft.quotas.keys()
         case "alter_prefix_quota":

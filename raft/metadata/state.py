@@ -57,6 +57,7 @@ _HANDLERS: dict[str, Callable[[MetadataImageBuilder, Any, int], pb.MetadataResul
     "configure_schemas": apply_schemas.configure_schemas,
     "alter_users": apply_access.alter_users,
     "alter_acls": apply_access.alter_acls,
+    "copy_access": apply_access.copy_access,
     "alter_quotas": apply_access.alter_quotas,
     "alter_queue": apply_queues.alter_queue,
     "set_tiers": apply_tiers.set_tiers,

@@ -77,7 +77,7 @@ STATE_KINDS = (
     StateKind("group members", ("groups", "__offsets.rebalance", "__offsets.opaque")),
     StateKind("transactions", ("__transactions.transactional_id", "__offsets.staged")),
     StateKind("request ids of CreateTopic", ("requests",)),
-    StateKind("progress of mirrors", ("__offsets.mirror",)),
+    StateKind("progress of mirrors", ("__offsets.mirror", "access.copies")),
     # These describe the cluster itself.
     StateKind("nodes", ("nodes", "voter_change", "restart", "copy_bytes_per_second")),
     StateKind(

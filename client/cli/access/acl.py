@@ -11,6 +11,7 @@ import typer
 from penstock.client import Acl, AclFilter, Admin
 from penstock.client.admin.access import CLUSTER_NAME, Operation, ResourceType
 from penstock.client.backup.plans.acl_text import ANONYMOUS, ANYONE, wildcard_warning
+from penstock.client.cli.access.copies import copy_fields, sources_text, table_with_copies
 from penstock.client.cli.common.acl_text import (
     AclResourcePattern,
     acl_text,
@@ -395,6 +396,7 @@ def _document(acl: Acl) -> dict[str, Any]:
         "prefixed": acl.prefixed,
         "denies": acl.denies,
         "host": acl.host,
+        **copy_fields(copied_from=acl.copied_from),
     }
 
 
@@ -409,4 +411,4 @@ def _table(acls: Sequence[Acl]) -> OutputTable:
         )
         for acl in acls
     ]
-    return OutputTable(COLUMNS, rows)
+    return table_with_copies(COLUMNS, rows, "copied from", [sources_text(acl.copied_from) for acl in acls])

@@ -18,6 +18,7 @@ from penstock.client import (
     UserDescription,
 )
 from penstock.client.checks import invalid
+from penstock.client.cli.access.copies import copy_fields, sources_text, table_with_copies
 from penstock.client.cli.common.arguments import confirm, delete_each, each, finish, with_errors
 from penstock.client.cli.common.output import EXIT_OK, OutputTable, ask, say, show
 from penstock.client.cli.common.times import time_text
@@ -136,7 +137,9 @@ def list_tokens(
         users = [one for one in await admin.list_users() if user in (None, one.name)]
         tokens = [(one.name, token) for one in users for token in one.tokens]
         document = {"tokens": [{"user": name, **token_document(token)} for name, token in tokens]}
-        show(settings, document, OutputTable(TOKEN_COLUMNS, [_token_row(name, token) for name, token in tokens]))
+        rows = [_token_row(name, token) for name, token in tokens]
+        sources = [sources_text(token.copied_from) for _, token in tokens]
+        show(settings, document, table_with_copies(TOKEN_COLUMNS, rows, "copied from", sources))
         return EXIT_OK
 
     return ask(settings, once)
@@ -180,7 +183,8 @@ def revoke_token(
 
 def token_document(token: TokenDescription) -> dict[str, Any]:
     """Return a token as a JSON object, without its secret."""
-    return {name: getattr(token, name) for name in type(token).__dataclass_fields__}
+    fields = {name: getattr(token, name) for name in ("token_id", "description", "created_ms", "expires_ms")}
+    return fields | copy_fields(copied_from=token.copied_from)
 
 
 async def _owners(admin: Admin, token_ids: Sequence[str]) -> dict[str, str | None]:
@@ -243,7 +247,7 @@ def list_(settings: Settings) -> int:
         show(
             settings,
             {"users": [user_document(user) for user in users]},
-            OutputTable(COLUMNS, [_row(one) for one in users]),
+            table_with_copies(COLUMNS, [_row(one) for one in users], "copied", [_copied(one) for one in users]),
         )
         return EXIT_OK
 
@@ -404,7 +408,18 @@ def user_document(user: UserDescription) -> dict[str, Any]:
         "roles": user.roles,
         "passwords": user.passwords,
         "tokens": [token_document(token) for token in user.tokens],
+        **copy_fields(
+            copied_from=user.copied_from, copied_roles=user.copied_roles, has_copied_password=user.has_copied_password
+        ),
     }
+
+
+def _copied(user: UserDescription) -> str | None:
+    """Say from where a user is copied, or else which of its parts are copies."""
+    if user.copied_from:
+        return f"from {sources_text(user.copied_from)}"
+    has_tokens = any(token.copied_from for token in user.tokens)
+    return ",".join(copy_fields(roles=user.copied_roles, password=user.has_copied_password, tokens=has_tokens)) or None
 
 
 def _row(user: UserDescription) -> tuple[str | int | None, ...]:

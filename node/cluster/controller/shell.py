@@ -806,6 +806,8 @@ class Controller:
             command = metadata.MetadataCommand(alter_quotas=request.quotas)
         elif request.WhichOneof("change") == "prefix_quota":
             command = metadata.MetadataCommand(alter_prefix_quota=request.prefix_quota)
+        elif request.WhichOneof("change") == "copy":
+            command = metadata.MetadataCommand(copy_access=request.copy)
         else:
             raise PenstockError(Reason.UNSUPPORTED, "this controller does not know the change: upgrade it")
         await self._reach_level(level_of(command), timeout_s)

@@ -68,9 +68,18 @@ def _access(request: controller.AlterAccessRequest, response: Any, image: Metada
     """Quotas are in the line's `settings`."""
     if response is not None and response.result.refusal:
         return
-    for change in request.users.changes:
-        yield {"user": change.name, **_user(change, is_new=change.name not in image.access.users)}
-    for how, acls in (("added_acl", request.acls.add), ("removed_acl", request.acls.remove)):
+    yield from _users_and_acls(request.users, request.acls, image)
+    for detail in _users_and_acls(request.copy.users, request.copy.acls, image):
+        yield {**detail, "copied_from": request.copy.origin}
+
+
+def _users_and_acls(users: metadata.AlterUsers, rules: metadata.AlterAcls, image: MetadataImage) -> Iterator[Detail]:
+    seen = set[str]()
+    for change in users.changes:
+        is_new = change.name not in image.access.users and change.name not in seen
+        yield {"user": change.name, **_user(change, is_new=is_new)}
+        seen.add(change.name)
+    for how, acls in (("added_acl", rules.add), ("removed_acl", rules.remove)):
         for acl in acls:
             names = {"principal": acl.principal, "host": acl.host, "operation": _name(access.Operation, acl.operation)}
             resource = {"resource_type": _name(access.ResourceType, acl.resource_type), "name": acl.resource_name}

@@ -28,7 +28,8 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_ACL_CHANGES, MAX_USER_NAME, MAX_USER_TOKENS
 from penstock.protocol.reasons import Reason
 from penstock.protocol.scram import HASHES, MAX_ITERATIONS, MIN_ITERATIONS
-from penstock.raft.metadata.access import TokenInfo, UserInfo
+from penstock.raft.metadata.access import AccessControlImage, AclInfo, TokenInfo, UserInfo, acl_item, password_item
+from penstock.raft.metadata.access_copies import ROLE, TOKEN, USER, AccessItem
 from penstock.v1 import access_service_pb2 as pb
 from penstock.v1 import access_service_pb2_grpc as services
 
@@ -133,13 +134,20 @@ class AccessService(services.AccessServiceServicer):
         return user
 
     def _user_message(self, user: UserInfo) -> pb.User:
+        origins = self._changes.table.copies.origins
         return pb.User(
             name=user.name,
             administrator=user.administrator,
             configured_administrator=user.name in self._authorizer.administrators,
             roles=user.roles,
             passwords=sorted(user.scram),  # type: ignore[arg-type]  # numbers of the enum
-            tokens=[_token_message(user.tokens[token_id]) for token_id in sorted(user.tokens)],
+            tokens=[
+                _token_message(token, origins.get(AccessItem(TOKEN, user.name, token_id), ()))
+                for token_id, token in sorted(user.tokens.items())
+            ],
+            copied_from=origins.get(AccessItem(USER, user.name), ()),
+            copied_roles=[role for role in user.roles if AccessItem(ROLE, user.name, role) in origins],
+            has_copied_password=any(password_item(user.name, one) in origins for one in user.scram.values()),
         )
 
     # ---- tokens
@@ -230,7 +238,7 @@ class AccessService(services.AccessServiceServicer):
         numbers = {f"{number:010}": acl for number, acl in enumerate(acls)}
         page_keys, token = page(list(numbers), request.page_size or MAX_PAGE, request.page_token)
         return pb.ListAclsResponse(
-            acls=[message_of_acl(numbers[number]) for number in page_keys],
+            acls=[_listed_acl(numbers[number], image.access) for number in page_keys],
             next_page_token=token,
             metadata_version=image.version,
         )
@@ -299,8 +307,15 @@ def _check_password(password: pb.ScramCredential) -> None:
         raise PenstockError(Reason.INVALID_ARGUMENT, f"a password needs a salt of 1 to {MAX_SALT} bytes, and both keys")
 
 
-def _token_message(token: TokenInfo) -> pb.Token:
+def _listed_acl(acl: AclInfo, table: AccessControlImage) -> pb.Acl:
+    message = message_of_acl(acl)
+    message.copied_from.extend(table.copies.origins.get(acl_item(acl), ()))
+    return message
+
+
+def _token_message(token: TokenInfo, origins: tuple[str, ...]) -> pb.Token:
     return pb.Token(
+        copied_from=origins,
         token_id=token.token_id,
         description=token.description,
         created_ms=token.created_ms,

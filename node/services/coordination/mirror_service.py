@@ -20,6 +20,7 @@ from penstock.node.coordinators.group.mirrors.status import mirror_status
 from penstock.node.guard.access.authorizer import PERMISSIONS
 from penstock.node.process.clock import wall_ms
 from penstock.node.requests.copied_batches import CopiedBatchWriter
+from penstock.node.services.admin.access_copy_service import AccessCopyService
 from penstock.node.services.coordination.router import DEFAULT_TIMEOUT_S, CoordinatorRequestRouter, CoordinatorRpcSpec
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.services.rpc.paging import encode_token, page
@@ -55,7 +56,9 @@ class MirrorService:
         coordinators: LocalGroupCoordinators,
         reader: MetadataReader,
         forwarder: Forwarder | None,
+        access: AccessCopyService,
     ) -> None:
+        self._access = access
         self._batches = batches
         self._coordinators = coordinators
         self._reader = reader
@@ -119,10 +122,23 @@ class MirrorService:
         response.next_page_token = response.next_page_token or token  # the coordinator may know of more partitions
         return response
 
+    async def read_access(self, request: pb.ReadAccessRequest, context: Context) -> pb.ReadAccessResponse:
+        """Return the users and ACLs, for a mirror whose source this cluster is."""
+        return await self._access.read(self._reader, request, context)
+
+    async def copy_access(self, request: pb.CopyAccessRequest, context: Context) -> pb.CopyAccessResponse:
+        """Bring the copies of a source's users and ACLs in step with it."""
+        return await self._access.copy(self._reader, request, context)
+
     def handler(self) -> grpc.GenericRpcHandler:
         """Return the service for the client listener. `twin` has the public messages, with batches as bytes."""
-        copy = grpc.unary_unary_rpc_method_handler(self.copy_batches, twin.CopyBatchesRequest.FromString, _serialized)
-        return grpc.method_handlers_generic_handler(SERVICE, {"CopyBatches": copy, **self._routed()})
+        unary = grpc.unary_unary_rpc_method_handler
+        handlers: dict[str, grpc.RpcMethodHandler[Message, Message]] = {
+            "CopyBatches": unary(self.copy_batches, twin.CopyBatchesRequest.FromString, _serialized),
+            "ReadAccess": unary(self.read_access, pb.ReadAccessRequest.FromString, _serialized),
+            "CopyAccess": unary(self.copy_access, pb.CopyAccessRequest.FromString, _serialized),
+        }
+        return grpc.method_handlers_generic_handler(SERVICE, handlers | self._routed())
 
     def peer_handler(self) -> grpc.GenericRpcHandler:
         """Return the calls that other nodes forward."""

@@ -30,6 +30,7 @@ WITH_RECORDS = frozenset({"Produce", "Publish", "RestoreBatches", "CopyBatches"}
 WITH_LONG_LISTS = frozenset(
     {"CommitOffsets", "StageOffsets", "CopyOffsets", "Join", "Take", "Work", "Settle", "UpdateMirrorState"}
     | {"RestoreMetadata", "RestoreQueueState", "CopyQueueState", "ImportSchemas", "AddAcls", "RemoveAcls"}
+    | {"CopyAccess"}
 )
 """The methods whose limits on items allow requests larger than MAX_PLAIN_REQUEST_BYTES."""
 

@@ -127,6 +127,7 @@ class Acl(_message.Message):
     RESOURCE_NAME_FIELD_NUMBER: _builtins.int
     PREFIXED_FIELD_NUMBER: _builtins.int
     DENIES_FIELD_NUMBER: _builtins.int
+    COPIED_FROM_FIELD_NUMBER: _builtins.int
     principal: _builtins.str
     """as `User:alice`, `Role:writers`; `User:*`: everybody"""
     host: _builtins.str
@@ -138,6 +139,10 @@ class Acl(_message.Message):
     prefixed: _builtins.bool
     """all resources whose names begin with resource_name"""
     denies: _builtins.bool
+    @_builtins.property
+    def copied_from(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """only in the answer of ListAcls: see User"""
+
     def __init__(
         self,
         *,
@@ -148,10 +153,11 @@ class Acl(_message.Message):
         resource_name: _builtins.str = ...,
         prefixed: _builtins.bool = ...,
         denies: _builtins.bool = ...,
+        copied_from: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["denies", b"denies", "host", b"host", "operation", b"operation", "prefixed", b"prefixed", "principal", b"principal", "resource_name", b"resource_name", "resource_type", b"resource_type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied_from", b"copied_from", "denies", b"denies", "host", b"host", "operation", b"operation", "prefixed", b"prefixed", "principal", b"principal", "resource_name", b"resource_name", "resource_type", b"resource_type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -346,6 +352,9 @@ class User(_message.Message):
     PASSWORDS_FIELD_NUMBER: _builtins.int
     TOKENS_FIELD_NUMBER: _builtins.int
     CONFIGURED_ADMINISTRATOR_FIELD_NUMBER: _builtins.int
+    COPIED_FROM_FIELD_NUMBER: _builtins.int
+    COPIED_ROLES_FIELD_NUMBER: _builtins.int
+    HAS_COPIED_PASSWORD_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     administrator: _builtins.bool
     """may do everything"""
@@ -353,6 +362,7 @@ class User(_message.Message):
     """Whether the answering node lists the user in security.administrators. At that node the user may do everything,
     whatever `administrator` says.
     """
+    has_copied_password: _builtins.bool
     @_builtins.property
     def roles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -361,6 +371,12 @@ class User(_message.Message):
 
     @_builtins.property
     def tokens(self) -> _containers.RepeatedCompositeFieldContainer[Global___Token]: ...
+    @_builtins.property
+    def copied_from(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The sources whose mirrors keep it in step, each as its cluster id, `/`, and its UUID. None: it was made here."""
+
+    @_builtins.property
+    def copied_roles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -370,10 +386,13 @@ class User(_message.Message):
         passwords: _abc.Iterable[Global___ScramMechanism.ValueType] | None = ...,
         tokens: _abc.Iterable[Global___Token] | None = ...,
         configured_administrator: _builtins.bool = ...,
+        copied_from: _abc.Iterable[_builtins.str] | None = ...,
+        copied_roles: _abc.Iterable[_builtins.str] | None = ...,
+        has_copied_password: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["administrator", b"administrator", "configured_administrator", b"configured_administrator", "name", b"name", "passwords", b"passwords", "roles", b"roles", "tokens", b"tokens"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["administrator", b"administrator", "configured_administrator", b"configured_administrator", "copied_from", b"copied_from", "copied_roles", b"copied_roles", "has_copied_password", b"has_copied_password", "name", b"name", "passwords", b"passwords", "roles", b"roles", "tokens", b"tokens"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -387,11 +406,16 @@ class Token(_message.Message):
     DESCRIPTION_FIELD_NUMBER: _builtins.int
     CREATED_MS_FIELD_NUMBER: _builtins.int
     EXPIRES_MS_FIELD_NUMBER: _builtins.int
+    COPIED_FROM_FIELD_NUMBER: _builtins.int
     token_id: _builtins.str
     description: _builtins.str
     created_ms: _builtins.int
     expires_ms: _builtins.int
     """0: never"""
+    @_builtins.property
+    def copied_from(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """see User"""
+
     def __init__(
         self,
         *,
@@ -399,10 +423,11 @@ class Token(_message.Message):
         description: _builtins.str = ...,
         created_ms: _builtins.int = ...,
         expires_ms: _builtins.int = ...,
+        copied_from: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "description", b"description", "expires_ms", b"expires_ms", "token_id", b"token_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied_from", b"copied_from", "created_ms", b"created_ms", "description", b"description", "expires_ms", b"expires_ms", "token_id", b"token_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

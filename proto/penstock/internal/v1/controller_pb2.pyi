@@ -179,6 +179,7 @@ class AlterAccessRequest(_message.Message):
     ACLS_FIELD_NUMBER: _builtins.int
     QUOTAS_FIELD_NUMBER: _builtins.int
     PREFIX_QUOTA_FIELD_NUMBER: _builtins.int
+    COPY_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def users(self) -> _metadata_pb2.AlterUsers: ...
     @_builtins.property
@@ -187,6 +188,8 @@ class AlterAccessRequest(_message.Message):
     def quotas(self) -> _metadata_pb2.AlterQuotas: ...
     @_builtins.property
     def prefix_quota(self) -> _metadata_pb2.AlterPrefixQuota: ...
+    @_builtins.property
+    def copy(self) -> _metadata_pb2.CopyAccess: ...
     def __init__(
         self,
         *,
@@ -194,12 +197,13 @@ class AlterAccessRequest(_message.Message):
         acls: _metadata_pb2.AlterAcls | None = ...,
         quotas: _metadata_pb2.AlterQuotas | None = ...,
         prefix_quota: _metadata_pb2.AlterPrefixQuota | None = ...,
+        copy: _metadata_pb2.CopyAccess | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["acls", b"acls", "change", b"change", "prefix_quota", b"prefix_quota", "quotas", b"quotas", "users", b"users"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["acls", b"acls", "change", b"change", "copy", b"copy", "prefix_quota", b"prefix_quota", "quotas", b"quotas", "users", b"users"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acls", b"acls", "change", b"change", "prefix_quota", b"prefix_quota", "quotas", b"quotas", "users", b"users"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acls", b"acls", "change", b"change", "copy", b"copy", "prefix_quota", b"prefix_quota", "quotas", b"quotas", "users", b"users"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_change: _TypeAlias = _typing.Literal["users", "acls", "quotas", "prefix_quota"]  # noqa: Y015
+    _WhichOneofReturnType_change: _TypeAlias = _typing.Literal["users", "acls", "quotas", "prefix_quota", "copy"]  # noqa: Y015
     _WhichOneofArgType_change: _TypeAlias = _typing.Literal["change", b"change"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_change) -> _WhichOneofReturnType_change | None: ...
 

@@ -41,6 +41,29 @@ SCHEMA_MODE_IMPORT: SchemaMode.ValueType  # 3
 """the caller chooses a new schema's id and version"""
 Global___SchemaMode: _TypeAlias = SchemaMode  # noqa: Y015
 
+class _AccessKind:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _AccessKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_AccessKind.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    ACCESS_KIND_UNSPECIFIED: _AccessKind.ValueType  # 0
+    ACCESS_KIND_USER: _AccessKind.ValueType  # 1
+    ACCESS_KIND_TOKEN: _AccessKind.ValueType  # 2
+    ACCESS_KIND_PASSWORD: _AccessKind.ValueType  # 3
+    ACCESS_KIND_ROLE: _AccessKind.ValueType  # 4
+    ACCESS_KIND_ACL: _AccessKind.ValueType  # 5
+
+class AccessKind(_AccessKind, metaclass=_AccessKindEnumTypeWrapper): ...
+
+ACCESS_KIND_UNSPECIFIED: AccessKind.ValueType  # 0
+ACCESS_KIND_USER: AccessKind.ValueType  # 1
+ACCESS_KIND_TOKEN: AccessKind.ValueType  # 2
+ACCESS_KIND_PASSWORD: AccessKind.ValueType  # 3
+ACCESS_KIND_ROLE: AccessKind.ValueType  # 4
+ACCESS_KIND_ACL: AccessKind.ValueType  # 5
+Global___AccessKind: _TypeAlias = AccessKind  # noqa: Y015
+
 class _Refusal:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -152,6 +175,7 @@ class MetadataCommand(_message.Message):
     ALTER_BACKUP_REPORTS_FIELD_NUMBER: _builtins.int
     ALTER_PREFIX_QUOTA_FIELD_NUMBER: _builtins.int
     NOTE_PREFIX_USAGE_FIELD_NUMBER: _builtins.int
+    COPY_ACCESS_FIELD_NUMBER: _builtins.int
     feature_level: _builtins.int
     """The feature level that this command needs. If it is above the cluster's level, the command is refused. If it is
     above what this version supports, the node stops.
@@ -264,6 +288,10 @@ class MetadataCommand(_message.Message):
     def note_prefix_usage(self) -> Global___NotePrefixUsage:
         """feature level 22"""
 
+    @_builtins.property
+    def copy_access(self) -> Global___CopyAccess:
+        """feature level 23"""
+
     def __init__(
         self,
         *,
@@ -302,12 +330,13 @@ class MetadataCommand(_message.Message):
         alter_backup_reports: Global___AlterBackupReports | None = ...,
         alter_prefix_quota: Global___AlterPrefixQuota | None = ...,
         note_prefix_usage: Global___NotePrefixUsage | None = ...,
+        copy_access: Global___CopyAccess | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_backup_reports", b"alter_backup_reports", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_prefix_quota", b"alter_prefix_quota", "alter_queue", b"alter_queue", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_prefix_usage", b"note_prefix_usage", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node", "reserve_restart", b"reserve_restart", "set_copy_throttle", b"set_copy_throttle", "set_tiers", b"set_tiers"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_backup_reports", b"alter_backup_reports", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_prefix_quota", b"alter_prefix_quota", "alter_queue", b"alter_queue", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "copy_access", b"copy_access", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_prefix_usage", b"note_prefix_usage", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node", "reserve_restart", b"reserve_restart", "set_copy_throttle", b"set_copy_throttle", "set_tiers", b"set_tiers"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_backup_reports", b"alter_backup_reports", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_prefix_quota", b"alter_prefix_quota", "alter_queue", b"alter_queue", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "feature_level", b"feature_level", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_prefix_usage", b"note_prefix_usage", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node", "reserve_restart", b"reserve_restart", "set_copy_throttle", b"set_copy_throttle", "set_tiers", b"set_tiers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_backup_reports", b"alter_backup_reports", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_prefix_quota", b"alter_prefix_quota", "alter_queue", b"alter_queue", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "copy_access", b"copy_access", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "feature_level", b"feature_level", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_prefix_usage", b"note_prefix_usage", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node", "reserve_restart", b"reserve_restart", "set_copy_throttle", b"set_copy_throttle", "set_tiers", b"set_tiers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["genesis", "raise_feature_level", "register_node", "fence_node", "drain_node", "admit_voter", "create_topic", "alter_topic_config", "add_partitions", "delete_topic", "alter_isr", "elect_leaders", "alter_replicas", "allocate_producer_ids", "reassign_partitions", "complete_reassignments", "note_store_state", "alter_groups", "register_schema", "delete_schemas", "configure_schemas", "alter_users", "alter_acls", "alter_quotas", "remove_node", "change_voters", "identify_cluster", "alter_queue", "reserve_restart", "set_copy_throttle", "set_tiers", "alter_backup_reports", "alter_prefix_quota", "note_prefix_usage"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["genesis", "raise_feature_level", "register_node", "fence_node", "drain_node", "admit_voter", "create_topic", "alter_topic_config", "add_partitions", "delete_topic", "alter_isr", "elect_leaders", "alter_replicas", "allocate_producer_ids", "reassign_partitions", "complete_reassignments", "note_store_state", "alter_groups", "register_schema", "delete_schemas", "configure_schemas", "alter_users", "alter_acls", "alter_quotas", "remove_node", "change_voters", "identify_cluster", "alter_queue", "reserve_restart", "set_copy_throttle", "set_tiers", "alter_backup_reports", "alter_prefix_quota", "note_prefix_usage", "copy_access"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -2424,6 +2453,7 @@ class AccessRecord(_message.Message):
 
     USERS_FIELD_NUMBER: _builtins.int
     ACLS_FIELD_NUMBER: _builtins.int
+    COPIES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def users(self) -> _containers.RepeatedCompositeFieldContainer[Global___UserRecord]:
         """by name"""
@@ -2432,19 +2462,228 @@ class AccessRecord(_message.Message):
     def acls(self) -> _containers.RepeatedCompositeFieldContainer[Global___AclRecord]:
         """in order"""
 
+    @_builtins.property
+    def copies(self) -> Global___AccessCopiesRecord:
+        """feature level 23; absent: no mirror has copied any"""
+
     def __init__(
         self,
         *,
         users: _abc.Iterable[Global___UserRecord] | None = ...,
         acls: _abc.Iterable[Global___AclRecord] | None = ...,
+        copies: Global___AccessCopiesRecord | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["copies", b"copies"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acls", b"acls", "users", b"users"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acls", b"acls", "copies", b"copies", "users", b"users"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___AccessRecord: _TypeAlias = AccessRecord  # noqa: Y015
+
+@_typing.final
+class CopyAccess(_message.Message):
+    """A step of a mirror's copy of users and ACLs. It is applied completely or not at all."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ORIGIN_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    COMPLETES_FIELD_NUMBER: _builtins.int
+    USERS_FIELD_NUMBER: _builtins.int
+    ACLS_FIELD_NUMBER: _builtins.int
+    CLAIMED_FIELD_NUMBER: _builtins.int
+    RELEASED_FIELD_NUMBER: _builtins.int
+    origin: _builtins.str
+    """see penstock.v1.SourceUsers"""
+    revision: _builtins.int
+    """refused unless AccessCopiesRecord has this one"""
+    version: _builtins.int
+    """of the source's metadata"""
+    completes: _builtins.bool
+    """it is the last step for this version"""
+    @_builtins.property
+    def users(self) -> Global___AlterUsers: ...
+    @_builtins.property
+    def acls(self) -> Global___AlterAcls: ...
+    @_builtins.property
+    def claimed(self) -> _containers.RepeatedCompositeFieldContainer[Global___AccessItem]:
+        """These get the origin, or lose it. Each exists after the changes, or is a copy that was removed."""
+
+    @_builtins.property
+    def released(self) -> _containers.RepeatedCompositeFieldContainer[Global___AccessItem]: ...
+    def __init__(
+        self,
+        *,
+        origin: _builtins.str = ...,
+        revision: _builtins.int = ...,
+        version: _builtins.int = ...,
+        completes: _builtins.bool = ...,
+        users: Global___AlterUsers | None = ...,
+        acls: Global___AlterAcls | None = ...,
+        claimed: _abc.Iterable[Global___AccessItem] | None = ...,
+        released: _abc.Iterable[Global___AccessItem] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["acls", b"acls", "users", b"users"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acls", b"acls", "claimed", b"claimed", "completes", b"completes", "origin", b"origin", "released", b"released", "revision", b"revision", "users", b"users", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CopyAccess: _TypeAlias = CopyAccess  # noqa: Y015
+
+@_typing.final
+class AccessItem(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KIND_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    ACL_FIELD_NUMBER: _builtins.int
+    kind: Global___AccessKind.ValueType
+    user: _builtins.str
+    name: _builtins.str
+    """a token's id, a role's name, or a password's fingerprint"""
+    @_builtins.property
+    def acl(self) -> Global___AclRecord: ...
+    def __init__(
+        self,
+        *,
+        kind: Global___AccessKind.ValueType = ...,
+        user: _builtins.str = ...,
+        name: _builtins.str = ...,
+        acl: Global___AclRecord | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["acl", b"acl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acl", b"acl", "kind", b"kind", "name", b"name", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AccessItem: _TypeAlias = AccessItem  # noqa: Y015
+
+@_typing.final
+class AccessCopiesRecord(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REVISION_FIELD_NUMBER: _builtins.int
+    SOURCES_FIELD_NUMBER: _builtins.int
+    COPIES_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    """counts the changes of users and ACLs"""
+    @_builtins.property
+    def sources(self) -> _containers.RepeatedCompositeFieldContainer[Global___AccessSourceRecord]:
+        """by origin"""
+
+    @_builtins.property
+    def copies(self) -> _containers.RepeatedCompositeFieldContainer[Global___AccessCopyRecord]:
+        """in order, the removed ones last"""
+
+    def __init__(
+        self,
+        *,
+        revision: _builtins.int = ...,
+        sources: _abc.Iterable[Global___AccessSourceRecord] | None = ...,
+        copies: _abc.Iterable[Global___AccessCopyRecord] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copies", b"copies", "revision", b"revision", "sources", b"sources"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AccessCopiesRecord: _TypeAlias = AccessCopiesRecord  # noqa: Y015
+
+@_typing.final
+class AccessSourceRecord(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ORIGIN_FIELD_NUMBER: _builtins.int
+    BEGUN_FIELD_NUMBER: _builtins.int
+    COMPLETED_FIELD_NUMBER: _builtins.int
+    origin: _builtins.str
+    begun: _builtins.int
+    """The source's metadata versions whose copy has begun, and has ended."""
+    completed: _builtins.int
+    def __init__(
+        self,
+        *,
+        origin: _builtins.str = ...,
+        begun: _builtins.int = ...,
+        completed: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["begun", b"begun", "completed", b"completed", "origin", b"origin"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AccessSourceRecord: _TypeAlias = AccessSourceRecord  # noqa: Y015
+
+@_typing.final
+class AccessCopyRecord(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ITEM_FIELD_NUMBER: _builtins.int
+    SOURCES_FIELD_NUMBER: _builtins.int
+    REMOVED_VERSION_FIELD_NUMBER: _builtins.int
+    removed_version: _builtins.int
+    """0: it exists"""
+    @_builtins.property
+    def item(self) -> Global___AccessItem: ...
+    @_builtins.property
+    def sources(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """indexes of AccessCopiesRecord.sources"""
+
+    def __init__(
+        self,
+        *,
+        item: Global___AccessItem | None = ...,
+        sources: _abc.Iterable[_builtins.int] | None = ...,
+        removed_version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["item", b"item"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["item", b"item", "removed_version", b"removed_version", "sources", b"sources"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AccessCopyRecord: _TypeAlias = AccessCopyRecord  # noqa: Y015
+
+@_typing.final
+class SourceUsersContent(_message.Message):
+    """The `content` of penstock.v1.SourceUsers."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ACCESS_FIELD_NUMBER: _builtins.int
+    ADMINISTRATORS_FIELD_NUMBER: _builtins.int
+    IS_COMPLETE_FIELD_NUMBER: _builtins.int
+    is_complete: _builtins.bool
+    """always true, and last, so that a part is not taken for the whole"""
+    @_builtins.property
+    def access(self) -> Global___AccessRecord:
+        """without ACLs"""
+
+    @_builtins.property
+    def administrators(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """also those who are so by an ACL or by a node's settings"""
+
+    def __init__(
+        self,
+        *,
+        access: Global___AccessRecord | None = ...,
+        administrators: _abc.Iterable[_builtins.str] | None = ...,
+        is_complete: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["access", b"access"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "administrators", b"administrators", "is_complete", b"is_complete"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SourceUsersContent: _TypeAlias = SourceUsersContent  # noqa: Y015
 
 @_typing.final
 class UserRecord(_message.Message):
