@@ -8,12 +8,13 @@ import stat
 import threading
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from penstock import _system
 from penstock.client.backup.errors import MISSING, BackupError, DamagedObjectError, DiskReadError
 from penstock.client.backup.formats.backup_format import UNFINISHED
+from penstock.client.backup.locations.folder_owner import advice_for, give, is_root, opened_folder
 from penstock.client.backup.plans.backup_plan import StoredObjectInfo
 
 RANGE_READERS = 64
@@ -139,24 +140,24 @@ class FolderObjectStore:
         """See ObjectStore."""
         return await asyncio.to_thread(self._write, name, content, _link)
 
-    def _write(self, name: str, content: bytes, publish: Callable[[Path, Path], bool]) -> bool:
+    def _write(self, name: str, content: bytes, publish: Callable[[int, str, str], bool]) -> bool:
         """Write a file under another name, and return whether `publish` has given it its own."""
-        path = self._root / name
-        unfinished = path.with_name(f"{path.name}-{secrets.token_hex(4)}{UNFINISHED}")
-        with _named(self._root):
-            self._root.mkdir(mode=0o700, parents=True, exist_ok=True)
-            path.parent.mkdir(mode=0o700, exist_ok=True)
-            descriptor = os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        path = Path(name)
+        unfinished = f"{path.name}-{secrets.token_hex(4)}{UNFINISHED}"
+        with _named(self._root, name), opened_folder(self._root, path.parent, makes=True) as (folder, owner):
+            descriptor = os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=folder)
             try:
                 with os.fdopen(descriptor, "wb") as file:
+                    give(descriptor, owner)
                     file.write(content)
                     file.flush()
                     _system.sync_file(descriptor)
-                is_written = publish(unfinished, path)
+                is_written = publish(folder, unfinished, path.name)
             except BaseException:
-                unfinished.unlink(missing_ok=True)
+                with suppress(FileNotFoundError):
+                    os.unlink(unfinished, dir_fd=folder)
                 raise
-            _sync_folder(path.parent)
+            _system.sync_file(folder)
         return is_written
 
     async def delete(self, names: Collection[str]) -> None:
@@ -164,39 +165,37 @@ class FolderObjectStore:
         await asyncio.to_thread(self._delete, names)
 
     def _delete(self, names: Collection[str]) -> None:
-        with _named(self._root):
-            for name in names:
-                (self._root / name).unlink(missing_ok=True)
+        for name in names:
+            with _named(self._root, name), suppress(FileNotFoundError):
+                if is_root():  # the owner's links must not lead root to other files
+                    with opened_folder(self._root, Path(name).parent, makes=False) as folder:
+                        os.unlink(Path(name).name, dir_fd=folder.descriptor)
+                else:
+                    (self._root / name).unlink()
 
 
-def _replace(unfinished: Path, path: Path) -> bool:
-    unfinished.replace(path)
+def _replace(folder: int, unfinished: str, name: str) -> bool:
+    os.replace(unfinished, name, src_dir_fd=folder, dst_dir_fd=folder)
     return True
 
 
-def _link(unfinished: Path, path: Path) -> bool:
+def _link(folder: int, unfinished: str, name: str) -> bool:
     """Rename a file unless the new name is taken. That is atomic if the file system has hard links."""
     is_free = False
     try:
-        os.link(unfinished, path)
+        os.link(unfinished, name, src_dir_fd=folder, dst_dir_fd=folder, follow_symlinks=False)
         is_free = True
     except FileExistsError:
         pass
     except OSError as error:
         if error.errno not in _NO_HARD_LINKS:
             raise
-        if not os.path.lexists(path):
-            return _replace(unfinished, path)
-    unfinished.unlink()
+        try:
+            os.lstat(name, dir_fd=folder)
+        except FileNotFoundError:
+            return _replace(folder, unfinished, name)
+    os.unlink(unfinished, dir_fd=folder)
     return is_free
-
-
-def _sync_folder(folder: Path) -> None:
-    descriptor = os.open(folder, os.O_RDONLY)
-    try:
-        _system.sync_file(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 @contextmanager
@@ -210,15 +209,18 @@ def _if_present() -> Iterator[None]:
 
 
 @contextmanager
-def _named(root: Path) -> Iterator[None]:
-    """Turn an OSError into a BackupError that names the folder. FileNotFoundError is raised unchanged."""
+def _named(root: Path, name: str = "") -> Iterator[None]:
+    """Turn an OSError into a BackupError that names the folder and the object. FileNotFoundError stays unchanged."""
     try:
         yield
     except FileNotFoundError:
         raise
     except OSError as error:
+        if name:
+            error.filename = root / name
         raise _named_error(root, error) from error
 
 
 def _named_error(root: Path, error: OSError) -> BackupError:
-    return BackupError(f"folder {root}: {error.strerror or error}: {error.filename or ''}".rstrip(": "))
+    text = f"folder {root}: {error.strerror or error}: {error.filename or ''}".rstrip(": ")
+    return BackupError(f"{text}. {advice}" if (advice := advice_for(root, error)) else text)

@@ -179,7 +179,7 @@ async def test_what_an_interrupted_write_leaves_in_a_folder_is_pruned(files, mon
     location, unneeded = await filled(files, "main")
     before = files.names()
     with monkeypatch.context() as patch:
-        patch.setattr(Path, "replace", lambda *_: None)
+        patch.setattr(os, "replace", lambda *_, **__: None)
         await location.store.write(SEGMENT, b"half")
     (left,) = files.names() - before
     await write_backup(location, NEW, {"orders": [[SECOND]]})

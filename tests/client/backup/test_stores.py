@@ -39,7 +39,7 @@ async def test_a_folder_is_scanned_in_passes(tmp_path: Path, monkeypatch: pytest
 
 
 async def test_a_folder_without_hard_links_looks_first(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def refused(*_: object) -> None:
+    def refused(*_: object, **__: object) -> None:
         raise OSError(errno.EPERM, "Operation not permitted")
 
     monkeypatch.setattr(os, "link", refused)

@@ -31,6 +31,7 @@ OF_THE_MACHINE = {
 }
 """The modules with the real dependencies, what probes ports, and what looks after forks and exits."""
 BESIDE_THE_LOOP = (
+    "backup/locations/folder_owner.py",
     "backup/locations/folder_store.py",
     "backup/locations/s3_loop.py",
     "backup/locations/s3_store.py",
