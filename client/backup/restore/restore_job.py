@@ -57,7 +57,7 @@ from penstock.client.backup.plans.restore_plan import (
     with_damage,
 )
 from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.restore.backup_choice import latest_of_other_cluster, names_before
+from penstock.client.backup.restore.backup_choice import BackupBefore, latest_of_other_cluster
 from penstock.client.backup.restore.backup_reader import PARTITIONS_AT_ONCE as PARTITIONS_AT_ONCE
 from penstock.client.backup.restore.backup_reader import BackupReader as BackupReader
 from penstock.client.backup.restore.metadata_restore import MetadataRestore
@@ -121,7 +121,7 @@ class RestoreJob:
         self._now_ms = now_ms
 
     async def find_backup(
-        self, name: str | None, wishes: RestoreOptions, *, validate_only: bool, before_ms: int | None = None
+        self, name: str | None, wishes: RestoreOptions, *, validate_only: bool, before: BackupBefore | None = None
     ) -> BackupManifest:
         """Return the backup to restore: by the beginning of its name, or before a time. Raises BackupError."""
         if wishes.takes_over or wishes.attaches:
@@ -132,19 +132,19 @@ class RestoreJob:
                 self._repository.store = DryRunStore(self._repository.store, self._cluster.now_ms())
             now_ms = self._cluster.now_ms()
             self.result.notes += await save_later_records(self._repository, cluster_uuid, now_ms, topic_ids)
-        manifest = await (self._repository.find(name) if name else self._default_backup(wishes, before_ms))
+        manifest = await (self._repository.find(name) if name else self._default_backup(wishes, before))
         if not manifest.topics:
             self.say(await self._no_topic(manifest))
         elif manifest.omitted and not (wishes.topics or wishes.renames):
             await self._tell_omitted(manifest)
         return manifest
 
-    async def _default_backup(self, options: RestoreOptions, before_ms: int | None) -> BackupManifest:
+    async def _default_backup(self, options: RestoreOptions, before: BackupBefore | None) -> BackupManifest:
         """Return the backup from which an interrupted restore of these topics has begun, or else the latest one."""
-        names = await names_before(self._repository, before_ms)
+        names = await (self._repository.names() if before is None else before.names(self._repository))
         if (interrupted := await self._interrupted(options, names)) is not None:
             return interrupted
-        latest = await self._repository.find(names[-1] if names and before_ms is not None else None)
+        latest = await self._repository.find(names[-1] if names and before is not None else None)
         latest = await self._of_lost_cluster(latest) or latest
         try:
             # `targets` raises if a backup lacks the topics. Then the error names the newest backup that has them.

@@ -22,7 +22,7 @@ from penstock.client.backup.locations.repository import (
     damaged_objects,
 )
 from penstock.client.backup.locations.stored_segments import SavedLogs, StoredSegment
-from penstock.client.backup.restore.backup_choice import names_before
+from penstock.client.backup.restore.backup_choice import BackupBefore
 
 LOGS_AT_ONCE = 4
 ROUNDS = 10
@@ -39,15 +39,15 @@ class Damage(NamedTuple):
 
 @asynccontextmanager
 async def leased_verify_job(
-    repository: BackupRepository, name: str | None, before_ms: int | None = None
+    repository: BackupRepository, name: str | None, before: BackupBefore | None = None
 ) -> AsyncIterator["VerifyJob"]:
     """Yield the job for one backup, by its name or its time, or for all. None of them is pruned meanwhile."""
 
     async def choose() -> BackupManifest:
-        return await repository.find(name or max(await names_before(repository, before_ms), default=None))
+        return await repository.find(name if before is None else max(await before.names(repository), default=None))
 
     async with AsyncExitStack() as stack:
-        if name or before_ms is not None:
+        if name or before is not None:
             chosen = await stack.enter_async_context(leases.reading_chosen(repository, choose))
             name = name if name and not chosen.name.startswith(name) else chosen.name  # a copy has a name of its own
         elif names := await repository.names():

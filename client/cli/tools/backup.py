@@ -19,6 +19,7 @@ from penstock.client.backup.calls.reports import RunReporter
 from penstock.client.backup.create import prune_job
 from penstock.client.backup.create.backup_job import BackupJob, BackupProgress
 from penstock.client.backup.create.backup_run import back_up
+from penstock.client.backup.create.clock_check import check_clock
 from penstock.client.backup.create.prune_job import KeptBackups
 from penstock.client.backup.errors import NAMED
 from penstock.client.backup.formats.backup_format import BackupManifest, LostOffsets
@@ -27,22 +28,23 @@ from penstock.client.backup.locations.repository import BackupRepository
 from penstock.client.backup.plans.expiry import BackupExpiry
 from penstock.client.backup.plans.state_kinds import STATE_KINDS
 from penstock.client.backup.rate_limiter import ByteRateLimiter
+from penstock.client.backup.restore.backup_choice import times_of
+from penstock.client.backup.restore.backup_times import BackupTime
 from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions, RestoreProgress
 from penstock.client.backup.restore.verify_job import Damage, leased_verify_job
 from penstock.client.cli.common.arguments import bytes_option
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, EXIT_UNHEALTHY, Cell, OutputTable, say, show
 from penstock.client.cli.common.terminal import ProgressBar
-from penstock.client.cli.common.times import parse_duration, parse_time
-from penstock.client.cli.settings import Settings, command
+from penstock.client.cli.common.times import parse_duration, time_text
+from penstock.client.cli.settings import Format, Settings, command
 from penstock.client.cli.tools.backup_reports import register_unregister
 from penstock.client.cli.tools.backup_service import RETRY_MS as RETRY_MS
 from penstock.client.cli.tools.backup_service import repeat
+from penstock.client.cli.tools.backup_times import before_fields, before_option, time_cell
 from penstock.protocol.printable import printable
 
 EXIT_INTERRUPTED = 130
 MIN_EVERY_MS = 1_000
-LAST_TIME_MS = 253_402_300_799_000
-"""The end of the year 9999, after which no backup can be named."""
 
 Place = Annotated[str, typer.Argument(metavar="PLACE", help="A folder, or s3://BUCKET/PREFIX.", show_default=False)]
 Name = Annotated[
@@ -77,7 +79,7 @@ Before = Annotated[
     typer.Option(
         "--before",
         metavar="TIME",
-        help="The last backup before a time, as 2026-01-31T14:00Z, or -2h for two hours ago.",
+        help="The last backup before a time, as 2026-01-31T14:00Z, or -2h for two hours ago. Without a zone: UTC.",
     ),
 ]
 TakeOver = Annotated[
@@ -192,13 +194,19 @@ def create(  # noqa: PLR0913  the options of the command
             bar.enter_context(
                 ProgressBar(lambda: (progress.read_records, f"{size_text(progress.read_bytes)} read"), None)
             )
-            run = job.run(topics or (), takes_over=take_over, skips_missing=skip_missing)
+            run = _with_clock_check(job, job.run(topics or (), takes_over=take_over, skips_missing=skip_missing))
             pruned = await back_up(job, run, kept, on_made=show_created, on_failed=show_outcome)
         for line in _other_clusters(pruned.plan) if pruned is not None else ():
             say(line)
         return EXIT_UNHEALTHY if progress.lost else EXIT_OK
 
     return with_cluster(settings, once) if every_ms is None else asyncio.run(repeat(settings, once, every_ms))
+
+
+async def _with_clock_check(job: BackupJob, run: Awaitable[BackupManifest]) -> BackupManifest:
+    manifest = await run
+    await check_clock(job, manifest)
+    return manifest
 
 
 def _every_option(text: str | None, *, is_for_once: bool) -> int | None:
@@ -240,14 +248,6 @@ def _other_clusters(plan: BackupExpiry) -> list[str]:
     return [f"{text}. {advice}" for text in (*clusters, *topics)]
 
 
-def _before_option(text: str | None, name: str | None) -> int | None:
-    """Parse --before, in ms since 1970."""
-    if text is not None and name:
-        raise typer.BadParameter("it chooses the backup, so leave --backup out", param_hint="--before")
-    before_ms = None if text is None else parse_time(text, "--before")
-    return None if before_ms is None else min(max(before_ms, 0), LAST_TIME_MS)
-
-
 def _wall_ms() -> int:
     return int(time.time() * 1000)
 
@@ -275,8 +275,10 @@ def list_(settings: Settings, place: Place) -> int:
             notes += [f"The latest backup of cluster {printable(uuid)} is {name}." for uuid, name in latest.items()]
         if owner is not None:
             notes.append(f"This location has the only copy of old records of cluster {owner}. Delete nothing by hand.")
-        document = {"backups": [_document(one) for one in manifests], "tiers_of": owner, "held": held}
-        show(settings, document, OutputTable(COLUMNS, [_row(one) for one in manifests]), *notes)
+        times = await times_of(repository, manifests)
+        backups = [_document(one) | {"time": time_text(times[one.name].likely_ms)} for one in manifests]
+        document = {"backups": backups, "tiers_of": owner, "held": held}
+        show(settings, document, _list_table(settings, manifests, times), *notes)
         return EXIT_FAILED if damaged else EXIT_OK
 
     return asyncio.run(once())
@@ -291,14 +293,12 @@ def verify(settings: Settings, place: Place, *, name: VerifiedName = None, befor
     \b
     Example: penstock backup verify s3://backups/main
     """
-    before_ms = _before_option(before, name)
+    search = before_option(before, name)
 
     async def once() -> int:
-        async with leased_verify_job(BackupRepository(place), name, before_ms) as job:
+        async with leased_verify_job(BackupRepository(place), name, search) as job:
             with ProgressBar(lambda: (job.read_bytes, f"{size_text(job.read_bytes)} read"), await job.open()):
                 damaged = await job.run()
-        if before_ms is not None and job.backups:
-            say(f"the last backup before that time is {max(job.backups)}")
         for note in job.notes:
             say(note)
         intact = sorted(job.backups.keys() - {backup for one in damaged for backup in one.backups})
@@ -310,6 +310,7 @@ def verify(settings: Settings, place: Place, *, name: VerifiedName = None, befor
                 for one, _ in damaged
             ],
             "newest_whole": intact[-1] if intact else None,
+            **before_fields(search),
         }
         newest = f"damaged; the newest whole one is {intact[-1]}" if intact else "damaged; none is whole"
         summary = f"{count_text(len(job.backups), 'backup')}, {size_text(job.read_bytes)}: " + (
@@ -370,6 +371,16 @@ def _damage_table(damaged: Sequence[Damage]) -> OutputTable:
         row = one.name, one.problem, ", ".join(backups)
         rows += [(*row, *lost) for lost in one.lost] or [(*row, *NOTHING)]
     return OutputTable(("object", "problem", "backups", *LostOffsets._fields), rows)
+
+
+def _list_table(
+    settings: Settings, manifests: Sequence[BackupManifest], times: Mapping[str, BackupTime]
+) -> OutputTable:
+    """Return the table of `list`. People get a column of true times if a name misleads; TSV keeps its columns."""
+    cells = [time_cell(one.name, times[one.name]) for one in manifests]
+    if settings.format is Format.TSV or not any(cells):
+        return OutputTable(COLUMNS, [_row(one) for one in manifests])
+    return OutputTable((*COLUMNS, "time"), [(*_row(one), cell) for one, cell in zip(manifests, cells, strict=True)])
 
 
 def _row(manifest: BackupManifest) -> tuple[str | int, ...]:
@@ -481,7 +492,7 @@ def restore(  # noqa: PLR0913  the options of the command
         with_needed_schemas=metadata is None,
         ignores_schema_ids=ignore_schema_ids,
     )
-    pace, before_ms = pace_of(rate), _before_option(before, name)
+    pace, search = pace_of(rate), before_option(before, name)
 
     async def once(cluster: BackupAdmin) -> int:
         repository = BackupRepository(place)
@@ -493,7 +504,7 @@ def restore(  # noqa: PLR0913  the options of the command
             say(text)
 
         job.say = say_now
-        choose = partial(job.find_backup, name, options, validate_only=settings.dry_run, before_ms=before_ms)
+        choose = partial(job.find_backup, name, options, validate_only=settings.dry_run, before=search)
         manifest = await _run_restore(job, repository, choose, options, validate_only=settings.dry_run)
         result = job.result
         for note in result.notes:
@@ -514,6 +525,7 @@ def restore(  # noqa: PLR0913  the options of the command
             "lost_queues": result.lost_queues,
             "added": result.added,
             "left_out": result.left_out,
+            **before_fields(search),
             "dry_run": settings.dry_run,
         }
         tables = [OutputTable(LostOffsets._fields, result.lost)] if result.lost else []
