@@ -216,6 +216,11 @@ def _check_pair(certificate: str, key: str, certificate_pem: bytes, key_pem: byt
         raise invalid(text) from error
 
 
+def file_stamps(settings: CredentialSettings) -> object:
+    """Return a value that changes whenever a certificate, a key, a CA or the token's file does."""
+    return _stamps(settings), settings.token_file and _stamp(settings.token_file)
+
+
 def _stamps(settings: CredentialSettings) -> tuple[tuple[int, int, int] | None, ...]:
     """Return the inode, modification time and size of each file, by which changes are detected."""
     paths = [path for path in (settings.ca, settings.certificate, settings.key) if path and path != SYSTEM]

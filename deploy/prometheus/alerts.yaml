@@ -207,7 +207,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No mirror runs for mirrored topics of {{ $labels.job }}"
-          description: "Start `penstock mirror run` as before. `penstock mirror status` names the topics."
+          description: "Start `penstock mirror run` as before. `penstock mirror status` names the topics, and says if the mirror's credentials are refused."
       - alert: PenstockMirrorIncomplete
         expr: max by (job) (penstock_health_problems{reason="MIRROR_INCOMPLETE"}) > 0
         for: 5m

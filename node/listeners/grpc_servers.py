@@ -174,6 +174,7 @@ class GrpcServers:
             parts.health.restores,
             parts.partitions.tiers,
             parts.membership.client,
+            logins=parts.access.service_logins,
         )
         server.add_generic_rpc_handlers((backup.handler(),))
         pause = CommitPause(parts.transactions.coordinators.all)

@@ -22,6 +22,7 @@ from penstock.node.guard.access.guard import AccessGuard
 from penstock.node.guard.access.identity import CallerIdentity
 from penstock.node.guard.access.interceptor import AccessInterceptor, AuthenticationInterceptor
 from penstock.node.guard.access.leases import AccessLeases
+from penstock.node.guard.access.service_logins import ServiceLoginTable
 from penstock.node.guard.access.token_uses import TokenUseTable
 from penstock.node.guard.access.web_tokens import JwksFileError, JwtVerifier
 from penstock.node.network.tls.subject import subject_of_call
@@ -88,9 +89,12 @@ class AccessControlSubsystem(Subsystem):
             requires_login=settings.require_login,
         )
         self.token_uses = TokenUseTable(wall_ms)
+        self.service_logins = ServiceLoginTable(self.authorizer, wall_ms)
         self._uses_file = node.platform.token_uses_file(config) if self.is_on else None
         if self._uses_file is not None:
-            self.token_uses.merge(load_message(self._uses_file, AccessReport).token_uses)
+            saved = load_message(self._uses_file, AccessReport)
+            self.token_uses.merge(saved.token_uses)
+            self.service_logins.merge(saved.service_logins)
         self.authenticator = Authenticator(
             lambda: view.image.access, names_by(settings.certificate_names), wall_ms, web_tokens, self.token_uses.note
         )
@@ -187,23 +191,31 @@ class AccessControlSubsystem(Subsystem):
             yield self._keep_token_uses(self._uses_file)
 
     async def _keep_token_uses(self, file: Path) -> None:
-        """Count requests that wait as uses of their tokens, and save the uses, so that a rare one outlasts restarts."""
-        uses = self.token_uses
-        saved, saved_s = dict(uses.settled()), loop_s()
+        """Count requests that wait as uses of their tokens, and save the uses, so that a rare one outlasts restarts.
+
+        The logins of services are saved with them.
+        """
+        uses, logins = self.token_uses, self.service_logins
+        saved, saved_s, saved_changes = dict(uses.settled()), loop_s(), logins.changes
         try:
             while True:
                 await asyncio.sleep(LOOK_S)
                 for token_id in self.leases.token_ids():
                     uses.note(token_id)
-                if len(uses.settled()) > len(saved) or (loop_s() >= saved_s + SAVE_S and uses.settled() != saved):
+                has_news = len(uses.settled()) > len(saved) or logins.changes != saved_changes
+                if has_news or (loop_s() >= saved_s + SAVE_S and uses.settled() != saved):
                     if self.authorizer.is_current():
                         uses.prune(self._view.image.access)
-                    saving = dict(uses.settled())
-                    await in_thread(Work.STORE_FILES, _save_uses, file, AccessReport(token_uses=uses.records()))
+                        logins.prune(self._view.image)
+                    saving, saved_changes = dict(uses.settled()), logins.changes
+                    await in_thread(Work.STORE_FILES, _save_uses, file, self._uses())
                     saved, saved_s = saving, loop_s()
         finally:
-            if uses.settled() != saved:
-                _save_uses(file, AccessReport(token_uses=uses.records()))
+            if uses.settled() != saved or logins.records():
+                _save_uses(file, self._uses())
+
+    def _uses(self) -> AccessReport:
+        return AccessReport(token_uses=self.token_uses.records(), service_logins=self.service_logins.records())
 
     def on_first_served(self) -> None:
         """See Subsystem."""

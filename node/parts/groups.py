@@ -60,7 +60,7 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
         partitions: PartitionSubsystem,
         records: RecordSubsystem,
     ) -> None:
-        self._access_copies = access.copies
+        self._access_copies, self._logins = access.copies, access.service_logins
         self._config, self._cluster, self._partitions = node.config, cluster, partitions
         self._view, self._forwarder = cluster.view, cluster.forwarder
         self._membership, self._controller, self._locator = membership, membership.client, records.locator
@@ -154,7 +154,7 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
         """Return the service for mirrors, whose offsets and states these coordinators keep."""
         batches = CopiedBatchWriter(self._locator, self._partitions.copy_room.why_wait)
         return MirrorService(
-            batches, self.coordinators, reader, self._forwarder if forwards else None, self._access_copies
+            batches, self.coordinators, reader, self._forwarder if forwards else None, self._access_copies, self._logins
         )
 
     def _high_watermark(self, partition: GroupPartition) -> int:
@@ -169,6 +169,7 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
         if self.coordinators.topic is None:
             return (lambda topic: mirror_status(topic, {}, 0)) if self._cluster.reports_for_all() else None
         try:
-            return self.coordinators.find(MIRRORS_KEY).mirrors.describe
+            describe = self.coordinators.find(MIRRORS_KEY).mirrors.describe
         except PenstockError:  # it is on another node, or does not serve
             return None
+        return lambda topic: self._logins.explained(describe(topic))

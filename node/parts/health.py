@@ -80,7 +80,9 @@ class HealthSubsystem(Subsystem):
         """Whether partitions that this node leads acknowledge nothing. Then it is not ready for more clients."""
         self._has_access_control = access.is_on
         requires_login = access.authorizer.enforces and access.authorizer.requires_login
-        of_access = AccessHealthMonitor(node_id, access.token_uses, agreed_ms, requires_login=requires_login)
+        of_access = AccessHealthMonitor(
+            node_id, access.token_uses, agreed_ms, requires_login=requires_login, logins=access.service_logins
+        )
         self._conditions = NodeConditionsService(
             node_id,
             view,
@@ -103,6 +105,7 @@ class HealthSubsystem(Subsystem):
                 node.config.tier_location,
                 node.wall.trusted_ms,
                 of_access,
+                lambda: bool(groups.mirror_health.topics) and access.authorizer.enforces,
             )
         )
 

@@ -80,6 +80,17 @@ class RunReporter:
         request = pb.ReportBackupRequest(pruned=pb.BackupRunPruned(failure=failure))
         await self._report(request, of_tiers if has_tiers else {})
 
+    async def waiting(self) -> bool:
+        """Report that a service is alive between two runs. Return whether the cluster has stored that."""
+        request = pb.ReportBackupRequest(
+            location=self._location, every_ms=self._every_ms, progressed=pb.BackupRunProgressed()
+        )
+        is_stored = False
+        async with self._briefly(TIMEOUT_S):
+            await self._cluster.report_backup(request)
+            is_stored = True
+        return is_stored
+
     async def _report_progress(self, progress: Callable[[], object], reported: object) -> None:
         wait_s = every_s = self._every_ms / 1000
         while True:

@@ -200,7 +200,7 @@ def create(  # noqa: PLR0913  the options of the command
             say(line)
         return EXIT_UNHEALTHY if progress.lost else EXIT_OK
 
-    return with_cluster(settings, once) if every_ms is None else asyncio.run(repeat(settings, once, every_ms))
+    return with_cluster(settings, once) if every_ms is None else asyncio.run(repeat(settings, once, every_ms, place))
 
 
 async def _with_clock_check(job: BackupJob, run: Awaitable[BackupManifest]) -> BackupManifest:

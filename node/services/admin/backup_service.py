@@ -22,6 +22,8 @@ from penstock.internal.v1.metadata_pb2 import AlterBackupReports
 from penstock.node.cluster.controller.calls import ControllerClient
 from penstock.node.cluster.forwarding import after_write
 from penstock.node.cluster.metadata_restore import MetadataRestorer
+from penstock.node.guard.access.authorizer import PERMISSIONS
+from penstock.node.guard.access.service_logins import ServiceLoginTable
 from penstock.node.partitions import AppendResult, Partition
 from penstock.node.partitions.tier.manager import TierManager
 from penstock.node.process.clock import monotonic_ms
@@ -59,7 +61,7 @@ MAX_TIME_MS = 253_402_300_799_999
 class BackupService:
     """The gRPC handlers for backups and restores."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  the parts that its calls use
         self,
         locator: PartitionLocator,
         reader: MetadataReader,
@@ -67,7 +69,10 @@ class BackupService:
         activity: RestoreActivityTracker,
         tiers: TierManager,
         controller: ControllerClient,
+        *,
+        logins: ServiceLoginTable | None = None,
     ) -> None:
+        self._logins = logins
         self._controller = controller
         self._tiers = tiers
         self._locator = locator
@@ -170,6 +175,8 @@ class BackupService:
             text = f"this needs feature level {BACKUP_REPORT_LEVEL}, and only a backup service raises the level to it"
             raise PenstockError(Reason.UNSUPPORTED, text)
         await self._change_reports(AlterBackupReports(report=request), context)
+        if request.every_ms and self._logins is not None:
+            self._logins.note([request.location], PERMISSIONS.get().identity)
         return pb.ReportBackupResponse()
 
     async def list_backup_reports(

@@ -18,6 +18,7 @@ from penstock.node.coordinators.group.local_coordinators import LocalGroupCoordi
 from penstock.node.coordinators.group.mirrors.states import MIRRORS_KEY
 from penstock.node.coordinators.group.mirrors.status import mirror_status
 from penstock.node.guard.access.authorizer import PERMISSIONS
+from penstock.node.guard.access.service_logins import ServiceLoginTable
 from penstock.node.process.clock import wall_ms
 from penstock.node.requests.copied_batches import CopiedBatchWriter
 from penstock.node.services.admin.access_copy_service import AccessCopyService
@@ -57,8 +58,11 @@ class MirrorService:
         reader: MetadataReader,
         forwarder: Forwarder | None,
         access: AccessCopyService,
+        logins: ServiceLoginTable,
     ) -> None:
         self._access = access
+        self._logins = logins
+        self._sees_callers = forwarder is not None
         self._batches = batches
         self._coordinators = coordinators
         self._reader = reader
@@ -97,7 +101,16 @@ class MirrorService:
         _check_access(OPERATION_WRITE, request.partitions, image)
         if not request.partitions:
             return pb.UpdateMirrorStateResponse()
-        return await self._states.answer(_UPDATE, request, context, here)
+        response = await self._states.answer(_UPDATE, request, context, here)
+        if self._sees_callers:
+            outcomes = zip(request.partitions, response.results, strict=False)
+            reported = {
+                one.topic_id
+                for one, result in outcomes
+                if one.state.HasField("progress") and not result.HasField("error")
+            }
+            self._logins.note(reported, PERMISSIONS.get().identity)
+        return response
 
     async def list_mirrors(self, request: pb.ListMirrorsRequest, context: Context) -> pb.ListMirrorsResponse:
         """Choose a page of the topics that the caller may see, and ask the coordinator of the states about them."""
@@ -110,7 +123,7 @@ class MirrorService:
 
         async def here(coordinator: GroupCoordinator, _: float) -> pb.ListMirrorsResponse:
             describe = partial(coordinator.mirrors.describe, with_partitions=with_partitions)
-            return pb.ListMirrorsResponse(topics=map(describe, page_topics))
+            return pb.ListMirrorsResponse(topics=map(self._logins.explained, map(describe, page_topics)))
 
         page_request = pb.ListMirrorsRequest(
             topics=[topic.name for topic in page_topics],

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from penstock.internal.v1.conditions_pb2 import AccessReport
 from penstock.node.cluster.vitals.conditions import day_text, notice_s, span_text
+from penstock.node.guard.access.service_logins import ServiceLoginTable, is_registered
 from penstock.node.guard.access.token_uses import TokenUseTable, UsedToken, expiring_in_use
 from penstock.node.services.health.wording import cluster_problem
 from penstock.raft.metadata.image import MetadataImage
@@ -17,7 +18,16 @@ NAMED_TOKENS = 100
 class AccessHealthMonitor:
     """This node's part of these warnings, and what it has heard of the others. Loop thread only."""
 
-    def __init__(self, node_id: int, uses: TokenUseTable, wall_ms: Callable[[], int], *, requires_login: bool) -> None:
+    def __init__(
+        self,
+        node_id: int,
+        uses: TokenUseTable,
+        wall_ms: Callable[[], int],
+        *,
+        requires_login: bool,
+        logins: ServiceLoginTable | None = None,
+    ) -> None:
+        self.logins = logins
         self._node_id, self._uses, self._wall_ms = node_id, uses, wall_ms
         self._requires_login = {node_id: requires_login}
         """By node, as of its last answer. Nodes before 0.20 do not say."""
@@ -25,7 +35,12 @@ class AccessHealthMonitor:
     def own(self) -> AccessReport:
         """Return what this node tells the others."""
         requires_login = self._requires_login[self._node_id]
-        return AccessReport(node_id=self._node_id, requires_login=requires_login, token_uses=self._uses.records())
+        return AccessReport(
+            node_id=self._node_id,
+            requires_login=requires_login,
+            token_uses=self._uses.records(),
+            service_logins=() if self.logins is None else self.logins.records(),
+        )
 
     def hear(self, reports: Iterable[AccessReport], image: MetadataImage) -> None:
         """Take the reports of all other nodes that have answered."""
@@ -33,6 +48,8 @@ class AccessHealthMonitor:
         for report in reports:
             self._requires_login[report.node_id] = report.requires_login
             self._uses.merge(one for one in report.token_uses if one.token_id in image.access.token_users)
+            if self.logins is not None:
+                self.logins.merge(one for one in report.service_logins if is_registered(one, image))
 
     def tokens(self, image: MetadataImage) -> list[UsedToken]:
         """Return the tokens in use that end first."""

@@ -10,6 +10,7 @@ import datetime as dt
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
+from penstock.node.guard.access.service_logins import ServiceLoginTable
 from penstock.protocol.backup_reports import reported_location
 from penstock.protocol.printable import printable
 from penstock.raft.metadata.image import MetadataImage
@@ -36,7 +37,10 @@ class _SignOfLife(NamedTuple):
 class BackupServiceMonitor:
     """The monitor of backup services. `trusted_ms` returns the cluster's wall time, or None while that is in doubt."""
 
-    def __init__(self, tier_location: str, trusted_ms: Callable[[], int | None]) -> None:
+    def __init__(
+        self, tier_location: str, trusted_ms: Callable[[], int | None], logins: ServiceLoginTable | None = None
+    ) -> None:
+        self._logins = logins
         self._tier_location = tier_location and reported_location(tier_location)
         self._trusted_ms = trusted_ms
         self._first_ms: int | None = None
@@ -53,7 +57,10 @@ class BackupServiceMonitor:
             (reason, report.location): message
             for report in reports
             for reason, message in _findings(
-                report, self._silent_ms(report.location, first_ms, now_ms), self._of_tiers(report.location, image)
+                report,
+                self._silent_ms(report.location, first_ms, now_ms),
+                self._of_tiers(report.location, image),
+                self._logins,
             )
         }
         self._since_ms = {key: self._since_ms.get(key, now_ms) for key in found}
@@ -87,19 +94,28 @@ class BackupServiceMonitor:
         return TierServiceReport(failure=report.failure if has_tiered else "", prune_failure=report.prune_failure)
 
 
-def _findings(report: BackupReport, silent_ms: int, shown: TierServiceReport) -> Iterator[tuple[str, str]]:
+def _findings(
+    report: BackupReport, silent_ms: int, shown: TierServiceReport, logins: ServiceLoginTable | None
+) -> Iterator[tuple[str, str]]:
     """Yield the reason and the message of each finding that is not `shown` already. No reason comes twice."""
     service, name = report.service, f"the backup service for {printable(report.location)}"
     last = f"the last complete backup is from {_time(report.completed_ms)}"
     last = last if report.completed_ms else "no complete backup was reported"
+    refusal = printable(logins.refusal_of_backups(report)) if logins else ""
     if silent_ms > 2 * service.every_ms + SLACK_MS:
         text = (
             f"{name} should run every {_duration(service.every_ms)}, and is silent since {_time(service.reported_ms)}"
         )
         cause = f"; its last run has failed: {printable(service.failure)}" if service.failure else ""
+        if refusal:
+            cause = f"; it is refused: {refusal}"
+        elif logins and (doubt := logins.doubt_of_backups(report)):
+            cause += f"; it may be refused: {printable(doubt)}"
         yield "BACKUP_SERVICE_SILENT", f"{text}; {last}{cause}"
         return
-    if service.unended_runs > MAX_UNENDED_RUNS:  # the last one may still be running
+    if refusal:
+        yield "BACKUP_FAILED", f"{name} is refused ({last}): {refusal}"
+    elif service.unended_runs > MAX_UNENDED_RUNS:  # the last one may still be running
         yield "BACKUP_FAILED", f"{service.unended_runs - 1} runs in a row of {name} were cut off; {last}"
     elif service.failure not in {"", shown.failure}:
         yield "BACKUP_FAILED", f"the last run of {name} has failed ({last}): {printable(service.failure)}"

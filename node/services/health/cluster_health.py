@@ -157,6 +157,8 @@ class ClusterHealthSources:
     trusted_ms: Callable[[], int | None]
     """Returns the wall time, or None while the clock is not trusted."""
     access: AccessHealthMonitor
+    judges_mirror_logins: Callable[[], bool]
+    """Whether this node reports on mirrors, and so must know their logins at other nodes."""
 
 
 class ClusterHealthReporter:
@@ -168,7 +170,9 @@ class ClusterHealthReporter:
         self._flapping = FlappingDetector()  # finds what fails and recovers again and again
         self._lasting = LastingProblemLog()
         self._location = LocationHealthMonitor(dependencies.tier_unsaved_ms)
-        self._backups = BackupServiceMonitor(dependencies.tier_location, dependencies.trusted_ms)
+        self._backups = BackupServiceMonitor(
+            dependencies.tier_location, dependencies.trusted_ms, dependencies.access.logins
+        )
         self._due_ms = self._access_due_ms = 0
         self._of_access: list[pb.HealthProblem] = []
         """For the log: the warnings about access control when the nodes were last asked."""
@@ -193,14 +197,14 @@ class ClusterHealthReporter:
         self._lasting.observe(found, now_ms)
 
     def is_access_due(self, now_ms: int) -> bool:
-        """Return True on the controller once in ACCESS_MS. The caller then runs `ask_for_access`."""
-        if now_ms < self._access_due_ms or not self._is_controller():
+        """Return True once in ACCESS_MS on the nodes that need it. The caller then runs `ask_for_access`."""
+        if now_ms < self._access_due_ms or not (self._is_controller() or self._parts.judges_mirror_logins()):
             return False
         self._access_due_ms = now_ms + ACCESS_MS
         return True
 
     async def ask_for_access(self) -> None:
-        """Learn which nodes require a login, and which tokens they have seen."""
+        """Learn which nodes require a login, and which tokens and logins of services they have seen."""
         parts = self._parts
         of_others = await parts.conditions.of_all(without={parts.node_id})
         parts.access.hear(of_others.access, parts.view.image)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TypeAlias
 
 from penstock.node.cluster.vitals.conditions import HealthCondition
+from penstock.node.guard.access.service_logins import MAY_REFUSE_MIRROR, REFUSES_MIRROR
 from penstock.node.services.health.rounds import RoundRunner
 from penstock.protocol.printable import printable
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
@@ -71,7 +72,9 @@ def _condition(status: int, topics: Sequence[pb.MirroredTopic]) -> HealthConditi
     more = len(topics) - NAMED_TOPICS
     named = ", ".join(repr(one.name) for one in topics[:NAMED_TOPICS]) + (f" and {more} more" if more > 0 else "")
     if status == pb.MIRROR_STATUS_NOT_RUNNING:
-        return HealthCondition("MIRROR_NOT_RUNNING", f"no running mirror reports on {named}")
+        causes = (one.problem for one in topics if one.problem.startswith((REFUSES_MIRROR, MAY_REFUSE_MIRROR)))
+        cause = printable(next(causes, ""))
+        return HealthCondition("MIRROR_NOT_RUNNING", f"no running mirror reports on {named}{cause and f'; {cause}'}")
     if status == pb.MIRROR_STATUS_PROMOTING:
         return HealthCondition("PROMOTION_UNFINISHED", f"the promotion of {named} has begun, and is not complete")
     if status == pb.MIRROR_STATUS_INCOMPLETE:

@@ -248,8 +248,8 @@ CONDITIONS: Mapping[str, ConditionText] = {
     ),
     "MIRROR_NOT_RUNNING": ConditionText(
         "consumers get nothing new of these topics, and what the source deletes meanwhile is never copied",
-        "start `penstock mirror run` as before: it goes on where it was. If it runs, its log says what it waits for. "
-        "If the source is lost for good: `penstock mirror promote` with --force",
+        "start `penstock mirror run` as before: it goes on where it was. If it runs, the message or its log says what "
+        "it waits for. If the source is lost for good: `penstock mirror promote` with --force",
     ),
     "MIRROR_INCOMPLETE": ConditionText(
         "if the source were lost now, more than its last seconds would be missing here",

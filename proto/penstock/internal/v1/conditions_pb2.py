@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from penstock.v1 import cluster_service_pb2 as penstock_dot_v1_dot_cluster__service__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%penstock/internal/v1/conditions.proto\x12\x14penstock.internal.v1\x1a!penstock/v1/cluster_service.proto\"\x17\n\x15ListConditionsRequest\"\xde\x01\n\x16ListConditionsResponse\x12,\n\x08problems\x18\x01 \x03(\x0b\x32\x1a.penstock.v1.HealthProblem\x12,\n\x08warnings\x18\x02 \x03(\x0b\x32\x1a.penstock.v1.HealthProblem\x12\x34\n\x08restores\x18\x03 \x03(\x0b\x32\".penstock.internal.v1.RestoreSight\x12\x32\n\x06\x61\x63\x63\x65ss\x18\x04 \x03(\x0b\x32\".penstock.internal.v1.AccessReport\"k\n\x0c\x41\x63\x63\x65ssReport\x12\x0f\n\x07node_id\x18\x01 \x01(\r\x12\x16\n\x0erequires_login\x18\x02 \x01(\x08\x12\x32\n\ntoken_uses\x18\x03 \x03(\x0b\x32\x1e.penstock.internal.v1.TokenUse\"Y\n\x08TokenUse\x12\x10\n\x08token_id\x18\x01 \x01(\t\x12\x10\n\x08\x66irst_ms\x18\x02 \x01(\x03\x12\x0f\n\x07last_ms\x18\x03 \x01(\x03\x12\x18\n\x10longest_pause_ms\x18\x04 \x01(\x03\"B\n\x0cRestoreSight\x12\x0e\n\x06\x62\x61\x63kup\x18\x01 \x01(\t\x12\x10\n\x08quiet_ms\x18\x02 \x01(\x04\x12\x10\n\x08has_sent\x18\x03 \x01(\x08\x32\x80\x01\n\x11\x43onditionsService\x12k\n\x0eListConditions\x12+.penstock.internal.v1.ListConditionsRequest\x1a,.penstock.internal.v1.ListConditionsResponseBM\n\x18\x64\x65v.penstock.internal.v1P\x01Z/penstock.dev/go/penstock/internal/v1;internalv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%penstock/internal/v1/conditions.proto\x12\x14penstock.internal.v1\x1a!penstock/v1/cluster_service.proto\"\x17\n\x15ListConditionsRequest\"\xde\x01\n\x16ListConditionsResponse\x12,\n\x08problems\x18\x01 \x03(\x0b\x32\x1a.penstock.v1.HealthProblem\x12,\n\x08warnings\x18\x02 \x03(\x0b\x32\x1a.penstock.v1.HealthProblem\x12\x34\n\x08restores\x18\x03 \x03(\x0b\x32\".penstock.internal.v1.RestoreSight\x12\x32\n\x06\x61\x63\x63\x65ss\x18\x04 \x03(\x0b\x32\".penstock.internal.v1.AccessReport\"\xa7\x01\n\x0c\x41\x63\x63\x65ssReport\x12\x0f\n\x07node_id\x18\x01 \x01(\r\x12\x16\n\x0erequires_login\x18\x02 \x01(\x08\x12\x32\n\ntoken_uses\x18\x03 \x03(\x0b\x32\x1e.penstock.internal.v1.TokenUse\x12:\n\x0eservice_logins\x18\x04 \x03(\x0b\x32\".penstock.internal.v1.ServiceLogin\"\x95\x01\n\x0cServiceLogin\x12\x10\n\x08location\x18\x01 \x01(\t\x12\x10\n\x08topic_id\x18\x02 \x01(\x0c\x12\x0f\n\x07seen_ms\x18\x03 \x01(\x03\x12\x0c\n\x04user\x18\x04 \x01(\t\x12\x0c\n\x04host\x18\x05 \x01(\t\x12\x0e\n\x06method\x18\x06 \x01(\t\x12\x10\n\x08token_id\x18\x07 \x01(\t\x12\x12\n\nexpires_ms\x18\x08 \x01(\x03\"Y\n\x08TokenUse\x12\x10\n\x08token_id\x18\x01 \x01(\t\x12\x10\n\x08\x66irst_ms\x18\x02 \x01(\x03\x12\x0f\n\x07last_ms\x18\x03 \x01(\x03\x12\x18\n\x10longest_pause_ms\x18\x04 \x01(\x03\"B\n\x0cRestoreSight\x12\x0e\n\x06\x62\x61\x63kup\x18\x01 \x01(\t\x12\x10\n\x08quiet_ms\x18\x02 \x01(\x04\x12\x10\n\x08has_sent\x18\x03 \x01(\x08\x32\x80\x01\n\x11\x43onditionsService\x12k\n\x0eListConditions\x12+.penstock.internal.v1.ListConditionsRequest\x1a,.penstock.internal.v1.ListConditionsResponseBM\n\x18\x64\x65v.penstock.internal.v1P\x01Z/penstock.dev/go/penstock/internal/v1;internalv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -37,12 +37,14 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_LISTCONDITIONSREQUEST']._serialized_end=121
   _globals['_LISTCONDITIONSRESPONSE']._serialized_start=124
   _globals['_LISTCONDITIONSRESPONSE']._serialized_end=346
-  _globals['_ACCESSREPORT']._serialized_start=348
-  _globals['_ACCESSREPORT']._serialized_end=455
-  _globals['_TOKENUSE']._serialized_start=457
-  _globals['_TOKENUSE']._serialized_end=546
-  _globals['_RESTORESIGHT']._serialized_start=548
-  _globals['_RESTORESIGHT']._serialized_end=614
-  _globals['_CONDITIONSSERVICE']._serialized_start=617
-  _globals['_CONDITIONSSERVICE']._serialized_end=745
+  _globals['_ACCESSREPORT']._serialized_start=349
+  _globals['_ACCESSREPORT']._serialized_end=516
+  _globals['_SERVICELOGIN']._serialized_start=519
+  _globals['_SERVICELOGIN']._serialized_end=668
+  _globals['_TOKENUSE']._serialized_start=670
+  _globals['_TOKENUSE']._serialized_end=759
+  _globals['_RESTORESIGHT']._serialized_start=761
+  _globals['_RESTORESIGHT']._serialized_end=827
+  _globals['_CONDITIONSSERVICE']._serialized_start=830
+  _globals['_CONDITIONSSERVICE']._serialized_end=958
 # @@protoc_insertion_point(module_scope)

@@ -79,25 +79,75 @@ class AccessReport(_message.Message):
     NODE_ID_FIELD_NUMBER: _builtins.int
     REQUIRES_LOGIN_FIELD_NUMBER: _builtins.int
     TOKEN_USES_FIELD_NUMBER: _builtins.int
+    SERVICE_LOGINS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     requires_login: _builtins.bool
     """it refuses callers without a login"""
     @_builtins.property
     def token_uses(self) -> _containers.RepeatedCompositeFieldContainer[Global___TokenUse]: ...
+    @_builtins.property
+    def service_logins(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceLogin]: ...
     def __init__(
         self,
         *,
         node_id: _builtins.int = ...,
         requires_login: _builtins.bool = ...,
         token_uses: _abc.Iterable[Global___TokenUse] | None = ...,
+        service_logins: _abc.Iterable[Global___ServiceLogin] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_id", b"node_id", "requires_login", b"requires_login", "token_uses", b"token_uses"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_id", b"node_id", "requires_login", b"requires_login", "service_logins", b"service_logins", "token_uses", b"token_uses"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___AccessReport: _TypeAlias = AccessReport  # noqa: Y015
+
+@_typing.final
+class ServiceLogin(_message.Message):
+    """Who has made the last report of a backup service, or of a topic's mirror."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LOCATION_FIELD_NUMBER: _builtins.int
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    SEEN_MS_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    HOST_FIELD_NUMBER: _builtins.int
+    METHOD_FIELD_NUMBER: _builtins.int
+    TOKEN_ID_FIELD_NUMBER: _builtins.int
+    EXPIRES_MS_FIELD_NUMBER: _builtins.int
+    location: _builtins.str
+    """of a backup service"""
+    topic_id: _builtins.bytes
+    """of a mirror"""
+    seen_ms: _builtins.int
+    """in Unix time"""
+    user: _builtins.str
+    host: _builtins.str
+    method: _builtins.str
+    """empty: it has not logged in"""
+    token_id: _builtins.str
+    expires_ms: _builtins.int
+    def __init__(
+        self,
+        *,
+        location: _builtins.str = ...,
+        topic_id: _builtins.bytes = ...,
+        seen_ms: _builtins.int = ...,
+        user: _builtins.str = ...,
+        host: _builtins.str = ...,
+        method: _builtins.str = ...,
+        token_id: _builtins.str = ...,
+        expires_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_ms", b"expires_ms", "host", b"host", "location", b"location", "method", b"method", "seen_ms", b"seen_ms", "token_id", b"token_id", "topic_id", b"topic_id", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ServiceLogin: _TypeAlias = ServiceLogin  # noqa: Y015
 
 @_typing.final
 class TokenUse(_message.Message):

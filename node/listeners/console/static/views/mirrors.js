@@ -23,8 +23,11 @@ const STATUSES = {
 /** Return a mirrored topic's status as a badge. */
 export const statusOf = ({ status }) => badge(...(STATUSES[status] ?? ["unknown"]).slice(0, 2));
 
+/** The problems that a node words itself, about the login of a mirror that does not report. */
+const REFUSED = /^(this cluster refuses the mirror|the mirror may be refused): /;
+
 /** Return in words what holds a topic up, or nothing. The last report of a mirror that does not run is old. */
-export const problemOf = ({ status, problem }) => STATUSES[status]?.[2] ?? problem;
+export const problemOf = ({ status, problem }) => (REFUSED.test(problem ?? "") ? problem : (STATUSES[status]?.[2] ?? problem));
 
 /** Whether the lag is known. Without any report it is 0, and a mirror that does not run is otherwise some seconds behind. */
 export const hasLag = (mirror) => mirror.status !== "MIRROR_STATUS_NOT_RUNNING" || Number(mirror.behind_ms) > 0;
