@@ -295,7 +295,8 @@ def test_a_mirror_of_kafka_finds_its_source_and_its_properties():
 
 def test_a_mirror_has_a_token_for_each_side_and_not_the_key_of_the_nodes():
     pod, _, variables = mirror_pod(MIRROR_OF_PENSTOCK)
-    assert variables["PENSTOCK_TOKEN"] == "ours/token"
+    assert variables["PENSTOCK_TOKEN_FILE"] == "/etc/penstock/login/token"
+    assert {"ours", "old"} <= {volume["secret"]["secretName"] for volume in pod["volumes"] if "secret" in volume}
     assert source_of({}, variables).credentials["PENSTOCK_TOKEN"] == "old/token"
     [clients] = [volume["secret"] for volume in pod["volumes"] if volume["name"] == "clients"]
     assert [item["key"] for item in clients["items"]] == ["ca.crt"]
@@ -308,7 +309,7 @@ def test_nodes_and_backup_have_one_location_and_each_its_own_credentials(tmp_pat
     assert configuration(resources, 1, tmp_path).tier_location == service["args"][0] == "s3://backups/main"
     assert node["envFrom"] == [{"configMapRef": {"name": "more"}}, {"secretRef": {"name": "reader"}}]
     assert service["envFrom"] == [{"secretRef": {"name": "writer"}}]
-    assert {"name": "PENSTOCK_TOKEN", "valueFrom": {"secretKeyRef": {"name": "root", "key": "token"}}} in service["env"]
+    assert "root" in {one["secret"]["secretName"] for one in backup["spec"]["volumes"] if "secret" in one}
     [clients] = [volume["secret"] for volume in backup["spec"]["volumes"] if volume["name"] == "clients"]
     assert [item["key"] for item in clients["items"]] == ["ca.crt"]
 

@@ -15,7 +15,7 @@ replicas: 3
 # How many of them, the first ones, vote on the metadata: 1, 3 or 5. For more of them later, first run
 # `penstock cluster add-voter`, then change this.
 voters: 3
-# Written to every disk. Never changes. Default: the namespace and the release's name.
+# Written to every disk, so an upgrade refuses another one. Default: the namespace and the release's name.
 clusterId: ""
 
 # Empty disks belong to a new cluster until this time, and to a node that has lost its disk afterwards. Default: one hour
@@ -168,7 +168,7 @@ mirror:
   schemaRegistry: "" # its URL. Its credentials belong into kafka.properties
   # With access control: a secret with the key `token`, of the mirror's user in this cluster.
   tokenSecret: ""
-  options: [] # of `penstock mirror run`: [--topics, "orders-*"]
+  options: [] # of `penstock mirror run`: [--users, --topics, "orders-*"]
   env: [] # more environment variables, such as PENSTOCK_MIRROR_FROM_TLS_CERTIFICATE
   resources:
     requests: {cpu: 500m, memory: 512Mi}
@@ -183,13 +183,14 @@ tier:
 # The service that writes backups to tier.location. Without it, no record leaves the disks.
 backup:
   enabled: false
+  paused: false # the pod makes no backups, and waits for your commands
   every: 5m
   keep: 3 # the last backups
   keepHours: 24 # also the last backup of so many hours
   keepDays: 14 # also the last backup of so many days
   credentialsSecret: "" # like the nodes', with the rights to list, read, write and delete
   serviceAccountName: "" # for a cloud's role instead of a secret. Default: that of the nodes
-  # With access control: a secret with the key `token`, of an administrator.
+  # With access control: a secret with the key `token`, of the service's own user, who is an administrator.
   tokenSecret: ""
   options: [] # more of `penstock backup create`: [--rate, 50M]
   env: [] # more environment variables, such as PENSTOCK_TLS_CERTIFICATE

@@ -4,9 +4,10 @@ The chart brings this file along, and a release may keep an older image. So it u
 and Python's own library.
 
     hooks.py stop                                 returns when the node may stop, or when waiting cannot help
-    hooks.py change NAME REPLICAS SIZE [--back]   refuses to strand replicas or voters, and grows the volumes
+    hooks.py change NAME REPLICAS SIZE [OPTION]   refuses to strand replicas or voters, and grows the volumes
 
-`--back` allows a smaller size, as in a rollback. The volumes then stay as large as they are.
+`--back` allows a smaller size, as in a rollback. The volumes then stay as large as they are. `--cluster-id=ID` refuses
+to give the nodes another id than they have.
 """
 
 import json
@@ -55,10 +56,19 @@ class RefusedError(Exception):
 # ---- asking the nodes
 
 
+def current_token() -> str:
+    """Return the pod's token. A file comes first, because a variable stays as it was at the container's start."""
+    for name in ("PENSTOCK_HOOK_TOKEN_FILE", "PENSTOCK_TOKEN_FILE"):
+        with suppress(KeyError, OSError, UnicodeError):
+            return Path(os.environ[name]).read_text().strip()
+    return os.environ.get("PENSTOCK_TOKEN", "").strip()
+
+
 def penstock(*arguments: str) -> dict[str, Any]:
     """Run a command, and return what it prints. A failure has the key `error`."""
     command = ["penstock", *arguments, "--format", "json", "--timeout", str(TIMEOUT_S)]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603  the image's own program
+    env = os.environ | {"PENSTOCK_TOKEN": current_token(), "PENSTOCK_TOKEN_FILE": ""}
+    done = subprocess.run(command, env=env, capture_output=True, text=True, check=False)  # noqa: S603  the image's own program
     try:
         return dict(json.loads(done.stdout or done.stderr))
     except ValueError:
@@ -75,7 +85,7 @@ def metrics_of(host: str) -> Metrics:
             if certificate := os.environ.get("PENSTOCK_TLS_CERTIFICATE"):
                 context.load_cert_chain(certificate, os.environ.get("PENSTOCK_TLS_KEY"))
             connection = HTTPSConnection(host, METRICS_PORT, timeout=TIMEOUT_S, context=context)
-        token = os.environ.get("PENSTOCK_TOKEN", "").strip()
+        token = current_token()
         connection.request("GET", "/metrics", headers={"Authorization": f"Bearer {token}"} if token else {})
         response = connection.getresponse()
         if response.status in {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN}:
@@ -115,7 +125,8 @@ def judge_stop(answer: Mapping[str, Any], own: Metrics, nodes: Sequence[Metrics]
             return Wait("this node refuses the pod's token, so nothing is known of the others: see restart.tokenSecret")
         if not own.get("penstock_serving"):
             return Wait("this node does not serve", is_brief=True)
-        return None if is_whole else Wait("restart-check has no answer, and by the metrics a node is down or behind")
+        said = answer["error"].get("message", "nothing")
+        return None if is_whole else Wait(f"by the metrics a node is down or behind. restart-check says: {said}")
     objections = answer["objections"]
     if not objections or (is_whole and all(map(BY_DESIGN.search, objections))):
         return None
@@ -268,12 +279,26 @@ def last_with_claim(name: str, path: str) -> int:
     return max((int(match[1]) for match in found if match), default=0)
 
 
-def change(name: str, replicas: int, size: str, *, may_go_back: bool) -> None:
+def check_cluster_id(statefulset: Mapping[str, Any], wanted: str) -> None:
+    """Raise RefusedError if the nodes would get another id, unless it is the one that their disks have."""
+    variables = statefulset["spec"]["template"]["spec"]["containers"][0]["env"]
+    former = {one["name"]: one.get("value") for one in variables}.get("PENSTOCK_CLUSTER_ID")
+    if not former or former == wanted:
+        return
+    actual = penstock("cluster", "describe").get("cluster_id", former)
+    if actual != wanted:
+        reason = "the disks keep the id that they were formatted with"
+        raise RefusedError(f"clusterId cannot go from {actual} to {wanted}: {reason}. Set clusterId={actual}")
+
+
+def change(name: str, replicas: int, size: str, *, may_go_back: bool, cluster_id: str = "") -> None:
     """Prepare for a release with these values. Raises RefusedError before anything changes."""
     namespace = (ACCOUNT / "namespace").read_text()
     path = f"/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}"
     claims = f"/api/v1/namespaces/{namespace}/persistentvolumeclaims"
     present = kubernetes("GET", path)
+    if present and cluster_id:
+        check_cluster_id(present, cluster_id)
     nodes = present["spec"]["replicas"] if present else last_with_claim(name, claims)
     if replicas < nodes:
         check_scale_down(name, nodes, replicas)
@@ -299,8 +324,9 @@ def main(arguments: list[str]) -> int:
             while not takes_sigterm():
                 time.sleep(PAUSE_S)
         case ["change", name, replicas, size, *options]:
+            cluster_id = "".join(one.partition("=")[2] for one in options if one.startswith("--cluster-id="))
             try:
-                change(name, int(replicas), size, may_go_back="--back" in options)
+                change(name, int(replicas), size, may_go_back="--back" in options, cluster_id=cluster_id)
             except RefusedError as error:
                 print(error, file=sys.stderr)
                 if "--back" in options:

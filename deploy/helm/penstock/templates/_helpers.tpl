@@ -75,21 +75,64 @@ terminationMessagePolicy: FallbackToLogsOnError
 securityContext: {{- include "penstock.override" (list $security .Values.securityContext) | nindent 2 }}
 {{- end -}}
 
+{{- define "penstock.clusterId" -}}
+{{ .Values.clusterId | default (printf "%s-%s" .Release.Namespace (include "penstock.name" .)) }}
+{{- end -}}
+
+{{/* The `secret` to take a token from. Empty if the user's own `env` has the `variable` or its file: these come first,
+and a client refuses a token together with a file. */}}
+{{- define "penstock.unlessOwnToken" -}}
+{{- $secret := .secret | default "" }}
+{{- $variable := .variable | default "PENSTOCK_TOKEN" }}
+{{- range .env }}
+{{- if has .name (list $variable (print $variable "_FILE")) }}
+{{- $secret = "" }}
+{{- end }}
+{{- end }}
+{{- $secret }}
+{{- end -}}
+
+{{/* The token of a `secret` as a file. Kubernetes renews such a file, but no variable and no `subPath`. */}}
+{{- define "penstock.tokenVolume" -}}
+- {name: penstock-login, secret: {secretName: {{ .secret | quote }}, items: [{key: token, path: token}], optional: {{ .optional | default false }}}}
+{{- end -}}
+
+{{- define "penstock.tokenMount" -}}
+- {name: penstock-login, mountPath: /etc/penstock/login}
+{{- end -}}
+
 {{/* The variables with which mirror and backup reach this cluster, as the user of `tokenSecret`. */}}
 {{- define "penstock.login" -}}
 {{- $name := include "penstock.name" .root -}}
 - name: PENSTOCK_BOOTSTRAP
   value: {{ $name }}:9092
 - name: PENSTOCK_CLUSTER_ID
-  value: {{ .root.Values.clusterId | default (printf "%s-%s" .root.Release.Namespace $name) | quote }}
+  value: {{ include "penstock.clusterId" .root | quote }}
 {{- if include "penstock.secret" (dict "root" .root "for" "clients") }}
 - name: PENSTOCK_TLS_CA
   value: /etc/penstock/clients/ca.crt
 {{- end }}
-{{- with .tokenSecret }}
-- name: PENSTOCK_TOKEN
-  valueFrom: {secretKeyRef: {name: {{ . | quote }}, key: token}}
+{{- if .tokenSecret }}
+- name: PENSTOCK_TOKEN_FILE
+  value: /etc/penstock/login/token
 {{- end }}
+{{- end -}}
+
+{{/* The cluster's id in a list of variables, where the last one counts. Empty: it is not written there. */}}
+{{- define "penstock.clusterIdIn" -}}
+{{- $id := "" }}
+{{- range . }}
+{{- if eq .name "PENSTOCK_CLUSTER_ID" }}
+{{- $id = .value | default "" }}
+{{- end }}
+{{- end }}
+{{- $id }}
+{{- end -}}
+
+{{/* The id that the nodes get, whose own `env` may replace the chart's. */}}
+{{- define "penstock.clusterIdOfNodes" -}}
+{{- $own := dict "name" "PENSTOCK_CLUSTER_ID" "value" (include "penstock.clusterId" .) }}
+{{- include "penstock.clusterIdIn" (prepend (.Values.env | default list) $own) }}
 {{- end -}}
 
 {{/* The service account of nodes, mirror and backup. Empty: the namespace's default. */}}

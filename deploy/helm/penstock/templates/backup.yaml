@@ -9,6 +9,7 @@
 {{- fail "with access control, the backup service needs an administrator's token: set backup.tokenSecret" }}
 {{- end }}
 {{- $tls := include "penstock.secret" (dict "root" . "for" "clients") }}
+{{- $token := include "penstock.unlessOwnToken" (dict "secret" $backup.tokenSecret "env" $backup.env) }}
 {{- $selector := dict "app.kubernetes.io/name" (print .Chart.Name "-backup") "app.kubernetes.io/instance" .Release.Name }}
 apiVersion: apps/v1
 # A Deployment would start a second pod while one that was deleted or evicted still runs.
@@ -32,6 +33,10 @@ spec:
       containers:
         - name: backup
           {{- include "penstock.container" . | nindent 10 }}
+          {{- if $backup.paused }}
+          # A container's first process ignores SIGTERM unless it has a handler.
+          command: [python, -c, "import signal, sys; signal.signal(signal.SIGTERM, lambda *_: sys.exit()); signal.pause()"]
+          {{- else }}
           command: [penstock, backup, create]
           args:
             - {{ $location | quote }}
@@ -44,12 +49,16 @@ spec:
             {{- range $backup.options }}
             - {{ kindIs "string" . | ternary . (int64 .) | quote }}
             {{- end }}
+          {{- end }}
           {{- with $backup.credentialsSecret }}
           envFrom:
             - secretRef: {name: {{ . | quote }}}
           {{- end }}
           env:
-            {{- include "penstock.login" (dict "root" . "tokenSecret" $backup.tokenSecret) | nindent 12 }}
+            {{- include "penstock.login" (dict "root" . "tokenSecret" $token) | nindent 12 }}
+            {{- if and $token $backup.credentialsSecret }}
+            - {name: PENSTOCK_TOKEN, value: ""} # tokenSecret comes before a token among the bucket's variables
+            {{- end }}
             {{- with $backup.env }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -57,6 +66,9 @@ spec:
           resources: {{- $backup.resources | default $resources | toYaml | nindent 12 }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
+            {{- if $token }}
+            {{- include "penstock.tokenMount" . | nindent 12 }}
+            {{- end }}
             {{- if $tls }}
             - {name: clients, mountPath: /etc/penstock/clients}
             {{- end }}
@@ -65,6 +77,9 @@ spec:
             {{- end }}
       volumes:
         - {name: tmp, emptyDir: {}}
+        {{- with $token }}
+        {{- include "penstock.tokenVolume" (dict "secret" .) | nindent 8 }}
+        {{- end }}
         {{- with $tls }}
         # Without the nodes' key.
         - {name: clients, secret: {secretName: {{ . | quote }}, items: [{key: ca.crt, path: ca.crt}]}}

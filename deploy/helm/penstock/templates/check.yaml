@@ -1,4 +1,4 @@
-{{- /* A job that refuses to strand replicas or voters, and grows the volumes, before anything else changes.
+{{- /* A job that refuses to strand replicas or voters or to change the cluster's id, and grows the volumes, before anything else changes.
 
 An upgrade runs it only if it lowers the replicas or changes the size, or if the chart cannot see whether it does. What a
 rollback to this revision will change is not known yet. The job uses nothing else of the release: Argo CD also runs it
@@ -21,6 +21,7 @@ before the first sync. */}}
 {{- $hook := dict "helm.sh/hook" $events "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
 {{- $first := include "penstock.metadata" (dict "root" . "suffix" "-check" "annotations" (merge (dict "helm.sh/hook-weight" "-1") $hook)) }}
 {{- $tls := include "penstock.secret" (dict "root" . "for" "clients") }}
+{{- $token := include "penstock.unlessOwnToken" (dict "secret" (include "penstock.tokenSecret" .) "env" $check.env) }}
 apiVersion: v1
 kind: ServiceAccount
 metadata: {{- $first | nindent 2 }}
@@ -73,7 +74,9 @@ spec:
           {{- include "penstock.container" . | nindent 10 }}
           command: [python, /etc/penstock/hooks/hooks.py, change, {{ $name }}, "{{ .Values.replicas }}", {{ .Values.storage.size | quote }}]
           {{- if $online }}
-          args: [--back] # an upgrade to a smaller size does not get as far as this job
+          args: [--back] # an upgrade to a smaller size or another id does not get as far as this job
+          {{- else }}
+          args: [{{ print "--cluster-id=" (include "penstock.clusterIdOfNodes" .) | quote }}]
           {{- end }}
           env:
             - {name: PENSTOCK_BOOTSTRAP, value: "{{ $name }}:9092"}
@@ -81,8 +84,8 @@ spec:
             {{- if $tls }}
             - {name: PENSTOCK_TLS_CA, value: /etc/penstock/clients/ca.crt}
             {{- end }}
-            {{- with include "penstock.tokenSecret" . }}
-            - {name: PENSTOCK_TOKEN, valueFrom: {secretKeyRef: {name: {{ . | quote }}, key: token, optional: true}}}
+            {{- if $token }}
+            - {name: PENSTOCK_HOOK_TOKEN_FILE, value: /etc/penstock/login/token}
             {{- end }}
             {{- with $check.env }}
             {{- toYaml . | nindent 12 }}
@@ -92,6 +95,9 @@ spec:
             limits: {cpu: "1", memory: 256Mi}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
+            {{- if $token }}
+            {{- include "penstock.tokenMount" . | nindent 12 }}
+            {{- end }}
             - {name: hooks, mountPath: /etc/penstock/hooks}
             {{- if $tls }}
             - {name: clients, mountPath: /etc/penstock/clients}
@@ -101,6 +107,9 @@ spec:
             {{- end }}
       volumes:
         - {name: tmp, emptyDir: {}}
+        {{- with $token }}
+        {{- include "penstock.tokenVolume" (dict "secret" . "optional" true) | nindent 8 }}
+        {{- end }}
         - {name: hooks, configMap: {name: {{ $name }}-check}}
         {{- with $tls }}
         - {name: clients, secret: {secretName: {{ . | quote }}, items: [{key: ca.crt, path: ca.crt}], optional: true}}

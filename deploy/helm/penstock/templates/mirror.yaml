@@ -4,6 +4,14 @@
 {{- fail "a mirror needs one source: set either mirror.fromKafka or mirror.from" }}
 {{- end }}
 {{- $tls := include "penstock.secret" (dict "root" . "for" "clients") }}
+{{- $token := include "penstock.unlessOwnToken" (dict "secret" $mirror.tokenSecret "env" $mirror.env) }}
+{{- $source := include "penstock.unlessOwnToken" (dict "secret" (and $mirror.from $mirror.sourceSecret) "env" $mirror.env "variable" "PENSTOCK_MIRROR_FROM_TOKEN") }}
+{{- $options := $mirror.options | default list }}
+{{- /* The source's secret need not have a token, and a client refuses a missing file. Unless the chart sees the token,
+the container looks for it at its start, and the command line in the pod gets a variable. A source among the options
+must not get this one's token. */}}
+{{- $isReplaced := regexMatch "\"--from(-kafka)?[=\"]" (toJson $options) }}
+{{- $inDoubt := and $source (not $isReplaced) (not (lookup "v1" "Secret" .Release.Namespace $source | dig "data" "token" "")) }}
 apiVersion: apps/v1
 kind: Deployment
 metadata: {{- include "penstock.metadata" (dict "root" . "suffix" "-mirror") | nindent 2 }}
@@ -24,15 +32,20 @@ spec:
       containers:
         - name: mirror
           {{- include "penstock.container" . | nindent 10 }}
+          {{- if $inDoubt }}
+          {{- $options = concat (list "--from-token-file" "/etc/penstock/source/token") $options }}
+          command: [sh, -c, 'test -s "$2" || shift 2; exec python /opt/penstock/container.py mirror "$@"', sh]
+          {{- else }}
           command: [python, /opt/penstock/container.py, mirror]
-          {{- with $mirror.options }}
+          {{- end }}
+          {{- with $options }}
           args:
             {{- range . }}
             - {{ kindIs "string" . | ternary . (int64 .) | quote }}
             {{- end }}
           {{- end }}
           env:
-            {{- include "penstock.login" (dict "root" . "tokenSecret" $mirror.tokenSecret) | nindent 12 }}
+            {{- include "penstock.login" (dict "root" . "tokenSecret" $token) | nindent 12 }}
             {{- if $mirror.fromKafka }}
             - name: PENSTOCK_MIRROR_FROM_KAFKA
               value: {{ $mirror.fromKafka | quote }}
@@ -43,11 +56,16 @@ spec:
             {{- else }}
             - name: PENSTOCK_MIRROR_FROM
               value: {{ $mirror.from | quote }}
-            {{- with $mirror.sourceSecret }}
+            {{- if $mirror.sourceSecret }}
             - name: PENSTOCK_MIRROR_FROM_TLS_CA
               value: /etc/penstock/source/ca.crt
+            {{- end }}
+            {{- if $inDoubt }}
             - name: PENSTOCK_MIRROR_FROM_TOKEN
-              valueFrom: {secretKeyRef: {name: {{ . | quote }}, key: token, optional: true}}
+              valueFrom: {secretKeyRef: {name: {{ $source | quote }}, key: token, optional: true}}
+            {{- else if $source }}
+            - name: PENSTOCK_MIRROR_FROM_TOKEN_FILE
+              value: /etc/penstock/source/token
             {{- end }}
             {{- end }}
             {{- with $mirror.schemaRegistry }}
@@ -62,6 +80,9 @@ spec:
           {{- end }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
+            {{- if $token }}
+            {{- include "penstock.tokenMount" . | nindent 12 }}
+            {{- end }}
             {{- if $tls }}
             - {name: clients, mountPath: /etc/penstock/clients}
             {{- end }}
@@ -70,6 +91,9 @@ spec:
             {{- end }}
       volumes:
         - {name: tmp, emptyDir: {}}
+        {{- with $token }}
+        {{- include "penstock.tokenVolume" (dict "secret" .) | nindent 8 }}
+        {{- end }}
         {{- with $tls }}
         # Without the nodes' key.
         - {name: clients, secret: {secretName: {{ . | quote }}, items: [{key: ca.crt, path: ca.crt}]}}

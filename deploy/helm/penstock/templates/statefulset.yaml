@@ -8,7 +8,13 @@
 {{- end }}
 {{- $scheme := ternary "HTTPS" "HTTP" (hasKey $secrets "clients") }}
 {{- $administrator := include "penstock.administratorSecret" . }}
+{{- $token := include "penstock.unlessOwnToken" (dict "secret" (include "penstock.tokenSecret" .) "env" .Values.env) }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $former := include "penstock.clusterIdIn" (first .spec.template.spec.containers).env }}
+{{- $wanted := include "penstock.clusterIdOfNodes" $ }}
+{{- if and $former $wanted (ne $former $wanted) }}
+{{- fail (printf "clusterId cannot go from %s to %s: the disks keep the id that they were formatted with. Set clusterId=%s. If `penstock cluster describe` already shows %s, run `kubectl --namespace %s delete statefulset %s --cascade=orphan` and upgrade again" $former $wanted $former $wanted $.Release.Namespace $name) }}
+{{- end }}
 {{- $claim := (first .spec.volumeClaimTemplates).spec }}
 {{- $replace := "To replace the volumes by others, see docs/operations/kubernetes.md" }}
 {{- if lt (include "penstock.bytes" $.Values.storage.size | int64) (include "penstock.bytes" $claim.resources.requests.storage | int64) }}
@@ -82,7 +88,7 @@ spec:
             - name: PENSTOCK_HOST
               value: {{ $name }}-$(PENSTOCK_NODE_ID).{{ $domain }}
             - name: PENSTOCK_CLUSTER_ID
-              value: {{ .Values.clusterId | default (printf "%s-%s" .Release.Namespace $name) | quote }}
+              value: {{ include "penstock.clusterId" . | quote }}
             - name: PENSTOCK_NEW_CLUSTER_UNTIL
               valueFrom: {configMapKeyRef: {name: {{ $name }}-founding, key: until}}
             {{- with .Values.administrator }}
@@ -98,9 +104,12 @@ spec:
             - name: PENSTOCK_TLS_CA
               value: /etc/penstock/clients/ca.crt
             {{- end }}
-            {{- with include "penstock.tokenSecret" . }}
+            {{- with $token }}
+            # Not PENSTOCK_TOKEN_FILE: the command line would then refuse `env PENSTOCK_TOKEN=...`, and fail without the secret.
             - name: PENSTOCK_TOKEN
               valueFrom: {secretKeyRef: {name: {{ . | quote }}, key: token, optional: {{ eq . $administrator }}}}
+            - name: PENSTOCK_HOOK_TOKEN_FILE
+              value: /etc/penstock/login/token
             {{- end }}
             {{- with .Values.env }}
             {{- toYaml . | nindent 12 }}
@@ -138,6 +147,9 @@ spec:
             - {name: config, mountPath: /etc/penstock/node.toml, subPath: node.toml}
             - {name: run, mountPath: /run/penstock}
             - {name: tmp, mountPath: /tmp}
+            {{- if $token }}
+            {{- include "penstock.tokenMount" . | nindent 12 }}
+            {{- end }}
             - {name: hooks, mountPath: /etc/penstock/hooks}
             {{- if $administrator }}
             - {name: administrator, mountPath: /etc/penstock/administrator}
@@ -158,6 +170,9 @@ spec:
         - {name: tmp, emptyDir: {medium: Memory, sizeLimit: 64Mi}} # without memfd_create, TLS puts keys here for a moment
         - name: hooks
           downwardAPI: {items: [{path: hooks.py, fieldRef: {fieldPath: "metadata.annotations['penstock/hooks.py']"}}]}
+        {{- with $token }}
+        {{- include "penstock.tokenVolume" (dict "secret" . "optional" (eq . $administrator)) | nindent 8 }}
+        {{- end }}
         {{- with $administrator }}
         - {name: administrator, secret: {secretName: {{ . | quote }}, optional: true}}
         {{- end }}
