@@ -31,6 +31,7 @@ from penstock.v1 import restore_point_service_pb2 as restore_point
 from penstock.v1 import schema_service_pb2 as schema
 from penstock.v1 import topic_service_pb2 as topic
 from penstock.v1 import transaction_service_pb2 as transaction
+from tests.access.source_users import copy_of_user
 from tests.access.world import RECORD, SCHEMA, World
 from tests.cluster.mirrors.mirror_calls import stored
 from tests.cluster.transactions.transacting import transactional_batch
@@ -191,6 +192,8 @@ REQUESTS: dict[str, Callable[[World], Requests]] = {
     "MirrorService/UpdateMirrorState": lambda w: mirror.UpdateMirrorStateRequest(
         partitions=[{**w.has_mirror(), "state": {"source_epoch": 1}}]
     ),
+    "MirrorService/ReadAccess": lambda w: w.has_user() and mirror.ReadAccessRequest(),
+    "MirrorService/CopyAccess": lambda w: copy_of_user(w.user),
     "MirrorService/ListMirrors": lambda w: w.has_mirror() and mirror.ListMirrorsRequest(page_size=1000),
     "ClusterService/GetMetadata": lambda _: cluster.GetMetadataRequest(),
     "ClusterService/GetMetadata by id": lambda w: cluster.GetMetadataRequest(

@@ -51,6 +51,8 @@ BackupService/UnregisterBackupLocation    | ALTER cluster             | refused 
 MirrorService/CopyBatches                 | ALTER cluster, WRITE new topic | refused | refused | denied | changes
 MirrorService/CopyOffsets            | ALTER cluster, READ group, READ new topic | refused | refused | denied | changes
 MirrorService/UpdateMirrorState           | ALTER cluster, WRITE new topic | refused | refused | denied | changes
+MirrorService/ReadAccess                  | READ cluster              | refused | refused | denied  | shows
+MirrorService/CopyAccess                  | ALTER cluster             | refused | refused | denied  | changes
 MirrorService/ListMirrors                 | DESCRIBE new topic        | refused | refused | nothing | shows
 ClusterService/GetMetadata                | DESCRIBE topic            | refused | refused | nothing | shows
 ClusterService/GetMetadata by id          | DESCRIBE topic            | refused | refused | nothing | shows

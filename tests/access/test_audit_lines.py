@@ -61,6 +61,7 @@ DETAILS: dict[str, Expected] = {
     "RestoreMetadata": lambda w: [{"user": w.user, "created": True, "administrator": True}],
     "RestoreBatches": lambda w: [partition(w, restored=[1, 1])],
     "UnregisterBackupLocation": lambda w: [{"unregistered": f"/{w.mark}"}],
+    "CopyAccess": lambda w: [{"user": w.user, "created": True, "roles": [], "copied_from": f"{w.user}/1"}],
     "CompactStore": lambda _: [{"node_id": 1}],
     "GiveUpRecords": lambda w: [partition(w, force=False, given_up=[])],
     "RetireBroker": lambda _: [{"node_id": 1, "unregister": False}],
@@ -127,7 +128,7 @@ SETTINGS: dict[str, Expected] = {
 }
 """The calls of which `settings` says all."""
 NOTHING_HAPPENS = {
-    *("ReadMetadata", "ReleaseDowntime"),
+    *("ReadMetadata", "ReadAccess", "ReleaseDowntime"),
     *("ElectPreferredLeaders", "ElectLeaders", "AlterPartitionReassignments"),
 }
 """They have a line, but find nothing to change on this node."""

@@ -622,7 +622,7 @@ def history_22() -> World:
 
 
 def history_23() -> World:
-    """Priorities of a queue: too early; set; out of range; for the dead-letter topic; removed."""
+    """Priorities of a queue: too early; set; out of range; for the dead-letter topic; removed. Copied users."""
 
     def prefer(name: str, **settings: object) -> None:
         epoch = queue.queue_epoch if (queue := world.image.queues.get(name)) else 0
@@ -642,7 +642,20 @@ def history_23() -> World:
     prefer("mailing", lower_priority_percent=51)
     prefer("mailing", priorities=priorities, dead_letter_topic="resets")
     prefer("plain")
+    _copy_users(world)
     return world
+
+
+def _copy_users(world: World) -> None:
+    """A user with two tokens is copied; a stale step; one token is revoked here, and one at the source."""
+    tokens = [pb.TokenRecord(token_id=name, hash=bytes(32)) for name in "ab"]
+    claimed = [pb.AccessItem(kind=pb.ACCESS_KIND_TOKEN, user="ann", name=name) for name in "ab"]
+    users = pb.AlterUsers(changes=[pb.UserChange(name="ann", put_tokens=tokens)])
+    for _ in range(2):
+        world.do(copy_access=pb.CopyAccess(origin="first/1", version=5, completes=True, users=users, claimed=claimed))
+    world.do(alter_users=pb.AlterUsers(changes=[pb.UserChange(name="ann", removed_tokens=["a"])]))
+    users = pb.AlterUsers(changes=[pb.UserChange(name="ann", removed_tokens=["b"])])
+    world.do(copy_access=pb.CopyAccess(origin="first/1", revision=2, version=7, users=users))
 
 
 def limit_prefix(world: World, prefix: str, *removed: str, **put: int) -> pb.MetadataResult:

@@ -20,6 +20,7 @@ from penstock.v1 import quota_service_pb2 as quotas
 from penstock.v1 import schema_service_pb2 as schemas
 from penstock.v1 import topic_service_pb2 as topics
 from penstock.v1 import transaction_service_pb2 as transactions
+from tests.access.source_users import copy_of_user
 
 READING = ("Get", "List", "Describe", "Check", "Find", "Fetch", "Read", "Export", "Watch", "Consume")
 """How the names of calls begin that write nothing."""
@@ -567,6 +568,12 @@ async def copy_offsets(caller):
     topic, group_id = await caller.topic(mirror=MIRROR), caller.name()
     request = mirrors.CopyOffsetsRequest(group_id=group_id, offsets=[{"topic_id": topic.topic_id, "token": TOKEN}])
     return Write(request, _has_offset(caller, group_id, 0))
+
+
+@plays()
+async def copy_access(caller):
+    name = caller.name()
+    return Write(copy_of_user(name), caller.ever(lambda image: name in image.access.users))
 
 
 @plays()
