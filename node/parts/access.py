@@ -37,9 +37,9 @@ from penstock.node.parts.subsystem import (
 from penstock.node.process.clock import agreed_ms, loop_s
 from penstock.node.process.message_file import load_message, save_message
 from penstock.node.process.threads import Work, in_thread
-from penstock.node.services.admin.access_copy_service import AccessCopyService
 from penstock.node.services.admin.access_service import AccessService
 from penstock.node.services.admin.quota_service import QuotaService
+from penstock.node.services.coordination.access_copy_service import AccessCopyService
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.settings.access import names_by
 from penstock.protocol.errors import PenstockError

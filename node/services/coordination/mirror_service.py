@@ -21,7 +21,7 @@ from penstock.node.guard.access.authorizer import PERMISSIONS
 from penstock.node.guard.access.service_logins import ServiceLoginTable
 from penstock.node.process.clock import wall_ms
 from penstock.node.requests.copied_batches import CopiedBatchWriter
-from penstock.node.services.admin.access_copy_service import AccessCopyService
+from penstock.node.services.coordination.access_copy_service import AccessCopyService
 from penstock.node.services.coordination.router import DEFAULT_TIMEOUT_S, CoordinatorRequestRouter, CoordinatorRpcSpec
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.services.rpc.paging import encode_token, page
