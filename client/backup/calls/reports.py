@@ -71,13 +71,16 @@ class RunReporter:
         request = pb.ReportBackupRequest(ended=pb.BackupRunEnded(backup=backup, failure=failure))
         await self._report(request, {"failure": failure} if has_tiers else {})
 
-    async def pruned(self, failure: str, *, is_done: bool, has_tiers: bool) -> None:
-        """Report the end of the pruning. It is not done if a restore or another run has held it up."""
+    async def pruned(self, failure: str, *, is_done: bool, has_tiers: bool, warning: str = "") -> None:
+        """Report the end of the pruning. It is not done if a restore or another run has held it up.
+
+        `warning` says why a pruning that has not failed leaves too many backups. Health shows it like a failure.
+        """
         failure = _shortened(failure)
         of_tiers: dict[str, int | str] = {"prune_failure": failure}
         if is_done and not failure:
             of_tiers["pruned_ms"] = self._cluster.now_ms()
-        request = pb.ReportBackupRequest(pruned=pb.BackupRunPruned(failure=failure))
+        request = pb.ReportBackupRequest(pruned=pb.BackupRunPruned(failure=failure or _shortened(warning)))
         await self._report(request, of_tiers if has_tiers else {})
 
     async def waiting(self) -> bool:

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 from penstock.client.backup.create.backup_job import BackupJob
 from penstock.client.backup.create.manifest_pruner import ManifestPruner
-from penstock.client.backup.create.prune_job import KeptBackups, PruneOutcome, prune_all, prune_part
+from penstock.client.backup.create.prune_job import KeptBackups, PruneOutcome, prune_all, prune_part, surplus_warning
 from penstock.client.backup.errors import BackupError
 from penstock.client.backup.formats.backup_format import BackupManifest
 from penstock.protocol.errors import PenstockError
@@ -55,5 +55,6 @@ async def _prune(job: BackupJob, kept: KeptBackups) -> PruneOutcome:
     except (BackupError, PenstockError) as error:
         await job.reporter.pruned(str(error), is_done=False, has_tiers=job.has_tiers)
         raise PruneError(f"backup {made} is complete, but --keep failed: {error}") from error
-    await job.reporter.pruned("", is_done=not outcome.is_held_up, has_tiers=job.has_tiers)
+    warning = surplus_warning(outcome.plan, kept)
+    await job.reporter.pruned("", is_done=not outcome.is_held_up, has_tiers=job.has_tiers, warning=warning)
     return outcome

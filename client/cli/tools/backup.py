@@ -171,9 +171,10 @@ def create(  # noqa: PLR0913  the options of the command
     """
     pace, every_ms = pace_of(rate), _every_option(every, is_for_once=take_over or skip_missing)
     kept = KeptBackups(keep or 1, keep_days, keep_hours) if keep or keep_days or keep_hours else None
-    repository = BackupRepository(place)
+    repository, has_warned = BackupRepository(place), False
 
     async def once(cluster: BackupAdmin) -> int:
+        nonlocal has_warned
         job = BackupJob(cluster, repository, pace, now_ms, every_ms or 0)
         progress, bar = job.progress, ExitStack()
 
@@ -198,6 +199,9 @@ def create(  # noqa: PLR0913  the options of the command
             pruned = await back_up(job, run, kept, on_made=show_created, on_failed=show_outcome)
         for line in _other_clusters(pruned.plan) if pruned is not None else ():
             say(line)
+        if pruned and kept and not has_warned and (surplus := prune_job.surplus_warning(pruned.plan, kept)):
+            has_warned = True
+            say(surplus)
         return EXIT_UNHEALTHY if progress.lost else EXIT_OK
 
     return with_cluster(settings, once) if every_ms is None else asyncio.run(repeat(settings, once, every_ms, place))
@@ -352,6 +356,8 @@ def prune(
             say(f"backup {name} stays for what it has of topic {printable(topic)}")
         for line in _other_clusters(plan):
             say(line)
+        if surplus := prune_job.surplus_warning(plan, kept):
+            say(surplus)
         verb = "would be deleted" if settings.dry_run else "deleted"
         text = f"{count_text(len(names), 'backup')} and {count_text(objects, 'object')} {verb}"
         show(settings, {"deleted": names, "objects": objects, "dry_run": settings.dry_run}, text)
