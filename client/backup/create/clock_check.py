@@ -8,7 +8,7 @@ from penstock.client.backup.create.backup_job import BackupJob
 from penstock.client.backup.errors import BackupError
 from penstock.client.backup.formats.backup_format import BackupManifest, name_at
 from penstock.client.backup.locations.cluster_times import write_cluster_time
-from penstock.client.backup.restore.backup_times import TOLERANCE_MS
+from penstock.client.backup.plans.backup_times import TOLERANCE_MS
 from penstock.protocol.errors import PenstockError
 
 

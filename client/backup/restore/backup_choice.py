@@ -19,8 +19,7 @@ from penstock.client.backup.formats.backup_format import (
 from penstock.client.backup.locations.cluster_times import cluster_times_in
 from penstock.client.backup.locations.repository import OBJECTS_AT_ONCE, BackupRepository, names_in
 from penstock.client.backup.plans.backup_plan import StoredObjectInfo
-from penstock.client.backup.plans.expiry import is_continued
-from penstock.client.backup.restore.backup_times import (
+from penstock.client.backup.plans.backup_times import (
     TOLERANCE_MS,
     BackupTime,
     BackupTimes,
@@ -29,6 +28,7 @@ from penstock.client.backup.restore.backup_times import (
     true_times,
     worth_reading,
 )
+from penstock.client.backup.plans.expiry import is_continued
 
 SAMPLED_SEGMENTS = 8
 """The most segments of a backup that are read for the append times of their records."""

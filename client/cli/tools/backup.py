@@ -25,11 +25,11 @@ from penstock.client.backup.errors import NAMED
 from penstock.client.backup.formats.backup_format import BackupManifest, LostOffsets
 from penstock.client.backup.locations import leases
 from penstock.client.backup.locations.repository import BackupRepository
+from penstock.client.backup.plans.backup_times import BackupTime
 from penstock.client.backup.plans.expiry import BackupExpiry
 from penstock.client.backup.plans.state_kinds import STATE_KINDS
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.restore.backup_choice import times_of
-from penstock.client.backup.restore.backup_times import BackupTime
 from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions, RestoreProgress
 from penstock.client.backup.restore.verify_job import Damage, leased_verify_job
 from penstock.client.cli.common.arguments import bytes_option

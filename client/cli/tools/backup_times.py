@@ -5,8 +5,8 @@ from typing import Any
 import typer
 
 from penstock.client.backup.formats.backup_format import time_of
+from penstock.client.backup.plans.backup_times import TOLERANCE_MS, BackupTime, TimedChoice
 from penstock.client.backup.restore.backup_choice import BackupBefore
-from penstock.client.backup.restore.backup_times import TOLERANCE_MS, BackupTime, TimedChoice
 from penstock.client.cli.common.output import say
 from penstock.client.cli.common.times import parse_time, time_text
 from penstock.client.clock import SystemClock
