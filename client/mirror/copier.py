@@ -57,6 +57,8 @@ TICK_MS = 100
 LEAST_INTERVAL_MS = 1_000
 REPORTS_PER_SECOND = 200
 """Each partition's report is a record in the target, so many partitions report less often."""
+DETAILED_TOPICS = 3
+"""Only so many topics report the names and notes of the comparison of access, so that reports stay small."""
 T = TypeVar("T")
 _LOST = frozenset({Reason.MIRROR_FENCED, Reason.UNKNOWN_TOPIC})
 """The target's errors which mean that the topic is no longer held."""
@@ -394,6 +396,8 @@ class RecordCopier:
 
     async def report(self) -> None:
         """Tell the target how far the partitions are. If that fails, the next report does."""
+        for number, topic in enumerate(self.topics.values()):
+            topic.partitions[0].core.reports_access_details = number < DETAILED_TOPICS
         for some in _portions(list(self.partitions())):
             now_ms = self._clock.monotonic_ms()
             states = [(one, state) for one in some if (state := one.core.state(now_ms, self._interval_ms)) is not None]

@@ -12,6 +12,7 @@ nothing depends on what a failed request has done.
 
 from collections import deque
 from collections.abc import Sequence
+from copy import deepcopy
 from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias
 
@@ -64,6 +65,23 @@ def stop_of(cause: "pb.MirrorStopCause.ValueType", what_happened: str) -> Partit
     return PartitionStop(cause, f"{what_happened[:CAUSE_CHARACTERS]}. {_NEXT_STEPS[cause]}")
 
 
+class ComparedAccess(NamedTuple):
+    """A comparison of the users and rights of both clusters, and the monotonic time at which it began."""
+
+    result: pb.AccessComparison
+    made_ms: int
+
+    def report(self, now_ms: int, *, with_details: bool) -> pb.AccessComparison:
+        """Return it as a part of a report."""
+        return pb.AccessComparison(
+            verdict=self.result.verdict,
+            age_ms=max(0, now_ms - self.made_ms),
+            user_count=self.result.user_count,
+            users=self.result.users if with_details else (),
+            notes=self.result.notes if with_details else (),
+        )
+
+
 @dataclass(slots=True)
 class MirrorCoverage:
     """What a running mirror knows beyond single partitions. Each partition reports it. Times are monotonic."""
@@ -74,6 +92,8 @@ class MirrorCoverage:
     """Each wanted partition that the source had at this time is here, or is named in `left_out`."""
     offsets_ms: int | None = None
     """The offsets that groups had at this time are here. None if offsets are not copied."""
+    access: ComparedAccess | None = None
+    """The last comparison. Only the first partition of each topic reports it."""
 
 
 class AppendBatches(NamedTuple):
@@ -102,6 +122,8 @@ class PartitionMirrorCore:
         self.source = source
         self.coverage: MirrorCoverage | None = None
         """None if this process is not a running mirror. It then repeats what the last mirror has reported."""
+        self.reports_access_details = False
+        """Whether its reports have the names and notes of `coverage.access`, and not only the verdict."""
         self._former = MirrorCoverage()
         """The coverage that the previous process has reported."""
         self._had_offsets = False
@@ -208,6 +230,9 @@ class PartitionMirrorCore:
             is_covered = coverage.offsets_ms >= self._held_ms
             progress.offsets_behind_ms = max(0, now_ms - (coverage.offsets_ms if is_covered else since_ms))
             progress.offsets_have_caught_up = self._had_offsets or (is_covered and coverage is not former)
+        if self.source.partition == 0 and (access := coverage.access or former.access):
+            with_details = self.reports_access_details or access is former.access
+            progress.access.CopyFrom(access.report(now_ms, with_details=with_details))
         return pb.MirrorPartitionState(
             may_lack_tombstones=self.may_lack_tombstones, skipped_below=self.skipped_below, progress=progress
         )
@@ -430,6 +455,9 @@ class PartitionMirrorCore:
         self._held_ms, self._had_offsets = self._sent_ms, progress.offsets_have_caught_up
         if progress.HasField("offsets_behind_ms"):
             self._former.offsets_ms = self._sent_ms - progress.age_ms - progress.offsets_behind_ms
+        if progress.HasField("access"):
+            made_ms = self._sent_ms - progress.age_ms - progress.access.age_ms
+            self._former.access = ComparedAccess(deepcopy(progress.access), made_ms)
         if progress.stop_cause:
             self._former_stop = PartitionStop(progress.stop_cause, progress.problem)
 

@@ -270,7 +270,9 @@ class MirrorTarget(BackupAdmin):
     ) -> list[pb.MirroredTopic]:
         """Return these mirrored topics, or all, with how far behind they are."""
         mirrors: list[pb.MirroredTopic] = []
-        request = pb.ListMirrorsRequest(topics=topics, include_partitions=include_partitions, page_size=PAGE_SIZE)
+        request = pb.ListMirrorsRequest(
+            topics=topics, include_partitions=include_partitions, include_access_details=True, page_size=PAGE_SIZE
+        )
         while True:
             answer = await self._mirror_page(request)
             mirrors += answer.topics

@@ -23,6 +23,7 @@ from penstock.client.cli.common.output import (
     show,
 )
 from penstock.client.cli.common.times import duration_text
+from penstock.client.cli.mirror.access_status import AccessStatus, access_status
 from penstock.client.cli.mirror.clusters import with_target
 from penstock.client.cli.settings import Format, Settings, command
 from penstock.client.cli.tools.backup import EXIT_INTERRUPTED
@@ -53,6 +54,8 @@ def status(
 ) -> int:
     """Show how far mirrored topics are behind their source, and each problem with its next step.
 
+    With access control, it also says whether the source's users could log in here and would have their rights.
+
     It needs no source. Exit code 10: a topic is stopped or incomplete, no mirror copies it, or --wait has timed out.
 
     \b
@@ -73,7 +76,8 @@ def status(
         for name in sorted(set(names) - {one.name for one in mirrors}):
             await target.describe_topic(name)  # it may not exist
             raise MirrorError(f"topic {name} is not mirrored: it was promoted, or is no copy")
-        _show(settings, mirrors, with_partitions=partitions)
+        access = await access_status(target, mirrors, is_all=not names)
+        _show(settings, mirrors, access, with_partitions=partitions)
         if not has_caught_up:
             say("penstock: the mirror has not caught up")
         is_healthy = all(one.status in (_RUNNING if wait else _HEALTHY) for one in mirrors)
@@ -116,9 +120,13 @@ def left_out_of(mirrors: Sequence[pb.MirroredTopic]) -> list[str]:
     return list(filter(None, dict.fromkeys(one.progress.left_out for topic in mirrors for one in topic.partitions)))
 
 
-def _show(settings: Settings, mirrors: Sequence[pb.MirroredTopic], *, with_partitions: bool) -> None:
+def _show(
+    settings: Settings, mirrors: Sequence[pb.MirroredTopic], access: AccessStatus | None, *, with_partitions: bool
+) -> None:
     exact = settings.format is Format.TSV
-    document = {"topics": [_document(one, with_partitions=with_partitions) for one in mirrors]}
+    document: dict[str, Any] = {"topics": [_document(one, with_partitions=with_partitions) for one in mirrors]}
+    if access is not None:
+        document["switch"] = access.document()
     if not mirrors and not exact:
         show(settings, document, "no topic is mirrored")
         return
@@ -127,7 +135,7 @@ def _show(settings: Settings, mirrors: Sequence[pb.MirroredTopic], *, with_parti
         rows = [_partition_row(one, index) for one in mirrors for index in range(len(one.partitions))]
         # TSV has only one table, so there the partitions replace the topics.
         parts = [*([] if exact else [*parts, ""]), _table(PARTITION_COLUMNS, rows, exact=exact)]
-    problems = [printable(line) for line in problem_lines(mirrors)]
+    problems = [printable(line) for line in (*problem_lines(mirrors), *(access.lines() if access else ()))]
     show(settings, document, *parts, *([""] if problems else []), *problems)
     for line in problems if exact else ():
         say(line)

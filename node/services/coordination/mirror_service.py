@@ -18,6 +18,7 @@ from penstock.node.coordinators.group.local_coordinators import LocalGroupCoordi
 from penstock.node.coordinators.group.mirrors.states import MIRRORS_KEY
 from penstock.node.coordinators.group.mirrors.status import mirror_status
 from penstock.node.guard.access.authorizer import PERMISSIONS
+from penstock.node.guard.access.call_rules import CLUSTER_NAME
 from penstock.node.guard.access.service_logins import ServiceLoginTable
 from penstock.node.process.clock import wall_ms
 from penstock.node.requests.copied_batches import CopiedBatchWriter
@@ -32,7 +33,13 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.raft.metadata.mirrors import mirrored_topics
 from penstock.v1 import mirror_service_pb2 as pb
-from penstock.v1.access_service_pb2 import OPERATION_DESCRIBE, OPERATION_READ, OPERATION_WRITE, RESOURCE_TYPE_TOPIC
+from penstock.v1.access_service_pb2 import (
+    OPERATION_DESCRIBE,
+    OPERATION_READ,
+    OPERATION_WRITE,
+    RESOURCE_TYPE_CLUSTER,
+    RESOURCE_TYPE_TOPIC,
+)
 from penstock.v1.mirror_service_pb2_grpc import MirrorServiceStub
 
 SERVICE = "penstock.v1.MirrorService"
@@ -117,17 +124,23 @@ class MirrorService:
         image = await self._reader.at_least(request.min_metadata_version, context)
         page_topics, token = _page(request, image)
         with_partitions = request.include_partitions
+        with_details = request.include_access_details and PERMISSIONS.get().may(
+            OPERATION_DESCRIBE, RESOURCE_TYPE_CLUSTER, CLUSTER_NAME
+        )
         if not page_topics or self._coordinators.topic is None:  # nothing was ever reported
             topics = [mirror_status(topic, {}, wall_ms(), with_partitions=with_partitions) for topic in page_topics]
             return pb.ListMirrorsResponse(topics=topics, next_page_token=token)
 
         async def here(coordinator: GroupCoordinator, _: float) -> pb.ListMirrorsResponse:
-            describe = partial(coordinator.mirrors.describe, with_partitions=with_partitions)
+            describe = partial(
+                coordinator.mirrors.describe, with_partitions=with_partitions, with_access_details=with_details
+            )
             return pb.ListMirrorsResponse(topics=map(self._logins.explained, map(describe, page_topics)))
 
         page_request = pb.ListMirrorsRequest(
             topics=[topic.name for topic in page_topics],
             include_partitions=with_partitions,
+            include_access_details=with_details,
             page_size=len(page_topics),
             min_metadata_version=image.version,
         )

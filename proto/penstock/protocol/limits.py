@@ -112,6 +112,8 @@ STREAM_OPEN = ("penstock-stream", "open")
 
 MAX_MIRROR_PARTITIONS = 10_000
 """Partitions in one call of MirrorService."""
+MAX_COMPARISON_TEXTS, MAX_COMPARISON_CHARACTERS = 100, 8_000
+"""The names and notes of a mirror's AccessComparison, together."""
 MAX_MIRROR_PROBLEM = 1_000
 """Characters of the problem that a mirror reports of a partition."""
 

@@ -22,6 +22,29 @@ else:
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class _AccessVerdict:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _AccessVerdictEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_AccessVerdict.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    ACCESS_VERDICT_UNSPECIFIED: _AccessVerdict.ValueType  # 0
+    ACCESS_VERDICT_OPEN: _AccessVerdict.ValueType  # 1
+    """this cluster has no access control"""
+    ACCESS_VERDICT_WORKS: _AccessVerdict.ValueType  # 2
+    ACCESS_VERDICT_UNKNOWN: _AccessVerdict.ValueType  # 3
+    ACCESS_VERDICT_FAILS: _AccessVerdict.ValueType  # 4
+
+class AccessVerdict(_AccessVerdict, metaclass=_AccessVerdictEnumTypeWrapper): ...
+
+ACCESS_VERDICT_UNSPECIFIED: AccessVerdict.ValueType  # 0
+ACCESS_VERDICT_OPEN: AccessVerdict.ValueType  # 1
+"""this cluster has no access control"""
+ACCESS_VERDICT_WORKS: AccessVerdict.ValueType  # 2
+ACCESS_VERDICT_UNKNOWN: AccessVerdict.ValueType  # 3
+ACCESS_VERDICT_FAILS: AccessVerdict.ValueType  # 4
+Global___AccessVerdict: _TypeAlias = AccessVerdict  # noqa: Y015
+
 class _MirrorStopCause:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -702,6 +725,7 @@ class MirrorProgress(_message.Message):
     LEFT_OUT_FIELD_NUMBER: _builtins.int
     OFFSETS_BEHIND_MS_FIELD_NUMBER: _builtins.int
     OFFSETS_HAVE_CAUGHT_UP_FIELD_NUMBER: _builtins.int
+    ACCESS_FIELD_NUMBER: _builtins.int
     end_offset: _builtins.int
     """in this cluster"""
     source_start_offset: _builtins.int
@@ -727,6 +751,10 @@ class MirrorProgress(_message.Message):
     """As behind_ms, for the offsets of groups and the progress of queues. Absent: they are not copied."""
     offsets_have_caught_up: _builtins.bool
     """at least once"""
+    @_builtins.property
+    def access(self) -> Global___AccessComparison:
+        """Only for a topic's partition 0. ListMirrors returns it in MirroredTopic instead."""
+
     def __init__(
         self,
         *,
@@ -742,16 +770,60 @@ class MirrorProgress(_message.Message):
         left_out: _builtins.str = ...,
         offsets_behind_ms: _builtins.int | None = ...,
         offsets_have_caught_up: _builtins.bool = ...,
+        access: Global___AccessComparison | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_offsets_behind_ms", b"_offsets_behind_ms", "offsets_behind_ms", b"offsets_behind_ms"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_offsets_behind_ms", b"_offsets_behind_ms", "access", b"access", "offsets_behind_ms", b"offsets_behind_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_offsets_behind_ms", b"_offsets_behind_ms", "age_ms", b"age_ms", "behind_ms", b"behind_ms", "end_offset", b"end_offset", "has_caught_up", b"has_caught_up", "interval_ms", b"interval_ms", "left_out", b"left_out", "offsets_behind_ms", b"offsets_behind_ms", "offsets_have_caught_up", b"offsets_have_caught_up", "problem", b"problem", "source_end_offset", b"source_end_offset", "source_start_offset", b"source_start_offset", "stop_cause", b"stop_cause"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_offsets_behind_ms", b"_offsets_behind_ms", "access", b"access", "age_ms", b"age_ms", "behind_ms", b"behind_ms", "end_offset", b"end_offset", "has_caught_up", b"has_caught_up", "interval_ms", b"interval_ms", "left_out", b"left_out", "offsets_behind_ms", b"offsets_behind_ms", "offsets_have_caught_up", b"offsets_have_caught_up", "problem", b"problem", "source_end_offset", b"source_end_offset", "source_start_offset", b"source_start_offset", "stop_cause", b"stop_cause"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__offsets_behind_ms: _TypeAlias = _typing.Literal["offsets_behind_ms"]  # noqa: Y015
     _WhichOneofArgType__offsets_behind_ms: _TypeAlias = _typing.Literal["_offsets_behind_ms", b"_offsets_behind_ms"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__offsets_behind_ms) -> _WhichOneofReturnType__offsets_behind_ms | None: ...
 
 Global___MirrorProgress: _TypeAlias = MirrorProgress  # noqa: Y015
+
+@_typing.final
+class AccessComparison(_message.Message):
+    """Whether the source's users could go on in this cluster, as a mirror has last compared it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VERDICT_FIELD_NUMBER: _builtins.int
+    AGE_MS_FIELD_NUMBER: _builtins.int
+    USER_COUNT_FIELD_NUMBER: _builtins.int
+    USERS_FIELD_NUMBER: _builtins.int
+    NOTES_FIELD_NUMBER: _builtins.int
+    verdict: Global___AccessVerdict.ValueType
+    age_ms: _builtins.int
+    """how long before the report it was made; in MirroredTopic, before the answer"""
+    user_count: _builtins.int
+    """of the users who would lack a right or a login"""
+    @_builtins.property
+    def users(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The details, with at most 100 texts and 8,000 characters together. A mirror reports them for a few of its topics.
+        the first of those users
+        """
+
+    @_builtins.property
+    def notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """sentences for the operator: what they lack, the next step, and what is not known"""
+
+    def __init__(
+        self,
+        *,
+        verdict: Global___AccessVerdict.ValueType = ...,
+        age_ms: _builtins.int = ...,
+        user_count: _builtins.int = ...,
+        users: _abc.Iterable[_builtins.str] | None = ...,
+        notes: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "notes", b"notes", "user_count", b"user_count", "users", b"users", "verdict", b"verdict"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AccessComparison: _TypeAlias = AccessComparison  # noqa: Y015
 
 @_typing.final
 class ListMirrorsRequest(_message.Message):
@@ -762,11 +834,14 @@ class ListMirrorsRequest(_message.Message):
     PAGE_SIZE_FIELD_NUMBER: _builtins.int
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     MIN_METADATA_VERSION_FIELD_NUMBER: _builtins.int
+    INCLUDE_ACCESS_DETAILS_FIELD_NUMBER: _builtins.int
     include_partitions: _builtins.bool
     page_size: _builtins.int
     """0: 100; at most 1000. With partitions, a page may be shorter"""
     page_token: _builtins.str
     min_metadata_version: _builtins.int
+    include_access_details: _builtins.bool
+    """Also return the details of `access`. It has no effect unless the caller may describe the cluster."""
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """none: all. Topics that are not mirrored are left out"""
@@ -779,10 +854,11 @@ class ListMirrorsRequest(_message.Message):
         page_size: _builtins.int = ...,
         page_token: _builtins.str = ...,
         min_metadata_version: _builtins.int = ...,
+        include_access_details: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["include_partitions", b"include_partitions", "min_metadata_version", b"min_metadata_version", "page_size", b"page_size", "page_token", b"page_token", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["include_access_details", b"include_access_details", "include_partitions", b"include_partitions", "min_metadata_version", b"min_metadata_version", "page_size", b"page_size", "page_token", b"page_token", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -828,6 +904,7 @@ class MirroredTopic(_message.Message):
     STOPPED_PARTITIONS_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     PARTITIONS_FIELD_NUMBER: _builtins.int
+    ACCESS_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
     name: _builtins.str
     source_cluster: _builtins.str
@@ -845,6 +922,10 @@ class MirroredTopic(_message.Message):
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___MirrorPartitionState]:
         """by index, if they were asked for"""
 
+    @_builtins.property
+    def access(self) -> Global___AccessComparison:
+        """absent: none was reported"""
+
     def __init__(
         self,
         *,
@@ -859,10 +940,11 @@ class MirroredTopic(_message.Message):
         stopped_partitions: _builtins.int = ...,
         problem: _builtins.str = ...,
         partitions: _abc.Iterable[Global___MirrorPartitionState] | None = ...,
+        access: Global___AccessComparison | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["access", b"access"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["behind_ms", b"behind_ms", "behind_records", b"behind_records", "name", b"name", "partition_count", b"partition_count", "partitions", b"partitions", "problem", b"problem", "source_cluster", b"source_cluster", "source_topic", b"source_topic", "status", b"status", "stopped_partitions", b"stopped_partitions", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "behind_ms", b"behind_ms", "behind_records", b"behind_records", "name", b"name", "partition_count", b"partition_count", "partitions", b"partitions", "problem", b"problem", "source_cluster", b"source_cluster", "source_topic", b"source_topic", "status", b"status", "stopped_partitions", b"stopped_partitions", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

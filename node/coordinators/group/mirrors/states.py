@@ -23,7 +23,7 @@ from penstock.node.coordinators.group.offsets.mirror_state import (
 )
 from penstock.node.coordinators.group.offsets.offsets_log import OffsetsBatchBuilder, OffsetsLogWriter
 from penstock.protocol.errors import PenstockError, to_status
-from penstock.protocol.limits import MAX_MIRROR_PROBLEM
+from penstock.protocol.limits import MAX_COMPARISON_CHARACTERS, MAX_COMPARISON_TEXTS, MAX_MIRROR_PROBLEM
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import GroupPartition, MetadataImage, TopicInfo
 from penstock.raft.metadata.mirrors import check_token, is_mirrored, mirror_of
@@ -84,10 +84,14 @@ def _check(update: pb.MirrorStateUpdate, topics: Mapping[bytes, TopicInfo]) -> N
     if (error := partition_error(update.topic_id, update.partition, topics)) is not None:
         raise error
     check_token(topics[update.topic_id], update.token)
-    for name in ("problem", "left_out"):  # the two free texts in a mirror's report
+    for name in ("problem", "left_out"):
         if (size := len(getattr(update.state.progress, name))) > MAX_MIRROR_PROBLEM:
             text = f"{name} has {size} characters, the limit is {MAX_MIRROR_PROBLEM}"
             raise PenstockError(Reason.INVALID_ARGUMENT, text)
+    texts = [*update.state.progress.access.users, *update.state.progress.access.notes]
+    if len(texts) > MAX_COMPARISON_TEXTS or sum(map(len, texts)) > MAX_COMPARISON_CHARACTERS:
+        text = f"access may have {MAX_COMPARISON_TEXTS} texts, with {MAX_COMPARISON_CHARACTERS} characters together"
+        raise PenstockError(Reason.INVALID_ARGUMENT, text)
 
 
 def _result(outcome: MirrorState | PenstockError, now_ms: int) -> pb.MirrorStateResult:
@@ -155,14 +159,18 @@ class MirrorStateManager:
             if (topic := topics.get(topic_id)) is not None and topic.config.mirror and mirror_of(topic).token == token:
                 self._heard_ms[topic_id] = now_ms
 
-    def describe(self, topic: TopicInfo, *, with_partitions: bool = False) -> pb.MirroredTopic:
+    def describe(
+        self, topic: TopicInfo, *, with_partitions: bool = False, with_access_details: bool = False
+    ) -> pb.MirroredTopic:
         """Return status and lag of a mirrored topic."""
         states, now_ms, heard_ms = (
             self._states.get(topic.topic_id, {}),
             self._now_ms(),
             self._heard_ms.get(topic.topic_id),
         )
-        described = mirror_status(topic, states, now_ms, with_partitions=with_partitions)
+        described = mirror_status(
+            topic, states, now_ms, with_partitions=with_partitions, with_access_details=with_access_details
+        )
         if described.status != pb.MIRROR_STATUS_NOT_RUNNING or heard_ms is None or now_ms - heard_ms > OVERDUE_MS:
             return described
         nodes = self._image().nodes.values()

@@ -20,7 +20,12 @@ _LARGEST = 2**63 - 1
 
 
 def mirror_status(
-    topic: TopicInfo, states: Mapping[int, MirrorState], now_ms: int, *, with_partitions: bool = False
+    topic: TopicInfo,
+    states: Mapping[int, MirrorState],
+    now_ms: int,
+    *,
+    with_partitions: bool = False,
+    with_access_details: bool = False,
 ) -> pb.MirroredTopic:
     """Describe a mirrored topic. `states`: by the index of the partition. `now_ms`: wall time."""
     origin = mirror_of(topic).origin
@@ -39,7 +44,25 @@ def mirror_status(
         partition_count=len(partition_states),
         stopped_partitions=len(stopped),
         problem=next(filter(None, problems), ""),
-        partitions=[state_message(state, now_ms) for state in partition_states] if with_partitions else (),
+        partitions=[_without_access(state, now_ms) for state in partition_states] if with_partitions else (),
+        access=_access(states.get(0, NO_STATE).report, now_ms, with_details=with_access_details),
+    )
+
+
+def _without_access(state: MirrorState, now_ms: int) -> pb.MirrorPartitionState:
+    """Return a partition's state without the comparison, which names users."""
+    return state_message(state._replace(report=state.report and state.report._replace(access=None)), now_ms)
+
+
+def _access(report: MirrorReport | None, now_ms: int, *, with_details: bool) -> pb.AccessComparison | None:
+    if report is None or (reported := report.access) is None:
+        return None
+    return pb.AccessComparison(
+        verdict=reported.verdict,
+        age_ms=min(_LARGEST, reported.age_ms + report.age_ms(now_ms)),
+        user_count=reported.user_count,
+        users=reported.users if with_details else (),
+        notes=reported.notes if with_details else (),
     )
 
 

@@ -1,5 +1,6 @@
 """The state that __offsets keeps for a partition mirrored from another cluster: merging and encoding. Pure."""
 
+from copy import deepcopy
 from typing import NamedTuple
 
 from penstock.internal.v1 import offsets_pb2
@@ -22,6 +23,8 @@ class MirrorReport(NamedTuple):
     left_out: str = ""
     offsets_behind_ms: int | None = None
     offsets_have_caught_up: bool = False
+    access: pb.AccessComparison | None = None
+    """It is never changed."""
 
     def age_ms(self, now_ms: int) -> int:
         """Return the time since it arrived. A former coordinator's clock may have been ahead."""
@@ -70,6 +73,8 @@ def state_of(message: pb.MirrorPartitionState, arrived_ms: int) -> MirrorState:
         report = MirrorReport(arrived_ms, *[getattr(progress, name) for name in _REPORTED])
         if not progress.HasField("offsets_behind_ms"):
             report = report._replace(offsets_behind_ms=None)
+        # A part of a message would keep the whole request in memory, so it is copied.
+        report = report._replace(access=deepcopy(progress.access) if progress.HasField("access") else None)
     epoch = message.source_epoch if message.HasField("source_epoch") else None
     return MirrorState(epoch, message.may_lack_tombstones, message.skipped_below, report)
 
