@@ -3,15 +3,18 @@
 import contextlib
 import json
 import signal
-from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 
 from penstock.client import Acl
 from penstock.client.admin.access import CLUSTER_NAME
 from penstock.client.cli import run
-from penstock.testing import LocalBroker
+from penstock.client.local import security
+from penstock.client.local.plan import make_plan
+from tests.cluster.conftest import CALM
 from tests.cluster.mirrors.test_mirror_commands import Sites
+from tests.nodes import formatted, free_ports, running
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long
@@ -27,15 +30,18 @@ sys.exit(main())
 @pytest.fixture
 def sites(capsys, monkeypatch, tmp_path):
     monkeypatch.setenv("PENSTOCK_HOME", str(tmp_path))
-    pair = [LocalBroker(start_timeout=120, secure=True) for _ in range(2)]
+    limits = {"offsets_topic_partitions": 1, "transactions_topic_partitions": 1, **CALM}
     with contextlib.ExitStack() as stack:
-        for one in pair:
-            stack.callback(one.close)
-        with ThreadPoolExecutor() as pool:
-            started = pool.submit(pair[0].start)
-            pair[1].start()
-            started.result()
-            yield Sites(pair, capsys)
+
+        def start(name):
+            cluster = formatted(tmp_path / name, make_plan(free_ports(2), secure=True, limits=limits))
+            stack.enter_context(running(cluster))
+            environment, credentials = security.client_environment(cluster.home), security.credentials(cluster.home)
+            return SimpleNamespace(
+                cluster=cluster, bootstrap=cluster.bootstrap, environment=environment, credentials=credentials
+            )
+
+        yield Sites([start("first"), start("second")], capsys)
 
 
 def token_file(admin, user, folder):
@@ -48,18 +54,24 @@ def test_status_follows_the_rights_and_logins_and_outlasts_the_source(sites, cap
         with monkeypatch.context() as patch:
             for name, value in sites.target.environment.items():
                 patch.setenv(name, value)
-            run(f"mirror status --bootstrap {sites.target.bootstrap} --format json {options}".split())
+            run(f"mirror status -b {sites.target.bootstrap} --format json {options}".split())
         return json.loads(capsys.readouterr().out or "{}").get("switch", {})
 
     def says(words):
-        wait_until(lambda: any(words in note for note in switch().get("notes", ())))
+        def look():
+            assert mirror.poll() is None, mirror.stderr.read()
+            return switch()
 
-    topics = sorted(sites.filled_topic(1) for _ in range(5))
+        wait_until(look, lambda found: any(words in note for note in found.get("notes", ())), every_s=0.2)
+
+    topics = [f"orders-{number}" for number in range(5)]
     read = Acl("User:billing", "read", "topic", topics[0])
     describe = Acl("User:reader", "describe", "cluster", CLUSTER_NAME)
     for name, value in sites.source.environment.items():
         monkeypatch.setenv(name.replace("PENSTOCK_", "PENSTOCK_MIRROR_FROM_"), value)
     with sites.admin(sites.source) as there, sites.admin(sites.target) as here:
+        for topic in topics:
+            there.create_topic(topic, partitions=2)
         rights = (("read", "topic"), ("describe", "group"), ("read", "subject"))
         there.add_acls([read, *(Acl("User:reader", *right, "*") for right in rights)])
         monkeypatch.setenv("PENSTOCK_MIRROR_FROM_TOKEN_FILE", str(token_file(there, "reader", tmp_path)))
@@ -78,7 +90,7 @@ def test_status_follows_the_rights_and_logins_and_outlasts_the_source(sites, cap
             assert [switch(topic)["users"] for topic in topics] == [["billing"]] * len(topics)
             hidden = sites.text(f"status --partitions --format json --token-file {guest}")
             assert (json.loads(hidden)["switch"]["verdict"], "billing" in hidden) == ("fails", False)
-            sites.source.close()
+            sites.source.cluster.kill(1)
             wait_until(lambda: switch()["age_ms"] > 2_000)
             mirror.send_signal(signal.SIGKILL)
         assert switch()["users"] == ["billing"]
