@@ -12,9 +12,10 @@ from penstock.client.admin.access import CLUSTER_NAME
 from penstock.client.cli import run
 from penstock.client.local import security
 from penstock.client.local.plan import make_plan
+from penstock.client.local.ports import free_ports
 from tests.cluster.conftest import CALM
 from tests.cluster.mirrors.test_mirror_commands import Sites
-from tests.nodes import formatted, free_ports, running
+from tests.nodes import formatted, running
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long
@@ -77,7 +78,7 @@ def test_status_follows_the_rights_and_logins_and_outlasts_the_source(sites, cap
         monkeypatch.setenv("PENSTOCK_MIRROR_FROM_TOKEN_FILE", str(token_file(there, "reader", tmp_path)))
         here.add_acls([Acl("User:guest", "describe", "topic", "*")])
         guest = token_file(here, "guest", tmp_path)
-        with sites.mirror(f"--from {sites.source.bootstrap}", ("-c", QUICK, "mirror", "run")) as mirror:
+        with sites.mirror(f"--from {sites.source.bootstrap} --no-schemas", ("-c", QUICK, "mirror", "run")) as mirror:
             says("need DESCRIBE on the cluster")
             assert switch()["verdict"] == "unknown"
             there.add_acls([describe])
