@@ -28,6 +28,8 @@ def combined(*layers: Mapping[str, str]) -> dict[str, str]:
     for layer in reversed(layers):
         given = {name: layer[name] for name in VARIABLES if layer.get(name)}
         result = {name: value for name, value in result.items() if not _is_replaced(name, given)} | given
+    if "PENSTOCK_TOKEN" in result:  # `env PENSTOCK_TOKEN=… penstock` also works in a pod that has a file
+        result.pop("PENSTOCK_TOKEN_FILE", None)
     return result
 
 
