@@ -155,6 +155,22 @@ def mirror(site: Site) -> Iterator[Path]:
 
 
 @pytest.mark.nightly
+def test_a_mirror_logs_each_side_once_with_its_file_and_goes_on(site: Site) -> None:
+    with mirror(site) as log:
+        for side, user in (("source", "reader"), ("target", "copier")):
+            file = site.folder / f"{user}.token"
+            site.revoke(user, file.read_text())
+            logged(log, f"into {file}; the service then goes on by itself")
+            if side == "source":
+                # A copy is incomplete only when it is a minute behind.
+                wait_until(site.warnings, lambda found: "Make a token at the source" in str(found), timeout_s=150)
+            site.mount(user)
+            logged(log, f"the {side} accepts this service again")
+            assert log.read_text().count(f"the {side} refuses this service") == 1
+        wait_until(site.warnings, lambda found: not found)
+
+
+@pytest.mark.nightly
 @pytest.mark.parametrize("site", [3], indirect=True)
 def test_health_and_status_say_why_the_target_refuses_a_mirror(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
     with mirror(site):

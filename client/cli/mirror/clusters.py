@@ -65,7 +65,7 @@ def with_target(
         return code_at_signal
 
 
-class _SourceAdmin(BackupAdmin):
+class SourceAdmin(BackupAdmin):
     """A client of the source. It does not read the process's environment, which has the target's credentials."""
 
     def __init__(self, options: SourceOptions, timeout_ms: int | None) -> None:
@@ -122,7 +122,7 @@ def _registry_of(options: SourceOptions, file: PropertiesFile | None) -> Registr
 async def _open_penstock(settings: Settings, options: SourceOptions, stack: contextlib.AsyncExitStack) -> BackupAdmin:
     timeout_ms = None if settings.timeout is None else int(settings.timeout * 1000)
     try:
-        admin = await stack.enter_async_context(_SourceAdmin(options, timeout_ms))
+        admin = await stack.enter_async_context(SourceAdmin(options, timeout_ms))
         await _first_contact(admin, options.from_)
     except PenstockError as error:
         may_be_kafka = isinstance(error, TlsError | RequestTimeoutError)  # behind TLS, the probe cannot tell

@@ -15,6 +15,7 @@ from penstock.client.cli.mirror.clusters import OpenSource, open_source, with_ta
 from penstock.client.cli.mirror.lock_schemas import NO_REGISTRY, lacks_registry
 from penstock.client.cli.mirror.preview_text import show_preview
 from penstock.client.cli.mirror.progress import show_progress
+from penstock.client.cli.mirror.refusals import watch_credentials
 from penstock.client.cli.mirror.source_options import GivenSource, with_source
 from penstock.client.cli.settings import Settings, command
 from penstock.client.cli.tools.backup import EXIT_INTERRUPTED, Topics, pairs_option, size_text
@@ -129,7 +130,9 @@ def run(  # noqa: PLR0913  the options of the command
                 preview = await preview_mirror(source.records, target, chosen, source.schemas)
                 show_preview(settings, preview, source_options)
                 return EXIT_FAILED if preview.obstacles else EXIT_OK
-            return await _follow(settings, source, target, chosen)
+            async with background_tasks() as tasks:
+                tasks.spawn(watch_credentials(settings, source_options))
+                return await _follow(settings, source, target, chosen)
 
     if settings.dry_run:
         return with_target(settings, work, code_at_signal=EXIT_INTERRUPTED)

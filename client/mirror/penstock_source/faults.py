@@ -61,4 +61,14 @@ def other_leadership(found_epoch: int, expected_epoch: int) -> SourceFault:
 
 def fault_of(error: PenstockError) -> SourceFault:
     """Make the fault for an error of a leader. BELOW_START is not among them, as it needs bounds."""
-    return SourceFault(_KINDS.get(error.reason, SourceFaultKind.UNAVAILABLE), error.message)
+    return SourceFault(_KINDS.get(error.reason, SourceFaultKind.UNAVAILABLE), with_next_step(error))
+
+
+def with_next_step(error: PenstockError) -> str:
+    """Return an error's message, and what to do if the source has refused the mirror's login."""
+    if error.reason is not Reason.UNAUTHENTICATED:
+        return error.message
+    return (
+        f"{error.message}. Make a token at the source with `penstock user token create USER`, and put it into the "
+        "mirror's file for the source. Its log names the file"
+    )

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from penstock.client.consumer.compaction_progress import CompactionProgress
 from penstock.client.errors import error_of
 from penstock.client.mirror.penstock_source.epochs import DivergenceChecker, LedPosition
-from penstock.client.mirror.penstock_source.faults import fault_of, other_leadership, unavailable
+from penstock.client.mirror.penstock_source.faults import fault_of, other_leadership, unavailable, with_next_step
 from penstock.client.mirror.penstock_source.leaders import PartitionLeader, SourceLeaders
 from penstock.client.mirror.source import (
     CompactedSourceBounds,
@@ -101,7 +101,7 @@ class PositionInspector:
                         query.earliest.SetInParent()  # otherwise the node would wait for this partition again
                 bounds_results = await self._list(address, bounds_request, timeout_ms)
         except PenstockError as error:
-            return [unavailable(error.message)] * len(led)
+            return [unavailable(with_next_step(error))] * len(led)
         except TimeoutError:
             return [unavailable(f"its leader at {address} has not answered within {timeout_ms} ms")] * len(led)
         results = zip(led, bounds_results[: len(led)], stable_results, bounds_results[len(led) :], strict=True)

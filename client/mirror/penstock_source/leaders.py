@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from penstock.client.mirror.penstock_source.faults import epoch_of, other_leadership, unavailable
+from penstock.client.mirror.penstock_source.faults import epoch_of, other_leadership, unavailable, with_next_step
 from penstock.client.mirror.source import SourceFault, SourceFaultKind, SourcePosition
 from penstock.client.network.catalog import NO_LEADER
 from penstock.client.network.retry import CallRetryPolicy, RetryingCaller
@@ -48,6 +48,8 @@ class SourceLeaders:
         self._version = -1
         """The metadata version at which all topics in use were read."""
         self._failure = "the source has not answered yet"
+        self._is_outdated = False
+        """Whether the last renewal has failed, so that a partition may have got a leader since."""
         self._renewed_ms = session.clock.monotonic_ms()
         self._renewal: asyncio.Task[None] | None = None
         self._is_closed = False
@@ -98,7 +100,7 @@ class SourceLeaders:
         node_id, leader_epoch = topic.partitions[index]
         address = self._catalog.brokers.get(node_id)
         if address is None:
-            return unavailable("the partition has no leader now")
+            return unavailable(self._failure if self._is_outdated else "the partition has no leader now")
         if leader_epoch < epoch_of(position):
             return other_leadership(leader_epoch, epoch_of(position))
         return PartitionLeader(node_id, address, leader_epoch)
@@ -108,8 +110,9 @@ class SourceLeaders:
         try:
             async with asyncio.timeout(RENEWAL_TIMEOUT_MS / 1000):
                 await self._renew()
+            self._is_outdated = False
         except PenstockError as error:
-            self._failure = error.message
+            self._failure, self._is_outdated = with_next_step(error), True
         except TimeoutError:
             self._failure = f"the source has not told its metadata within {RENEWAL_TIMEOUT_MS} ms"
 
