@@ -165,7 +165,7 @@ class MirrorRunner:
         self._problems: dict[str, str] = {}
         """Why a topic's settings do not follow the source, by its name here."""
         self._coverage = MirrorCoverage(offsets_ms=NEVER_MS if options.with_groups else None)
-        self._switch_check = SwitchCheck(source, target, self._coverage, tell)
+        self._switch_check = SwitchCheck(source, target, self._coverage, tell, options.groups)
         self._partitions: dict[str, int] = {}
         """The partition count of each wanted topic at the last complete refresh, by its name at the source."""
         self._left_out: dict[str, Sequence[str]] = {}
