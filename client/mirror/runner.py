@@ -30,7 +30,6 @@ from penstock.client.mirror.source import MirrorSource, SchemaCopier, SourceClus
 from penstock.client.mirror.switch_check import SwitchCheck
 from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import (
-    WITH_USERS,
     GroupSelection,
     TargetTopic,
     TopicAction,
@@ -46,7 +45,7 @@ from penstock.client.mirror.topics import (
 from penstock.client.mirror.users import UserFollower
 from penstock.client.mirror.waiting import BackgroundTasks, background_tasks
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
+from penstock.protocol.mirror_setting import WITH_USERS, MirrorOrigin, MirrorSetting
 from penstock.protocol.reasons import Reason
 from penstock.v1 import topic_service_pb2
 

@@ -15,7 +15,7 @@ from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.clock import Clock
 from penstock.client.errors import UnknownGroupError, is_unknown
 from penstock.client.mirror.partition import STATE_TIMEOUT_MS
-from penstock.client.mirror.topics import WITH_USERS, TargetTopic, promoted_from, resets_for
+from penstock.client.mirror.topics import TargetTopic, promoted_from, resets_for
 from penstock.client.network.connection import BrokerConnection
 from penstock.client.network.failures import UnknownCallError
 from penstock.client.network.list_offsets import ask_leaders
@@ -23,7 +23,7 @@ from penstock.client.network.retry import CallRetryPolicy
 from penstock.client.records import TopicPartition
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.mirror_setting import CHOSEN_TOPICS, PROMOTED_AT, MirrorSetting
+from penstock.protocol.mirror_setting import CHOSEN_TOPICS, PROMOTED_AT, WITH_USERS, MirrorSetting
 from penstock.protocol.prefix_quotas import KEYS
 from penstock.protocol.reasons import Reason
 from penstock.protocol.topology import ClusterTopology

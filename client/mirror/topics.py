@@ -27,6 +27,7 @@ from penstock.protocol.mirror_setting import (
     MIRROR_ENTRIES,
     PROMOTED_AT,
     PROMOTED_FROM,
+    WITH_USERS,
     MirrorOrigin,
     MirrorSetting,
 )
@@ -39,8 +40,6 @@ _OWN_SETTINGS = ("mirror", "restoring")
 _OF_TIERS = tuple(setting.field for setting in TIER_SETTINGS)
 _COMPACTING = frozenset({common_pb2.CLEANUP_POLICY_COMPACT, common_pb2.CLEANUP_POLICY_COMPACT_AND_DELETE})
 _WILDCARDS = frozenset("*?[")
-WITH_USERS = "mirror.chosen.users="
-"""The prefix of the entry by which a copy remembers that its mirror keeps users in step."""
 ORIGIN_CHARACTERS = 450
 """A promoted topic keeps this many characters of the text that names its origin. A longer selection is not kept."""
 
@@ -365,7 +364,7 @@ def config_of(
     """Return the settings of a copy, without `mirror`. `can_tier`: the target can keep copies in a tier."""
     config, changes = pb.TopicConfig(), config_message(selection.config)
     config.CopyFrom(source.config)
-    config.explicit[:] = [one for one in config.explicit if not one.startswith((*MIRROR_ENTRIES, WITH_USERS))]
+    config.explicit[:] = [one for one in config.explicit if not one.startswith(MIRROR_ENTRIES)]
     config.explicit.extend(filter(None, [selection.entry]))
     if config.HasField("min_insync_replicas"):
         wanted = config.min_insync_replicas

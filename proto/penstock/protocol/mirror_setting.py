@@ -13,7 +13,9 @@ PROMOTED_AT = "mirror.promoted.at="
 """The prefix of the entry with the sum of its partitions' ends at the promotion."""
 CHOSEN_TOPICS = "mirror.chosen.topics="
 """The prefix of the entry in which a mirrored topic remembers which topics its mirror copies."""
-MIRROR_ENTRIES = (PROMOTED_FROM, PROMOTED_AT, CHOSEN_TOPICS)
+WITH_USERS = "mirror.chosen.users="
+"""The prefix of the entry by which a copy remembers that its mirror keeps users in step."""
+MIRROR_ENTRIES = (PROMOTED_FROM, PROMOTED_AT, CHOSEN_TOPICS, WITH_USERS)
 
 
 @dataclass(frozen=True, slots=True)
