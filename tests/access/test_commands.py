@@ -138,3 +138,13 @@ def test_an_acl_without_effect_is_shown_as_such(capsys: Output) -> None:
     assert (removed["resource_name"], removed["prefixed"]) == ("tea*", False)
     assert run(["acl", "add", "tom", "--deny", "--read", "topic:tea", "--host", "localhost"]) != 0
     assert "the host 'localhost' would match no client" in capsys.readouterr().err
+
+
+def test_an_acl_for_a_role_that_no_user_has_is_added_with_a_warning(capsys: Output) -> None:
+    assert run(["acl", "add", "Role:packers", "--read", "topic:parcels"]) == 0
+    assert "no user has the role 'packers'" in capsys.readouterr().err
+    told(capsys, "user", "create", "pia", "--role", "packers")
+    assert run(["acl", "add", "Role:packers", "--write", "topic:parcels"]) == 0
+    assert "no user has" not in capsys.readouterr().err
+    told(capsys, "acl", "remove", "Role:packers", "--yes")
+    told(capsys, "user", "delete", "pia", "--yes")

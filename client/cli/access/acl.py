@@ -25,6 +25,7 @@ from penstock.client.cli.common.acl_text import (
 from penstock.client.cli.common.arguments import confirm
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, OutputTable, ask, say, show
 from penstock.client.cli.settings import Settings, command
+from penstock.client.errors import AccessDeniedError
 
 # ---- The options that say what an ACL allows, in Penstock's spelling and in that of Kafka's tools. Pure.
 #
@@ -288,10 +289,12 @@ def add(settings: Settings, principals: Principals = None, **given: Any) -> int:
 
     async def once(admin: Admin) -> int:
         # This is asked first, because the new ACLs may take the caller's own rights.
-        warning = await _wildcard_warning(admin, acls)
+        warning, unused = await _wildcard_warning(admin, acls), await _roles_without_users(admin, acls)
         await admin.add_acls(acls)
         show(settings, {"acls": [_document(acl) for acl in acls]}, _table(acls))
         _warn(acls)
+        for role in unused:
+            say(f"penstock: no user has the role {role!r} yet, so its ACLs apply to nobody")
         if warning:
             say(f"penstock: {warning}")
         return EXIT_OK
@@ -369,6 +372,17 @@ def check(
 def _warn(acls: Sequence[Acl]) -> None:
     for text in dict.fromkeys(filter(None, map(warning_of, acls))):
         say(f"penstock: an ACL has no effect: {text}")
+
+
+async def _roles_without_users(admin: Admin, acls: Sequence[Acl]) -> list[str]:
+    roles = {acl.principal.removeprefix("Role:") for acl in acls if acl.principal.startswith("Role:")}
+    if not roles:
+        return []
+    try:
+        users = await admin.list_users()
+    except AccessDeniedError:  # a warning is no reason to refuse the ACLs
+        return []
+    return sorted(roles - {role for user in users for role in user.roles})
 
 
 async def _wildcard_warning(admin: Admin, acls: Sequence[Acl]) -> str | None:
