@@ -288,7 +288,7 @@ def plan_acls(
     acls = list(dict.fromkeys(one for acl in acls for one in _for_certificates(acl)))
     notes = [
         *_write_denial_notes(copied, names),
-        *(f"{_text(acl)} is not copied: {why}" for acl, why in withheld.items()),
+        *(f"{_text(acl)} is not copied: {why}" for acl, why in withheld.items() if acl not in here),
         *_pattern_notes(copied, opening_unmirrored),
         *_other_notes(
             copied.keys() - opening_unmirrored.keys(),
