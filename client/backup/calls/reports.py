@@ -88,11 +88,10 @@ class RunReporter:
         request = pb.ReportBackupRequest(
             location=self._location, every_ms=self._every_ms, progressed=pb.BackupRunProgressed()
         )
-        is_stored = False
         async with self._briefly(TIMEOUT_S):
             await self._cluster.report_backup(request)
-            is_stored = True
-        return is_stored
+            return True
+        return False  # the failure was suppressed
 
     async def _report_progress(self, progress: Callable[[], object], reported: object) -> None:
         wait_s = every_s = self._every_ms / 1000
