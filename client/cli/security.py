@@ -20,6 +20,9 @@ OPTIONS = {
 """Fields of Settings, and the variables that they replace."""
 _REPLACED = {"PENSTOCK_TLS_CERTIFICATE": "PENSTOCK_TLS_KEY", "PENSTOCK_TOKEN_FILE": "PENSTOCK_TOKEN"}
 """If the first variable is given without the second, the second counts as unset, even if a later layer sets it."""
+_CHART_TOKEN_FILE = "/etc/penstock/login/token"  # noqa: S105 - a path
+"""The chart sets this file in its pods, where scripts run commands with `env PENSTOCK_TOKEN=…`. Any other file beside a
+token is refused."""
 
 
 def combined(*layers: Mapping[str, str]) -> dict[str, str]:
@@ -28,8 +31,8 @@ def combined(*layers: Mapping[str, str]) -> dict[str, str]:
     for layer in reversed(layers):
         given = {name: layer[name] for name in VARIABLES if layer.get(name)}
         result = {name: value for name, value in result.items() if not _is_replaced(name, given)} | given
-    if "PENSTOCK_TOKEN" in result:  # `env PENSTOCK_TOKEN=… penstock` also works in a pod that has a file
-        result.pop("PENSTOCK_TOKEN_FILE", None)
+    if "PENSTOCK_TOKEN" in result and result.get("PENSTOCK_TOKEN_FILE") == _CHART_TOKEN_FILE:
+        del result["PENSTOCK_TOKEN_FILE"]
     return result
 
 

@@ -108,7 +108,9 @@ def test_where_settings_come_from() -> None:
         "PENSTOCK_TLS_CERTIFICATE": "bob",
         "PENSTOCK_TOKEN_FILE": "file",
     }
-    assert combined({}, {"PENSTOCK_TOKEN": "s3cret", "PENSTOCK_TOKEN_FILE": "file"}) == {"PENSTOCK_TOKEN": "s3cret"}
+    both = {"PENSTOCK_TOKEN": "s3cret", "PENSTOCK_TOKEN_FILE": "file"}
+    assert combined({}, both) == both
+    assert combined({}, both | {"PENSTOCK_TOKEN_FILE": "/etc/penstock/login/token"}) == {"PENSTOCK_TOKEN": "s3cret"}
 
 
 def test_certificates_are_made_and_their_use_is_shown(tmp_path: Path, capsys: Output) -> None:
