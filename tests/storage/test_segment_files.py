@@ -2,6 +2,7 @@
 
 import contextlib
 import fcntl
+import gc
 import os
 import resource
 from array import array
@@ -137,6 +138,7 @@ def test_a_segment_that_another_process_reads_is_not_appended_to(tmp_path: Path)
 
 @contextlib.contextmanager
 def descriptors_left(count: int) -> Iterator[None]:
+    gc.collect()  # what earlier tests have left would free a descriptor later
     limits, taken = resource.getrlimit(resource.RLIMIT_NOFILE), []
     highest = max(int(entry.name) for entry in Path("/proc/self/fd").iterdir())
     resource.setrlimit(resource.RLIMIT_NOFILE, (highest + 20, limits[1]))
