@@ -54,6 +54,10 @@ class MirrorScope:
     groups: GroupSelection = field(default_factory=GroupSelection)
     taken: Collection[str] = ()
     """The names of all topics here. No later copy can get one of them."""
+    origin: str = ""
+    """The source, as `copied_from` names it."""
+    follows_users: bool | None = None
+    """Whether a mirror of the source has `--users`. None if no copy tells that yet."""
 
 
 class Sample(NamedTuple):
@@ -93,6 +97,10 @@ class RightsComparison:
         """Return whether the user may change users and ACLs at the source."""
         return bool(self._source.granted(user, ANY)["alter"] & self._cluster)
 
+    def is_administrator_here(self, user: str) -> bool:
+        """Return whether the user may change users and ACLs here."""
+        return bool(self._here.granted(user, ANY)["alter"] & self._cluster)
+
     def is_concerned(self, user: str) -> bool:
         """Return whether the user has rights at the source, unless all its topics are ones that are not mirrored."""
         has_topics = any(acl.resource_type == "topic" and not acl.denies for acl in self._source.acls_of(user))
@@ -110,6 +118,15 @@ class RightsComparison:
                     index = lacking.bit_length() - 1
                     denial = self._here.denial(user, host, operation, index)
                     return LackedRight(operation, self._samples[index], host, denial)
+        return None
+
+    def gained(self, user: str) -> tuple[str, Sample] | None:
+        """Return an operation and a mirrored topic for which the user has the right only here, or None."""
+        for host in sorted(self._source.hosts_of(user) | self._here.hosts_of(user)):
+            there, here = self._source.granted(user, host), self._here.granted(user, host)
+            for operation in OPERATIONS["topic"]:
+                if gained := here[operation] & self._topics & ~there[operation]:
+                    return operation, self._samples[gained.bit_length() - 1]
         return None
 
 

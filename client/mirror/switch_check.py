@@ -60,7 +60,11 @@ class SwitchCheck:
         """Note the result of a comparison of the topics."""
         if self._scope is None or self._scope.names != topics.names:
             self._has_new_topics.set()
-        self._scope = MirrorScope(topics.names, topics.selection, self._groups, set(topics.present))
+        copies = [one for one in topics.present.values() if one.mirror and one.name_at(topics.cluster_id)]
+        follows_users = any(one.follows_users for one in copies) if copies else None
+        self._scope = MirrorScope(
+            topics.names, topics.selection, self._groups, set(topics.present), topics.cluster_id, follows_users
+        )
 
     async def run(self) -> None:
         """Compare until it is cancelled."""

@@ -36,7 +36,7 @@ from penstock.raft.metadata.access_copies import (
 )
 
 _REMOVED_HERE = {
-    USER: "it was deleted here. To get it back, create a user of this name",
+    USER: "it was deleted here. Create a user of this name here, then give it a new token or password at the source",
     TOKEN: "it was revoked here. Make a new one at the source",
     PASSWORD: "it was removed here. Set a new one at the source",
     ROLE: "it was removed here. To get it back, give it to the user here",

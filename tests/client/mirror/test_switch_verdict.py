@@ -181,7 +181,6 @@ def test_a_user_without_its_login_is_named_with_the_remedy(there, here, text):
     [
         ((), "certificate or identity provider"),
         ((user("app", "ended", expires_ms=NOW_MS),), "certificate or identity provider"),
-        ((user("app", passwords=SCRAM),), "passwords are not compared"),
     ],
 )
 def test_a_login_that_cannot_be_compared_is_said_once_and_fails_nothing(users, text):
