@@ -228,11 +228,13 @@ async def _target_notes(target: Admin, acls: Sequence[Acl]) -> list[str]:
     unknown = {acl.principal for acl in acls} - known
     if missing := {name for name in unknown if name.startswith("User:")}:
         notes.append(
-            f"users and passwords are not copied, and these do not exist here: {_some(missing)}. Create them, unless "
+            f"users and passwords are not copied, and these do not exist here: {listed(missing)}. Create them, unless "
             "they have certificates or tokens of an identity provider"
         )
     if roles := unknown - missing:
-        notes.append(f"no user here has these roles, so their ACLs neither allow nor deny anything yet: {_some(roles)}")
+        notes.append(
+            f"no user here has these roles, so their ACLs neither allow nor deny anything yet: {listed(roles)}"
+        )
     if not (await target.identity()).access_control:
         notes.append("this cluster has no access control, so ACLs have no effect yet")
     return notes
@@ -277,7 +279,7 @@ def plan_acls(
             restricted_allows = [
                 allow_acl
                 for allow_acl, allow_translations in allowing.items()
-                if any(_limits(a, b) for a in translated for b in allow_translations)
+                if any(limits(a, b) for a in translated for b in allow_translations)
             ]
             withheld |= dict.fromkeys(restricted_allows, f"{_text(acl)} limits it, and cannot be copied")
     withheld |= {
@@ -301,12 +303,12 @@ def plan_acls(
 
 def plan_new_topics(found: Iterable[Acl], names: Mapping[str, str], known: Iterable[Acl]) -> AclPlan:
     """Return ACLs that name these topics, and concern no other. What one of the `known` ACLs says is left out."""
-    said = set(_spelled_out(known, set(names.values())))
-    plan = plan_acls(_spelled_out(found, names), names)
+    said = set(spelled_out(known, set(names.values())))
+    plan = plan_acls(spelled_out(found, names), names)
     return plan._replace(acls=[acl for acl in plan.acls if acl not in said])
 
 
-def _spelled_out(acls: Iterable[Acl], topics: Collection[str]) -> Iterator[Acl]:
+def spelled_out(acls: Iterable[Acl], topics: Collection[str]) -> Iterator[Acl]:
     """Yield what the ACLs say about these topics, without patterns."""
     for acl in (acl for acl in acls if acl.resource_type == "topic"):
         if _is_pattern(acl):
@@ -326,7 +328,7 @@ def closed_to_anonymous(plan: AclPlan, here: Collection[Acl]) -> AclPlan:
         acl for acl in here if not acl.denies and acl.principal in {ANYONE, ANONYMOUS} and _denial(acl) not in here
     ]
     withheld = {
-        acl for acl in opening if acl.principal == ANONYMOUS or any(_limits(_denial(acl), one) for one in in_use)
+        acl for acl in opening if acl.principal == ANONYMOUS or any(limits(_denial(acl), one) for one in in_use)
     }
     denials = list(dict.fromkeys(_denial(acl) for acl in opening if acl not in withheld))
     notes = [
@@ -336,7 +338,7 @@ def closed_to_anonymous(plan: AclPlan, here: Collection[Acl]) -> AclPlan:
         if acl in withheld
     ]
     if denials:
-        resources = _some(acl.resource_name + ANY * acl.prefixed for acl in denials)
+        resources = listed(acl.resource_name + ANY * acl.prefixed for acl in denials)
         notes.append(
             f"this cluster admits callers without a login, so they are denied what is allowed to {ANYONE!r}: "
             f"{resources}. With security.require_login here, these denials are not needed"
@@ -408,7 +410,7 @@ class TopicRenaming:
         )
         if acl.resource_type != "topic" or prefixed_acl in translated or is_replaced:
             return translated
-        return [*translated, prefixed_acl] if any(_limits(prefixed_acl, other) for other in allowed) else translated
+        return [*translated, prefixed_acl] if any(limits(prefixed_acl, other) for other in allowed) else translated
 
     def _with_prefix(self, acl: Acl) -> Acl:
         if not self.prefix:
@@ -435,7 +437,7 @@ def _topics_matched(acls: Iterable[Acl], topics: Collection[str]) -> set[str]:
     return {name for acl in patterns for name in topics if _concerns(acl, name)}
 
 
-def _limits(denying: Acl, allowing: Acl) -> bool:
+def limits(denying: Acl, allowing: Acl) -> bool:
     """Whether `denying` may deny somebody what `allowing` allows. Any user may be in a role or a group."""
     principals = {denying.principal, allowing.principal} - {ANYONE}
     are_different_users = len(principals) > 1 and all(one.startswith("User:") for one in principals)
@@ -522,16 +524,16 @@ def _removal(denial: Acl, translated: Sequence[Acl]) -> str:
 
 def _pattern_notes(copied: Mapping[Acl, Sequence[Acl]], too_wide: Mapping[Acl, Collection[str]]) -> Iterator[str]:
     if narrowed := too_wide.keys() & copied.keys():
-        patterns = _some(acl.resource_name + ANY * acl.prefixed for acl in narrowed)
+        patterns = listed(acl.resource_name + ANY * acl.prefixed for acl in narrowed)
         yield (
             f"ACLs that allow {patterns} are copied for each mirrored topic when it arrives. As patterns they "
-            f"would open other topics of this cluster: {_some(name for acl in narrowed for name in too_wide[acl])}"
+            f"would open other topics of this cluster: {listed(name for acl in narrowed for name in too_wide[acl])}"
         )
     allowing = [
         one for translated in copied.values() for one in translated if one.resource_type == "topic" and not one.denies
     ]
     if prefixes := [one.resource_name + ANY for one in allowing if one.prefixed]:
-        yield f"ACLs for these patterns also open topics that are created here later: {_some(prefixes)}"
+        yield f"ACLs for these patterns also open topics that are created here later: {listed(prefixes)}"
 
 
 def _other_notes(copied: Collection[Acl], unrelated: Sequence[Acl], renaming: TopicRenaming) -> Iterator[str]:
@@ -539,23 +541,23 @@ def _other_notes(copied: Collection[Acl], unrelated: Sequence[Acl], renaming: To
         acl for acl in copied if acl.resource_name == ANY and not (acl.resource_type == "topic" and renaming.prefix)
     ]
     if wildcard_acls:
-        principals = _some(acl.principal for acl in wildcard_acls)
+        principals = listed(acl.principal for acl in wildcard_acls)
         yield f"ACLs for `*` also concern what this cluster has of its own; these have some: {principals}"
     if strong := [
         acl for acl in copied if acl.resource_type == "cluster" and acl.operation == "alter_configs" and not acl.denies
     ]:
-        yield f"these may change quotas and the schema registry's rules here: {_some(acl.principal for acl in strong)}"
+        yield f"these may change quotas and the schema registry's rules here: {listed(acl.principal for acl in strong)}"
     if subjects := [acl.principal for acl in copied if acl.principal.startswith("User:") and "=" in acl.principal]:
         yield (
-            f"these are subjects of certificates: {_some(subjects)}. Here `CN=alice` is the user `alice`, who gets its "
-            "ACLs too; other subjects are used whole, unless `certificate_names` has rules for them"
+            f"these are subjects of certificates: {listed(subjects)}. Here `CN=alice` is the user `alice`, who gets "
+            "its ACLs too; other subjects are used whole, unless `certificate_names` has rules for them"
         )
     waiting = {acl for acl in unrelated if renaming.later.include_some(acl)}
     if waiting:
-        resources = _some(acl.resource_name + ANY * acl.prefixed for acl in waiting)
+        resources = listed(acl.resource_name + ANY * acl.prefixed for acl in waiting)
         yield f"these ACLs concern no topic yet, and are copied for each mirrored topic when it arrives: {resources}"
     if unrelated := [acl for acl in unrelated if acl not in waiting]:
-        resources = _some(acl.resource_name + ANY * acl.prefixed for acl in unrelated)
+        resources = listed(acl.resource_name + ANY * acl.prefixed for acl in unrelated)
         yield f"ACLs of topics that are not mirrored are left out: {resources}"
 
 
@@ -563,7 +565,7 @@ def _text(acl: Acl) -> str:
     return f"the ACL that {acl_text(acl)}"
 
 
-def _some(names: Iterable[str]) -> str:
+def listed(names: Iterable[str]) -> str:
     """List the first NAMED names for a note, and count the rest."""
     ordered = sorted(set(names))
     more = len(ordered) - NAMED

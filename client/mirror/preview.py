@@ -47,7 +47,7 @@ from penstock.client.mirror.topics import (
     resets_for,
     tier_note,
 )
-from penstock.client.mirror.users import PROMOTED, MirrorScope, UserCopier, is_promoted
+from penstock.client.mirror.users import MirrorScope, UserCopier, holding_topics, promoted_text
 from penstock.client.records import TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
@@ -139,7 +139,7 @@ async def preview_mirror(
         kinds.SCHEMAS: None if schemas is None else partial(job.add_schemas, schemas),
         kinds.PREFIX_QUOTAS: partial(job.add_quotas, present),
         kinds.ACLS: partial(job.add_acls, plans) if with_acls and not options.with_users else None,
-        kinds.USERS: partial(job.add_users, present, plans) if options.with_users else None,
+        kinds.USERS: partial(job.add_users, plans) if options.with_users else None,
         kinds.TOPICS: job.add_topics,
         kinds.RECORDS: job.add_records,
         kinds.GROUP_OFFSETS: job.add_groups if options.with_groups else None,
@@ -380,10 +380,10 @@ class _PreviewJob:
             self.result.notes += acl_result.notes
         return [] if acl_result is None else list(acl_result.added_names)
 
-    async def add_users(self, present: Mapping[str, TargetTopic], plans: Sequence[TopicPlan]) -> list[str]:
+    async def add_users(self, plans: Sequence[TopicPlan]) -> list[str]:
         result, selection = self.result, self._options.topics
-        if is_promoted(present.values(), self._cluster.cluster_id, selection):
-            result.obstacles.append(PROMOTED)
+        if holding := holding_topics(plans):
+            result.obstacles.append(promoted_text(holding))
             return []
         call = UserCopier(self._source, self._target).copy(MirrorScope(selection, plans), validate_only=True)
         if (done := await _or_say(call, result.obstacles, "users cannot be copied")) is None:

@@ -58,7 +58,7 @@ from penstock.client.mirror.source import (
 )
 from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import GroupSelection, TargetTopic, deletes_sooner, stop_of_topic
-from penstock.client.mirror.users import MirrorScope, UserCopier
+from penstock.client.mirror.users import LIMITED, MirrorScope, UserCopier
 from penstock.client.mirror.waiting import BackgroundTasks, background_tasks
 from penstock.client.records import TopicPartition
 from penstock.protocol.errors import PenstockError
@@ -447,6 +447,8 @@ class PromotionJob:
             raise PromotionRefusedError([f"users and ACLs cannot be copied: {error}. --no-users leaves them"]) from None
         for change in () if validate_only else done.changes:
             self._tell(f"as at the source: {change}")
+        lacking = [f"{one}. If that denial was only meant for a switch, add this ACL here" for one in done.notes]
+        self.result.notes += [one for one in lacking if LIMITED in one and one not in self.result.notes]
         return ""
 
     async def _follow_groups(self, ends: Ends) -> None:

@@ -7,6 +7,7 @@ takes a topic to make it writable for producers. "Here" is the target cluster.
 Rule numbers refer to docs/internals/replication-rules.md.
 """
 
+import contextlib
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
@@ -23,6 +24,7 @@ from penstock.client.mirror.ends import source_logs
 from penstock.client.mirror.errors import FINAL_ERRORS, MirrorError, MirrorReplacedError, SourceUnavailableError
 from penstock.client.mirror.group_follower import GroupOffsetFollower
 from penstock.client.mirror.partition import NEVER_MS, MirrorCoverage, PartitionStop
+from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.queues import QueueFollower
 from penstock.client.mirror.quotas import MirroredTopics, QuotaFollower
 from penstock.client.mirror.schema_barrier import SchemaBarrier
@@ -42,7 +44,7 @@ from penstock.client.mirror.topics import (
     tier_note,
     wants_tier,
 )
-from penstock.client.mirror.users import UserFollower
+from penstock.client.mirror.users import UserFollower, stale_users
 from penstock.client.mirror.waiting import BackgroundTasks, background_tasks
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.mirror_setting import WITH_USERS, MirrorOrigin, MirrorSetting
@@ -282,6 +284,15 @@ class MirrorRunner:
             await self._access.start(self._options.topics, (await self._plan_start())[1])
         if isinstance(self._access, UserFollower):
             tasks.spawn(self._access.run())
+        elif isinstance(self._source, PenstockSource):
+            await self._warn_of_stale_users()
+
+    async def _warn_of_stale_users(self) -> None:
+        with contextlib.suppress(PenstockError):  # a mirror without `--users` needs no right to list users
+            users, selection = await self._target.list_users(), self._options.topics
+            if any(one.copied_from or any(token.copied_from for token in one.tokens) for one in users):
+                origin, present = (await self._source.outline(selection.wants)).cluster_id, await self._target.topics()
+                self._messages.say("users", "", stale_users(users, origin, present.values(), selection))
 
     async def _pause(self, tasks: BackgroundTasks, most_ms: int) -> None:
         await self._target.clock.sleep_ms(WATCH_MS)  # a minimum pause, even if `wake` is called

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from penstock.client.admin.access import Acl, Identity, acl_of
+from penstock.client.admin.access import Acl, Identity, UserDescription, acl_of
 from penstock.client.backup.plans.acl_text import ANYONE, acl_text
 from penstock.client.mirror.acls import (
     AclPlan,
@@ -19,7 +19,10 @@ from penstock.client.mirror.acls import (
     denies_writing,
     held_back,
     is_stricter,
+    limits,
+    listed,
     plan_acls,
+    spelled_out,
     without_closed,
 )
 from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
@@ -36,6 +39,8 @@ USERS_MS = 2_000
 COMPARE_MS = 30_000
 """After this time they are compared in any case, since topics, users and ACLs also change here."""
 PROMOTED = "all topics are promoted, so users, ACLs and new topics no longer follow the source. Stop this mirror"
+LIMITED = "a denial for everybody limits it"
+"""How the reason begins for which an ACL for everybody is left out, also in the answer of a node."""
 
 
 class UserCopy(NamedTuple):
@@ -79,7 +84,7 @@ class UserCopier:
         """Copy what was read last. `present` must be fresh: another mirror's new topics must keep their ACLs."""
         users, here = self.found.users, set(await self._target.list_acls())
         plan = plan_followed_acls(map(acl_of, self.found.acls), users.origin, present, here, scope)
-        plan = without_stops(plan, present.values(), here, await self._target.identity())
+        plan = without_stops(plan, present.values(), here, await self._target.identity(), scope.plans)
         if self._is_stricter:
             plan = closed_to_anonymous(plan, without_closed(here))
         answer = await self._target.copy_access(users, plan.acls, validate_only=validate_only)
@@ -126,11 +131,16 @@ class UserFollower:
         self._covered: set[str] = set()
         """The new topics of the last copy, by their names here."""
         self._is_promoted = False
+        self._leftovers: set[bytes] = set()
+        """The ids of topics that were promoted before the start, and do not show that this site is in use."""
         self._trouble = ""
 
     async def start(self, selection: TopicSelection, plans: Sequence[TopicPlan]) -> None:
         """Copy for the first time. Raises MirrorError and PenstockError."""
         self._scope = MirrorScope(selection, plans)
+        holding, present = holding_topics(plans), await self._target.topics()
+        known = {one.name for one in plans if one.present and one.present.mirror}.union(holding)
+        self._leftovers = {one.topic_id for one in present.values() if one.is_promoted and one.name not in known}
         await self._copier.read()
         await self._write()
         if not self._is_promoted:
@@ -175,10 +185,12 @@ class UserFollower:
     async def _write(self) -> None:
         scope, present = self._scope, await self._target.topics()
         was_promoted = self._is_promoted
-        self._is_promoted = is_promoted(present.values(), self._copier.found.users.origin, scope.selection)
+        origin = self._copier.found.users.origin
+        topics = [one for one in present.values() if one.topic_id not in self._leftovers]
+        self._is_promoted = is_promoted(topics, origin, scope.selection)
         if self._is_promoted:
             if not was_promoted:
-                self._tell(PROMOTED)
+                self._tell(promoted_text(one.name for one in _copies(topics, origin, scope.selection)))
             return
         self._due_ms = 0
         done = await self._copier.write(present, scope, validate_only=False)
@@ -219,27 +231,67 @@ def plan_followed_acls(
     return plan_acls(found, names, present, here, later)
 
 
-def without_stops(plan: AclPlan, present: Iterable[TargetTopic], here: Collection[Acl], mirror: Identity) -> AclPlan:
-    """Leave out new denials of writing that would stop the mirror, or the producers of promoted topics.
+def without_stops(
+    plan: AclPlan, present: Collection[TargetTopic], here: Collection[Acl], mirror: Identity, plans: Iterable[TopicPlan]
+) -> AclPlan:
+    """Keep new denials of writing from promoted topics: a planned switch stops the source's producers by such denials.
 
-    A planned switch stops the source's producers by such denials.
+    They still hold for the mirrored topics. One that would stop the mirror is passed on, and the node narrows it.
     """
     promoted = {one.name for one in present if one.is_promoted}
+    mirrored = {one.name for one in present if one.mirror} | set(_new_topics(plans).values())
     is_limited = mirror.access_control and not mirror.administrator
     own = {ANYONE, f"User:{mirror.user}", *(f"Role:{role}" for role in mirror.roles)} if is_limited else set()
-    new = [one for one in plan.acls if one.denies and one.operation == "write" and one not in here]
-    stops = {one: "the mirror" for one in new if one.resource_type == "topic" and one.principal in own}
-    stops |= {one: "the producers of a promoted topic" for one in new if denies_writing(one, promoted)}
-    texts = {f"the ACL that {acl_text(one)} is ": whom for one, whom in stops.items()}
-    notes = [f"{text}not copied: it would stop {whom}" for text, whom in texts.items()]
-    notes += [note for note in plan.notes if not note.startswith(tuple(texts))]
-    return AclPlan([one for one in plan.acls if one not in stops], plan.left_out + len(stops), notes)
+    known = {*here, *(replace(one, principal=who) for one in here if one.denies and one.copied_from for who in own)}
+    denials = [one for one in plan.acls if one.denies and one.operation == "write"]
+    stops = [one for one in denials if one not in known and denies_writing(one, promoted)]
+    spelled = spelled_out(stops, sorted(mirrored | promoted))
+    kept = [one for one in spelled if one.resource_name in mirrored or one in known]
+    reasons = dict.fromkeys(stops, "not copied for promoted topics: it would stop their producers")
+    for_all = [one for one in stops if one.principal == ANYONE]
+    opening = (one for one in plan.acls if not one.denies and one.principal == ANYONE and one not in here)
+    reasons |= {one: f"not copied: {LIMITED}" for one in opening if any(limits(stop, one) for stop in for_all)}
+    outdated = tuple(f"the ACL that {acl_text(one)} is " for one in denials if one in reasons or one.principal in own)
+    notes = [f"the ACL that {acl_text(one)} is {why}" for one, why in reasons.items()]
+    notes += [note for note in plan.notes if not note.startswith(outdated)]
+    acls = dict.fromkeys([*kept, *(one for one in plan.acls if one not in reasons)])
+    return AclPlan(list(acls), plan.left_out + len(reasons), notes)
+
+
+def holding_topics(plans: Collection[TopicPlan]) -> list[str]:
+    """Return the promoted topics that keep a starting mirror from copying users. None do if it has a topic to copy."""
+    if any(one.action not in {TopicAction.SKIP, TopicAction.TAKEN} for one in plans):
+        return []
+    return [one.name for one in plans if one.action is TopicAction.SKIP and one.present is not None]
+
+
+def promoted_text(topics: Iterable[str]) -> str:
+    """Say that these promoted topics keep a mirror from copying users, and what to do."""
+    return f"{PROMOTED}. To make this site a standby again instead, delete these topics here: {listed(topics)}"
+
+
+def stale_users(
+    users: Iterable[UserDescription], origin: str, topics: Iterable[TargetTopic], selection: TopicSelection
+) -> str:
+    """Return the warning of a mirror without `--users` about copies of users that no mirror follows, or ""."""
+    others = (one for one in topics if one.mirror and (name := one.name_at(origin)) and not selection.wants(name))
+    names = [one.name for one in users if origin in one.copied_from or any(origin in t.copied_from for t in one.tokens)]
+    if not names or any(one.follows_users for one in others):
+        return ""
+    return (
+        f"users that were copied from this source are no longer kept in step: {listed(names)}. "
+        "What is revoked there stays valid here, unless you start the mirror with --users"
+    )
 
 
 def is_promoted(topics: Iterable[TargetTopic], origin: str, selection: TopicSelection | None) -> bool:
     """Return whether the target has copies of the selected topics of the source `origin`, and all are promoted."""
-    copies = [one for one in topics if (name := one.name_at(origin)) and (selection is None or selection.wants(name))]
+    copies = _copies(topics, origin, selection)
     return bool(copies) and not any(one.mirror for one in copies)
+
+
+def _copies(topics: Iterable[TargetTopic], origin: str, selection: TopicSelection | None) -> list[TargetTopic]:
+    return [one for one in topics if (name := one.name_at(origin)) and (selection is None or selection.wants(name))]
 
 
 def _new_topics(plans: Iterable[TopicPlan]) -> dict[str, str]:

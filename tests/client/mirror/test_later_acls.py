@@ -82,14 +82,14 @@ def test_the_denials_for_callers_without_a_login_stay_with_each_copy():
     assert closed_to_anonymous(plan, without_closed(first)).acls == first
 
 
-def test_no_new_denial_stops_the_mirror_or_a_promoted_topic():
+def test_no_new_denial_stops_a_promoted_topic():
     stops = [Acl("User:*", "write", "topic", "next", denies=True), Acl("User:ann", "write", "topic", "*", denies=True)]
     others = [Acl("User:ann", "write", "topic", "next", denies=True), Acl("User:bob", "all", "topic", "*", denies=True)]
     present = copy("done", promoted=True) | copy("next")
     plan = plan_followed_acls([*stops, *others], "site-a/1", present, (), EVERYTHING)
     mirror = Identity("mirror", (), administrator=False, method="token", host="", access_control=True)
-    assert without_stops(plan, present.values(), (), mirror).acls == others
-    assert without_stops(plan, present.values(), stops, mirror) == plan
+    assert set(without_stops(plan, present.values(), (), mirror, ()).acls) == {stops[0], *others}
+    assert without_stops(plan, present.values(), stops, mirror, ()).acls == plan.acls
 
 
 def test_a_site_is_promoted_when_all_its_selected_copies_are():

@@ -168,9 +168,33 @@ async def test_a_planned_switch_takes_the_last_tokens_and_then_none(sites, capsy
     assert await sites.typed(note.split("`")[1].removeprefix("penstock ") + " --yes") == 0
 
     await sites.there.revoke_token(new.details.token_id, sites.name)
-    await sites.there.create_topic(f"{sites.name}.late", 1)
     async with sites.mirror():
-        assert PROMOTED in sites.told
+        await sites.hears(f"delete these topics here: {sites.name!r}")
+        await sites.there.create_topic(f"{sites.name}.late", 1)
+        await sites.hears(f"is not copied yet: {PROMOTED}")
     assert f"{sites.name}.late" not in await sites.target.topics()
     async with Producer(sites.brokers[1].bootstrap, credentials=login(sites.brokers[1], new.token)) as producer:
         assert (await producer.send_and_wait(sites.name, b"first")).offset == 0
+
+
+async def test_a_denial_for_everybody_holds_here_and_a_leftover_stops_no_start(sites, capsys):
+    token, denial = await sites.there.create_token(sites.name), Acl("User:*", "write", "topic", "*", denies=True)
+    async with sites.mirror():
+        await sites.there.add_acls([denial])
+        await sites.hears(f"add the ACL that denies 'User:{sites.name}'")
+    assert await sites.typed(f"mirror promote {sites.name} --quiet-time 0 --no-schemas --format json") == 0
+    [note] = [one for one in json.loads(capsys.readouterr().out)["notes"] if "stops these producers" in one]
+    assert await sites.typed(note.split("`")[1].removeprefix("penstock ") + " --yes") == 0
+    async with Producer(sites.brokers[1].bootstrap, credentials=login(sites.brokers[1], token.token)) as producer:
+        assert (await producer.send_and_wait(sites.name, b"first")).offset == 0
+
+    await sites.there.remove_acls([denial])
+    await sites.there.delete_topic(sites.name)
+    await sites.there.create_topic(f"{sites.name}.new", 1)
+    await sites.there.revoke_token(token.details.token_id, sites.name)
+    async with sites.mirror():
+        assert f"{sites.name}.new" in await sites.target.topics()
+        assert not await sites.is_valid(token)
+    options = MirrorOptions(TopicSelection(), with_groups=False)
+    async with running(MirrorRunner(sites.source, sites.target, options, sites.told.append)):
+        assert sum("no longer kept in step" in line for line in sites.told) == 1
