@@ -1,18 +1,22 @@
 """Works out when backups were made, and which is the last before a time, although clocks may have been wrong. Pure.
 
 Only the order of the names is certain. A name is the time by the run's own clock, unless that was not after the name
-before: then it is a millisecond after that one. There are two accounts of the true times:
+before: then it is a millisecond after that one. There are three accounts of the true times:
 
-- what the runs have told: the cluster's time if a run has found its own clock wrong, and else the manifest's;
-- when the location has stored the manifests. A copy of a location has lost these times.
+- the manifests', by the runs' own clocks;
+- the cluster's, where a run has found that to differ. Either clock may have been the wrong one;
+- when the location has stored the manifests. A folder may have the run's clock, and a copy has lost these times.
 
-The account that agrees better with the order counts, and in a tie the first. No backup is older than its records.
-A choice is in doubt if the other account gives another one, or if the times still contradict the order.
+The location's time settles between the first two if another clock has given it. So does the order, if only one of them
+contradicts it. Otherwise both count, and the earlier choice wins. The third counts in their place if it agrees better
+with the order. No backup is older than its records. An account that reaches into the future only raises a doubt.
+A choice is in doubt if an account that is left gives another one, or if the times still contradict the order.
 """
 
 from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import pairwise
+from math import inf
 from typing import NamedTuple
 
 TOLERANCE_MS = 10_000
@@ -38,6 +42,8 @@ class BackupTimes(NamedTuple):
     """By the cluster's clock, if the run has found that to differ from its own."""
     newest_record_ms: int | None = None
     """The latest append time that was seen in it."""
+    is_in_bucket: bool = False
+    """Whether `stored_ms` is certainly not by the run's clock."""
 
 
 class BackupTime(NamedTuple):
@@ -68,22 +74,20 @@ def worth_reading(backups: Sequence[BackupTimes], before_ms: int) -> list[str]:
 
 def true_times(backups: Sequence[BackupTimes]) -> list[BackupTime]:
     """Return the time of each backup. They must be in the order of their names."""
-    copied = {one.name for pair in pairwise(backups) if _are_copied(*pair) for one in pair}
-    told = [one.own_ms if one.cluster_ms is None else one.cluster_ms for one in backups]
-    stored = [
-        ms if one.name in copied or abs(one.stored_ms - ms) <= TOLERANCE_MS else one.stored_ms
-        for one, ms in zip(backups, told, strict=True)
+    counting, others = _accounts(backups)
+    return [
+        BackupTime(likely_ms, next((ms for ms in rest if ms != likely_ms), likely_ms))
+        for likely_ms, *rest in zip(*counting, *others, strict=True)
     ]
-    likely, other = (stored, told) if len(_steps_back(stored)) < len(_steps_back(told)) else (told, stored)
-    return [*map(BackupTime, likely, other)]
 
 
-def last_before(backups: Sequence[BackupTimes], before_ms: int) -> TimedChoice:
+def last_before(backups: Sequence[BackupTimes], before_ms: int, now_ms: float = inf) -> TimedChoice:
     """Choose the last backup that was made before a time. They must be in the order of their names."""
-    times = true_times(backups)
-    likely = [_after_records(one, time.likely_ms) for one, time in zip(backups, times, strict=True)]
+    counting, others = _accounts(backups)
+    possible = [one for one in counting if max(one, default=0) <= now_ms + TOLERANCE_MS] or counting
+    likely = min(([*map(_after_records, backups, one)] for one in possible), key=lambda one: _last(one, before_ms))
     at = _last(likely, before_ms)
-    rivals = {_last(account, before_ms) for account in zip(*times, strict=True)} - {at}
+    rivals = {_last(account, before_ms) for account in (*counting, *others)} - {at}
     doubt = ""
     if rivals:
         rival = max(rivals)
@@ -94,6 +98,29 @@ def last_before(backups: Sequence[BackupTimes], before_ms: int) -> TimedChoice:
     return TimedChoice(backups[at].name, likely[at], doubt) if at >= 0 else TimedChoice(None, None, doubt)
 
 
+def _accounts(backups: Sequence[BackupTimes]) -> tuple[list[list[int]], list[list[int]]]:
+    """Return the accounts that count, and those that can only raise a doubt."""
+    of_cluster = [one.own_ms if one.cluster_ms is None or _is_outvoted(one) else one.cluster_ms for one in backups]
+    own = [ms if _agree(ms, one.stored_ms) else one.own_ms for one, ms in zip(backups, of_cluster, strict=True)]
+    told = [one for one in (of_cluster, own) if not _steps_back(one)] or [of_cluster, own]
+    copied = {one.name for pair in pairwise(backups) if _are_copied(*pair) for one in pair}
+    stored = [
+        ms if one.name in copied or _agree(one.stored_ms, ms) or _agree(one.stored_ms, one.own_ms) else one.stored_ms
+        for one, ms in zip(backups, told[0], strict=True)
+    ]
+    is_stored_better = all(len(_steps_back(stored)) < len(_steps_back(one)) for one in told)
+    return ([stored], told) if is_stored_better else (told, [stored])
+
+
+def _agree(first_ms: int, second_ms: int) -> bool:
+    return abs(first_ms - second_ms) <= TOLERANCE_MS
+
+
+def _is_outvoted(backup: BackupTimes) -> bool:
+    """Return whether two other clocks agree against the cluster's."""
+    return backup.cluster_ms is not None and backup.is_in_bucket and _agree(backup.own_ms, backup.stored_ms)
+
+
 def _are_copied(first: BackupTimes, second: BackupTimes) -> bool:
     """Return whether two backups were stored later than they were made, and much closer together."""
     are_late = all(one.stored_ms > one.name_ms + TOLERANCE_MS for one in (first, second))
@@ -102,7 +129,7 @@ def _are_copied(first: BackupTimes, second: BackupTimes) -> bool:
 
 
 def _after_records(backup: BackupTimes, time_ms: int) -> int:
-    newest_ms = backup.newest_record_ms
+    newest_ms = None if _is_outvoted(backup) else backup.newest_record_ms  # append times are by the cluster's clock
     return newest_ms if newest_ms is not None and newest_ms > time_ms + TOLERANCE_MS else time_ms
 
 

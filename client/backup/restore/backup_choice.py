@@ -1,6 +1,6 @@
 """Chooses a backup by its time or its contents, for commands that do not name one. It only reads the location."""
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 from google.protobuf.message import DecodeError
@@ -18,7 +18,6 @@ from penstock.client.backup.formats.backup_format import (
 )
 from penstock.client.backup.locations.cluster_times import cluster_times_in
 from penstock.client.backup.locations.repository import OBJECTS_AT_ONCE, BackupRepository, names_in
-from penstock.client.backup.plans.backup_plan import StoredObjectInfo
 from penstock.client.backup.plans.backup_times import (
     TOLERANCE_MS,
     BackupTime,
@@ -47,7 +46,7 @@ class BackupBefore:
 
     async def names(self, repository: BackupRepository) -> list[str]:
         """Return the backups up to the chosen one, the oldest first. Raises BackupError if none is that old."""
-        backups = _listed_times(await repository.listing())
+        backups = await _listed_times(repository)
         if not backups:
             return []
 
@@ -56,7 +55,7 @@ class BackupBefore:
                 backups[name] = backups[name]._replace(own_ms=(await repository.manifest(name)).created_ms)
 
         await for_each(worth_reading([*backups.values()], self.before_ms), read, OBJECTS_AT_ONCE)
-        while (choice := last_before([*backups.values()], self.before_ms)).name is not None:
+        while (choice := last_before([*backups.values()], self.before_ms, self.now_ms)).name is not None:
             if backups[choice.name].newest_record_ms is not None:
                 self.choice = choice
                 self._on_chosen(choice)
@@ -89,11 +88,19 @@ async def _last_segments(repository: BackupRepository, name: str | None) -> set[
     return set()
 
 
-def _listed_times(listed: Mapping[str, StoredObjectInfo]) -> dict[str, BackupTimes]:
+async def _listed_times(repository: BackupRepository) -> dict[str, BackupTimes]:
     """Return what a listing tells about the times of the backups, the oldest first."""
-    of_cluster = cluster_times_in(listed)
+    listed = await repository.listing()
+    of_cluster, is_in_bucket = cluster_times_in(listed), repository.address.startswith("s3://")
     return {
-        name: BackupTimes(name, time_of(name), time_of(name), listed[path_of(name)].modified_ms, of_cluster.get(name))
+        name: BackupTimes(
+            name,
+            time_of(name),
+            time_of(name),
+            listed[path_of(name)].modified_ms,
+            of_cluster.get(name),
+            is_in_bucket=is_in_bucket,
+        )
         for name in names_in(listed)
     }
 
@@ -101,7 +108,7 @@ def _listed_times(listed: Mapping[str, StoredObjectInfo]) -> dict[str, BackupTim
 async def times_of(repository: BackupRepository, manifests: Iterable[BackupManifest]) -> dict[str, BackupTime]:
     """Return the true times of the location's backups, whose manifests were just read."""
     own = {one.name: one.created_ms for one in manifests}
-    listed = _listed_times(await repository.listing())
+    listed = await _listed_times(repository)
     backups = [one._replace(own_ms=own.get(name, one.own_ms)) for name, one in listed.items()]
     pruned = {name: BackupTime(ms, ms) for name, ms in own.items()}
     return pruned | dict(zip(listed, true_times(backups), strict=True))

@@ -43,7 +43,9 @@ def test_the_choice_is_right_or_in_doubt_if_any_clock_was_right(runs, right, dat
     before_ms = data.draw(st.sampled_from(times)) + data.draw(st.sampled_from([-MINUTE, MINUTE]))
     expected = max((one.name for one, ms in kept if ms < before_ms), default=None)
     choice = chosen([one for one, _ in kept], before_ms)
-    assert choice.name == expected or (choice.doubt and right == "location")
+    assert choice.name == expected or (choice.doubt and right != "both")
+    if right == "cluster":  # nothing may show which of the two clocks was right
+        assert (choice.name or "") <= (expected or "")
     if right == "both" or not any(skews):
         assert not choice.doubt
 
@@ -55,6 +57,29 @@ def test_one_wrong_clock_in_a_local_folder_gives_a_doubt(skew):
     choice = chosen(backups, times[23] + MINUTE)
     assert choice.name == backups[23].name
     assert "a clock was wrong" in choice.doubt
+
+
+@pytest.mark.parametrize("skew", [-7 * MINUTE, 7 * MINUTE])
+@pytest.mark.parametrize("place", ["folder", "copy", "bucket"])
+def test_a_wrong_clock_of_the_cluster_never_brings_a_later_backup(place, skew):
+    backups = [
+        one._replace(
+            cluster_ms=one.own_ms + skew,
+            newest_record_ms=one.own_ms + skew,
+            stored_ms=START + YEAR if place == "copy" else one.stored_ms,
+            is_in_bucket=place == "bucket",
+        )
+        for one in history([START + at * 5 * MINUTE for at in range(5)], [0] * 5)
+    ]
+    choice = chosen(backups, backups[2].own_ms + MINUTE)
+    assert choice.name == backups[2 if skew < 0 or place == "bucket" else 0].name
+    assert bool(choice.doubt) == (place != "bucket")
+
+
+def test_times_in_the_future_only_raise_a_doubt():
+    backups = history([START, START + 5 * MINUTE], [2 * HOUR] * 2, is_local=True, asks=True)
+    choice = last_before(backups, START + MINUTE, now_ms=START + HOUR)
+    assert (choice.name, choice.doubt) == (backups[0].name, "by another clock, no backup is that old")
 
 
 def test_a_backup_is_not_older_than_its_records():
