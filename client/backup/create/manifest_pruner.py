@@ -51,7 +51,7 @@ class ManifestPruner:
     ) -> None:
         """`made` is a backup that was just made."""
         self.validate_only = validate_only
-        self.plan = BackupExpiry([], {}, [], {})
+        self.plan = BackupExpiry([], {}, [], {}, {})
         self.deleted: list[str] = []
         self._repository = repository
         self._kept = kept

@@ -23,13 +23,14 @@ from penstock.client.backup.locations.tier_listing import TierListing, list_part
 from penstock.client.backup.plans.backup_plan import StoredObjectInfo, unneeded_in_tiers
 from penstock.client.backup.plans.expiry import BackupExpiry
 from penstock.client.backup.plans.expiry import KeptBackups as KeptBackups
+from penstock.protocol.backup_reports import SURPLUS_WORDS
 from penstock.protocol.printable import printable
 from penstock.v1.backup_service_pb2 import ListTiersResponse
 
 KEPT_CATALOG_BYTES = 16 * 1024 * 1024
 """The memory for catalogs between two rounds. That is 250 of them for 1,000 slow partitions."""
 SURPLUS_FACTOR, MIN_SURPLUS = 3, 100
-"""The operator is warned if topics keep more than so many times the backups that the options count, and this many."""
+"""A warning comes if deleted topics keep over so many times the backups that the options count, and this many."""
 
 
 class PruneOutcome(NamedTuple):
@@ -44,11 +45,11 @@ class PruneOutcome(NamedTuple):
 
 def surplus_warning(plan: BackupExpiry, kept: KeptBackups) -> str:
     """Return the cause and the remedy if far more backups stay than the options count, or else ""."""
-    if len(plan.for_topics) <= max(MIN_SURPLUS, SURPLUS_FACTOR * sum(kept)):
+    if len(plan.for_deleted) <= max(MIN_SURPLUS, SURPLUS_FACTOR * sum(kept)):
         return ""
     return (
-        f"{len(plan.for_topics):,} backups stay beyond the {sum(kept):,} that the options count, since they have the "
-        f"last records of deleted or trimmed topics, such as {printable(plan.for_topics[max(plan.for_topics)])}. "
+        f"{len(plan.for_deleted):,} {SURPLUS_WORDS} {sum(kept):,} that the options count, since they have the "
+        f"last records of deleted topics, such as {printable(plan.for_deleted[max(plan.for_deleted)])}. "
         "Name only the lasting topics with `backup create --topics`, or lower --keep-days and --keep-hours"
     )
 

@@ -101,6 +101,8 @@ class BackupExpiry(NamedTuple):
     """The latest backup of each cluster that has no successor here, except for that of the newest backup."""
     unrestored: dict[str, str]
     """Each last backup of a topic that no successor of its cluster was given, with the name of one such topic."""
+    for_deleted: dict[str, str]
+    """Those of `for_topics` that are the last with a deleted topic that was used. No option limits their number."""
 
 
 def outline_of(manifest: BackupManifest) -> BackupOutline:
@@ -158,6 +160,7 @@ def expiry(backups: Iterable[BackupOutline], kept: KeptBackups, protected: Colle
         for_topics=dict(sorted(for_topics.items())),
         of_other_clusters=sorted(without_successor),
         unrestored=dict(sorted(unrestored.items())),
+        for_deleted={need.backup: need.topic for need in _last_of_deleted(histories) if need.backup in for_topics},
     )
 
 
@@ -411,6 +414,10 @@ class _TopicHistory(NamedTuple):
     witnesses: _Witnesses
 
 
+def _is_deleted(witnesses: _Witnesses) -> bool:
+    return any(witnesses.samples(_is_complete))
+
+
 class _Need(NamedTuple):
     """The name of a backup, and of a topic for which it stays."""
 
@@ -465,10 +472,17 @@ def _needs_of_topics(histories: Iterable[_TopicHistory], kept: KeptBackups) -> I
         for topic_id in topic_ids:
             yield from _before_trims(topic_id, having, series)
             if last.topics[topic_id].is_unused:
-                unused_topics.add(_need(last, topic_id), series.periods[last])
+                unused_topics.add(_need(last, topic_id), series.periods[last] if _is_deleted(witnesses) else ())
             elif series.periods[last]:
                 yield _need(last, topic_id)
     yield from unused_topics.kept()
+
+
+def _last_of_deleted(histories: Iterable[_TopicHistory]) -> Iterator[_Need]:
+    """Yield the last backup of each deleted topic that was used."""
+    for topic_ids, having, witnesses in histories:
+        if _is_deleted(witnesses):
+            yield from (_need(having[-1], one) for one in topic_ids if not having[-1].topics[one].is_unused)
 
 
 def _unrestored(history: _TopicHistory, succession: ClusterSuccession) -> Iterator[_Need]:

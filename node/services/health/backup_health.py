@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from penstock.node.guard.access.service_logins import ServiceLoginTable
-from penstock.protocol.backup_reports import reported_location
+from penstock.protocol.backup_reports import is_surplus, reported_location
 from penstock.protocol.printable import printable
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1.backup_service_pb2 import BackupReport, TierServiceReport
@@ -120,7 +120,12 @@ def _findings(
     elif service.failure not in {"", shown.failure}:
         yield "BACKUP_FAILED", f"the last run of {name} has failed ({last}): {printable(service.failure)}"
     if service.prune_failure not in {"", shown.prune_failure}:
-        yield "BACKUP_NOT_PRUNED", f"{name} could not delete old backups: {printable(service.prune_failure)}"
+        problem = (
+            "keeps many more backups than usual"
+            if is_surplus(service.prune_failure)
+            else "could not delete old backups"
+        )
+        yield "BACKUP_NOT_PRUNED", f"{name} {problem}: {printable(service.prune_failure)}"
 
 
 def _duration(ms: int) -> str:

@@ -16,3 +16,12 @@ def encodable(text: str) -> str:
 def reported_location(address: str) -> str:
     """Return the address under which a location is reported: without slashes at the end, and a folder as absolute."""
     return encodable(address.rstrip("/") if "://" in address else os.path.abspath(address))
+
+
+SURPLUS_WORDS = "backups stay beyond the"
+"""A reported failure of pruning that begins with a number and these words is only a warning of too many backups."""
+
+
+def is_surplus(prune_failure: str) -> bool:
+    """Return whether a pruning has worked, but has left far more backups than its options count."""
+    return prune_failure.partition(" ")[2].startswith(SURPLUS_WORDS)

@@ -295,8 +295,8 @@ CONDITIONS: Mapping[str, ConditionText] = {
     ),
     "BACKUP_NOT_PRUNED": ConditionText(
         "no record is lost, but the location grows, and deleted records stay in it",
-        "fix what the message says; the service needs credentials that may delete. If it is retired, stop it, and "
-        "run `penstock backup unregister {location}`",
+        "do what the message says. If deleting was denied, give the service credentials that may delete. If it is "
+        "retired, stop it, and run `penstock backup unregister {location}`",
     ),
     "BACKUP_SERVICE_SILENT": ConditionText(
         "no effect yet, but new records may be in no backup",

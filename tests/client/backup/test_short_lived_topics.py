@@ -17,6 +17,7 @@ from penstock.protocol.backup_reports import MAX_FAILURE_CHARACTERS
 from tests.client.backup.test_expiry import RUN_MS, SHIPPED, with_orders
 from tests.client.backup.test_pruning_safety import NAMES, filled, now_ms, whole_backups
 from tests.mutation import SourceMutant
+from tests.node.services.health.test_backup_health import image, monitor
 
 
 def backup_at(at_ms, topics, omitted=()):
@@ -91,7 +92,7 @@ def test_every_topic_with_records_keeps_its_last_backup_and_the_operator_is_warn
     assert not plan.expired
     assert re.match(r"262 backups stay beyond the 41 .* such as test-284-0\. .* --topics", warning)
     assert not surplus_warning(plans.expiry(week(100), SHIPPED), SHIPPED)
-    longest = plan._replace(for_topics=dict.fromkeys(plan.for_topics, "x" * 249))
+    longest = plan._replace(for_deleted=dict.fromkeys(plan.for_deleted, "x" * 249))
     assert len(surplus_warning(longest, SHIPPED)) <= MAX_FAILURE_CHARACTERS
 
 
@@ -101,6 +102,28 @@ def test_leaving_the_topics_out_ends_the_surplus():
     assert surplus_warning(site.plan, kept)
     run_tests(site, 40, records=1, only={"orders", "other"})
     assert (len(site.left), surplus_warning(site.plan, kept)) == (1, "")
+
+
+def test_lasting_topics_with_a_short_retention_give_no_warning():
+    def topics(run):
+        return [TopicOutline(f"t{at}", ((run - at) // 3 * 3 + at,), (run + 3,)) for at in range(3)]
+
+    plan = plans.expiry([backup_at(20_000 * DAY_MS + run * RUN_MS, topics(run)) for run in range(3, 350)], SHIPPED)
+    assert len(plan.for_topics) > 3 * sum(SHIPPED)
+    assert not surplus_warning(plan, SHIPPED)
+
+
+def test_a_living_empty_topic_does_not_displace_a_deleted_one():
+    names = [["living", "first"], ["living", "second"], ["living", "third"], ["living"], ["living"]]
+    topics = [[TopicOutline(name, (0,), (0,)) for name in some] for some in names]
+    backups = [backup_at(20_000 * DAY_MS + run * RUN_MS, some) for run, some in enumerate(topics)]
+    assert [*plans.expiry(backups, KeptBackups(1, 14, 24)).for_topics.values()] == ["first", "third"]
+
+
+def test_health_does_not_call_a_surplus_a_failure():
+    warning = surplus_warning(plans.expiry(week(288), SHIPPED), SHIPPED)
+    [shown] = monitor().observe(image(prune_failure=warning), 0)
+    assert shown.message == f"the backup service for /b keeps many more backups than usual: {warning}"
 
 
 def lines_run(backups, kept):
