@@ -91,7 +91,7 @@ class RunReporter:
         async with self._briefly(TIMEOUT_S):
             await self._cluster.report_backup(request)
             return True
-        return False  # the failure was suppressed
+        return False  # type: ignore[unreachable]  # `_briefly` suppresses a failure
 
     async def _report_progress(self, progress: Callable[[], object], reported: object) -> None:
         wait_s = every_s = self._every_ms / 1000
