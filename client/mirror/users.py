@@ -259,8 +259,11 @@ def without_stops(
 
 
 def holding_topics(plans: Collection[TopicPlan]) -> list[str]:
-    """Return the promoted topics that keep a starting mirror from copying users. None do if it has a topic to copy."""
-    if any(one.action not in {TopicAction.SKIP, TopicAction.TAKEN} for one in plans):
+    """Return the promoted topics that keep a starting mirror from copying users. None do while a topic is mirrored.
+
+    A new topic at the source changes nothing: a lost site that has come back must not decide who logs in here.
+    """
+    if any(one.present is not None and one.present.mirror for one in plans):
         return []
     return [one.name for one in plans if one.action is TopicAction.SKIP and one.present is not None]
 

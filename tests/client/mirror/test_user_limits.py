@@ -49,10 +49,10 @@ def test_a_new_denial_is_spelled_out_for_mirrored_topics_and_stays_when_they_are
     assert sent([SHOP, denial], later, [SHOP, b, c]) == {SHOP, b, c}
 
 
-def test_only_promoted_topics_that_the_source_has_hold_back_a_start_without_work():
+def test_only_promoted_topics_that_the_source_has_hold_back_a_start_without_mirrored_ones():
     kept = plan_of(TopicAction.SKIP, "shop.a", DRILL["shop.a"])
     assert holding_topics([]) == []
-    assert holding_topics([kept, plan_of(TopicAction.CREATE, "shop.b")]) == []
+    assert holding_topics([kept, plan_of(TopicAction.CREATE, "shop.b")]) == ["shop.a"]
     assert holding_topics([kept, plan_of(TopicAction.CONTINUE, "shop.b", DRILL["shop.b"])]) == []
     assert holding_topics([kept]) == ["shop.a"]
     assert "delete these topics here: 'shop.a'" in promoted_text(["shop.a"])

@@ -168,9 +168,9 @@ async def test_a_planned_switch_takes_the_last_tokens_and_then_none(sites, capsy
     assert await sites.typed(note.split("`")[1].removeprefix("penstock ") + " --yes") == 0
 
     await sites.there.revoke_token(new.details.token_id, sites.name)
+    await sites.there.create_topic(f"{sites.name}.late", 1)
     async with sites.mirror():
         await sites.hears(f"delete these topics here: {sites.name!r}")
-        await sites.there.create_topic(f"{sites.name}.late", 1)
         await sites.hears(f"is not copied yet: {PROMOTED}")
     assert f"{sites.name}.late" not in await sites.target.topics()
     async with Producer(sites.brokers[1].bootstrap, credentials=login(sites.brokers[1], new.token)) as producer:
