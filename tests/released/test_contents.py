@@ -45,7 +45,8 @@ def check_that_the_tier_goes_on(cluster, admin, recorded):
     check(cluster.bootstrap, {name: found for name, found in recorded.items() if name.startswith(f"topic {topic}")})
     assert run(("backup", "verify", location)) == 0
     stored = b"".join(path.read_bytes() for path in Path(location).glob("tier/*"))
-    assert (b"old 4" in stored, b"old 5" in stored, len([*Path(location).glob("backups/*")])) == (False, True, 1)
+    manifests = [path for path in Path(location).glob("backups/*") if path.suffix != ".time"]  # the clock was set back
+    assert (b"old 4" in stored, b"old 5" in stored, len(manifests)) == (False, True, 1)
     added = {*Path(location).glob("[st]*/*")} - former
     assert sum(path.stat().st_size for path in added) < sum(path.stat().st_size for path in former if path.exists())
     with time_machine.travel(made_s + 2 * 86_400):
