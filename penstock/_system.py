@@ -364,6 +364,11 @@ def signal_process(pid: int, started: str, number: signal.Signals) -> bool:
     return False
 
 
+def never_free(kept: object) -> None:
+    """Keep an object even in the interpreter's last collection."""
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(kept))
+
+
 def function_address(name: str) -> int | None:
     """Return the address of a C function that this process's program or one of its libraries exports."""
     return ctypes.cast(_c_function(name), ctypes.c_void_p).value

@@ -4,11 +4,11 @@ All connections of a process with equal settings share a `Broker`, which stays o
 process makes its own, and never touches its parent's.
 """
 
-import ctypes
 import os
 import threading
 from functools import partial
 
+from penstock import _system
 from penstock.client import AccessDeniedError, BufferFullError, PenstockError, UnknownTopicError
 from penstock.client.celery import backlog, messages, timeouts
 from penstock.client.celery.bindings import StoredBindings
@@ -164,7 +164,7 @@ _LOADED_IN = os.getpid()
 _brokers: dict[tuple[int, Settings], Broker] = {}
 """By the id of their process. Those of a parent are kept, because freeing them would call its gRPC."""
 # Celery's signals hold this module until the interpreter's last collection, when gRPC can no longer free a channel.
-ctypes.pythonapi.Py_IncRef(ctypes.py_object(_brokers))
+_system.never_free(_brokers)
 _locks: dict[int, threading.RLock] = {}
 """One for each process, since a thread of the parent may have held its lock at the fork."""
 

@@ -9,7 +9,6 @@ import os
 import secrets
 import shlex
 import stat
-import sys
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -34,7 +33,7 @@ class OpenFolder(NamedTuple):
 
 def is_root() -> bool:
     """Return whether this process runs as root."""
-    return sys.platform != "win32" and os.geteuid() == ROOT
+    return hasattr(os, "geteuid") and os.geteuid() == ROOT
 
 
 def give(descriptor: int, owner: os.stat_result | None) -> None:
@@ -142,7 +141,7 @@ def _make_for(parent: int, name: str, owner: os.stat_result) -> None:
 
 def advice_for(root: Path, error: OSError) -> str:
     """Return what mends an error that comes from another user's file in a location, or else ""."""
-    if error.errno != errno.EACCES or sys.platform == "win32" or is_root():
+    if error.errno != errno.EACCES or not hasattr(os, "geteuid") or is_root():
         return ""
     with suppress(OSError):
         path, user = Path(error.filename or root), _user(os.geteuid())
