@@ -57,6 +57,7 @@ FILES = {
     "order.avsc": json.dumps({"type": "record", "name": "Order", "fields": [{"name": "amount", "type": "int"}]}),
 }
 PREPARED = (
+    "user create bob",
     "topic create orders --partitions 3",
     "produce orders orders.csv --input csv --key customer",
     "consume orders --group billing --from-beginning --exit-at-end",

@@ -319,6 +319,7 @@ def _scalar(field: Any) -> st.SearchStrategy[object]:
         field.TYPE_INT64: [-(2**63), 2**63 - 1],
         field.TYPE_SINT64: [-(2**63), 2**63 - 1],
         field.TYPE_SINT32: [-(2**31), 2**31 - 1],
+        field.TYPE_ENUM: [2**31 - 1],
         field.TYPE_UINT32: [2**32 - 1],
         field.TYPE_UINT64: [2**64 - 1],
         field.TYPE_DOUBLE: [-0.5, 0.5, float("inf"), float("nan")],
