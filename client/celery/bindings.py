@@ -77,9 +77,7 @@ class StoredBindings:
         return self._routes
 
     def _write(self, binding: Binding, value: bytes | None) -> None:
-        self._cluster.producer.send_and_wait(
-            self._partition.topic, value, key=json.dumps(binding).encode(), partition=0
-        )
+        self._cluster.write(self._partition.topic, value, key=json.dumps(binding).encode(), partition=0)
         # This process's next message must see the change, even if the cluster is down by then.
         (self._routes.discard if value is None else self._routes.add)(binding)
 

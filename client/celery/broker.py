@@ -127,7 +127,7 @@ class Broker:
         names, delay = self.cluster.names, messages.delay_of(payload)
         ordinary, headers = (names.tasks(queue), []) if delay is None else (names.delayed(queue), [delay])
         topic = self.priorities.topic_for(queue, messages.priority_of(payload), is_delayed=delay is not None)
-        send = partial(self.cluster.producer.send_and_wait, value=value, key=messages.key_of(payload), headers=headers)
+        send = partial(self.cluster.write, value=value, key=messages.key_of(payload), headers=headers)
         try:
             send(topic)
         except AccessDeniedError as error:
@@ -137,14 +137,14 @@ class Broker:
             self.priorities.refuse(queue, topic, error)
 
     def _broadcast(self, exchange: str, key: str, value: bytes, *, waits: bool) -> None:
-        topic, producer = self.cluster.names.broadcast(exchange), self.cluster.producer
+        topic = self.cluster.names.broadcast(exchange)
         self.cluster.need_topic(topic, BROADCAST)
         try:
             if waits:
-                producer.send_and_wait(topic, value, key=key.encode(), partition=0)
+                self.cluster.write(topic, value, key=key.encode(), partition=0)
             else:  # a worker sends its events from its event loop, which must go on during an outage
                 on_delivery = partial(self._on_delivery, topic)
-                producer.send_nowait(topic, value, key=key.encode(), partition=0, on_delivery=on_delivery)
+                self.cluster.producer.send_nowait(topic, value, key=key.encode(), partition=0, on_delivery=on_delivery)
         except BufferFullError as error:
             self._on_delivery(topic, None, error)
         except UnknownTopicError as error:

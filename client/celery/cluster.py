@@ -9,6 +9,7 @@ from contextlib import ExitStack, suppress
 from typing import Any, NamedTuple
 
 from penstock.client import (
+    OutcomeUnknownError,
     QueueDescription,
     QueueExistsError,
     TopicExistsError,
@@ -93,6 +94,18 @@ class Cluster:
             for admin, producer in list(self._clients.values()):
                 stack.callback(admin.close)
                 stack.callback(producer.close)
+
+    def write(self, topic: str, value: bytes | None, **fields: Any) -> None:
+        """Send a record, and return when it is durable. `fields` are those of the producer's `send_and_wait`.
+
+        Raises UnknownTopicError also if the topic is deleted before the answer comes: the record is gone either way.
+        """
+        try:
+            self.producer.send_and_wait(topic, value, **fields)
+        except OutcomeUnknownError as error:
+            if isinstance(error.__cause__, UnknownTopicError):
+                raise error.__cause__ from None
+            raise
 
     def consumer(self, **settings: Any) -> blocking.Consumer[bytes, bytes]:
         """Open a consumer, which the caller must close."""

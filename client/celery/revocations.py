@@ -136,7 +136,7 @@ class Revocations:
             return False
         for revocation in command.revocations:
             if not (command.is_heard and self.reader.revoked.has(revocation)):
-                self._cluster.producer.send_and_wait(self._topic, revocation.encode(), partition=0)
+                self._cluster.write(self._topic, revocation.encode(), partition=0)
         if command.is_heard:
             self.reader.look()
         return True

@@ -369,7 +369,9 @@ def _unknown(error: PenstockError | None) -> PenstockError:
     if isinstance(error, OutcomeUnknownError):
         return error
     message = f"the batch may have been appended; last error: {error}"
-    return OutcomeUnknownError(Reason.OUTCOME_UNKNOWN, message, error.metadata if error else None)
+    unknown = OutcomeUnknownError(Reason.OUTCOME_UNKNOWN, message, error.metadata if error else None)
+    unknown.__cause__ = error
+    return unknown
 
 
 # Former names, which programs may still import.

@@ -1,6 +1,8 @@
 """Tasks go by the priorities that their program has configured, and none is stranded."""
 
+import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -8,6 +10,7 @@ from kombu import Connection, Queue
 
 from penstock.client.celery import feed, priorities, priority_topics
 from penstock.client.celery.broker import close_brokers
+from penstock.client.producer.sequencing import InFlightBatchWindow
 from tests.cluster.celery.messaging import Messaging
 from tests.cluster.celery.sites import LATE, Site, records
 from tests.waiting import wait_until
@@ -111,6 +114,21 @@ def test_a_deleted_topic_is_made_again(kombu: Messaging) -> None:
     send(sender, 3)
     kombu.admin.delete_topic(topic)
     send(sender, 3, 0)
+    assert taken(kombu, 2) == [0, 3]
+
+
+def test_a_task_is_sent_again_if_its_topic_is_deleted_before_the_answer_comes(
+    kombu: Messaging, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sender, lost = kombu.connect(**STEPS), threading.Event()
+    send(sender, 3)
+    with ThreadPoolExecutor(1) as pool:
+        with monkeypatch.context() as patch:
+            patch.setattr(InFlightBatchWindow, "appended", lambda *_: lost.set() or [])
+            sending = pool.submit(send, sender, 3, 0)
+            assert lost.wait(60)
+        kombu.admin.delete_topic(f"{kombu.prefix}.tasks-low3.jobs")
+        sending.result()
     assert taken(kombu, 2) == [0, 3]
 
 
