@@ -19,11 +19,12 @@ class Program(NamedTuple):
 
 def programs() -> list[Program]:
     """Return the modules whose docstring shows their own command, subject by subject."""
-    paths = [HERE / "limit.py", HERE / "publishing.py"]
+    paths = [HERE / "limit.py", HERE / "publishing.py", HERE / "same_program" / "__main__.py"]
     paths += [path for subject in SUBJECTS for path in sorted((HERE / subject).glob("*.py"))]
     found = []
     for path in paths:
         docstring = ast.get_docstring(ast.parse(path.read_bytes())) or ""
-        if f"python -m benchmarks.{path.stem}" in docstring:
-            found.append(Program(path.stem, docstring.partition("\n")[0]))
+        name = path.parent.name if path.stem == "__main__" else path.stem
+        if f"python -m benchmarks.{name}" in docstring:
+            found.append(Program(name, docstring.partition("\n")[0]))
     return found

@@ -14,7 +14,8 @@ from benchmarks.programs import HERE, programs
 
 PROMISED = """
 aging data_path dropping encryption failover fairness groups limit loop_steps memory metadata_steps mirror
-overload publishing rebalancing record_schemas repair request_path scale soak start stuck_job subscribing tables tiers
+overload publishing rebalancing record_schemas repair request_path same_program scale soak start stuck_job subscribing
+tables tiers
 """
 """The manual has given these commands, so they must keep working."""
 
@@ -25,7 +26,7 @@ def test_every_promised_command_is_listed_and_found():
     names = {program.name for program in programs()}
     assert set(PROMISED.split()) <= names
     for name in names:
-        assert find_spec(f"benchmarks.{name}").origin.endswith(f"/{name}.py")
+        assert find_spec(f"benchmarks.{name}").origin.endswith((f"/{name}.py", f"/{name}/__init__.py"))
 
 
 def test_no_module_hides_another():

@@ -21,6 +21,7 @@ REQUEST_TIMEOUT_S = 30.0
 SERVING_TIMEOUT_S = 60.0
 """How long to wait for brokers, or for the leaders of a topic."""
 _POLL_S = 0.1
+_DEFAULT_FLUSH = "log.flush.interval.messages"
 _FATAL_ONLY = 2
 """log_level. Hides refused connections while brokers are starting."""
 
@@ -69,6 +70,21 @@ class Administrator:
             resource = ConfigResource(ConfigResource.Type.TOPIC, topic, incremental_configs=[change])
             self._client.incremental_alter_configs([resource], request_timeout=REQUEST_TIMEOUT_S)[resource].result()
         _wait(lambda: all(self._flush_messages(topic) == wanted for topic in topics), "change of flush.messages")
+
+    def set_default_flush(self, brokers: int, *, synced: bool) -> None:
+        """Set flush.messages of all topics that do not have their own, and wait until each broker uses it."""
+        wanted = flush_messages(synced=synced)
+        if self._default_flushes(brokers) != {wanted}:
+            change = ConfigEntry(_DEFAULT_FLUSH, wanted, incremental_operation=AlterConfigOpType.SET)
+            for number in range(brokers):  # librdkafka cannot name the default of all brokers
+                broker = ConfigResource(ConfigResource.Type.BROKER, str(number + 1), incremental_configs=[change])
+                self._client.incremental_alter_configs([broker], request_timeout=REQUEST_TIMEOUT_S)[broker].result()
+            _wait(lambda: self._default_flushes(brokers) == {wanted}, f"change of {_DEFAULT_FLUSH}")
+
+    def _default_flushes(self, brokers: int) -> set[str]:
+        resources = [ConfigResource(ConfigResource.Type.BROKER, str(number + 1)) for number in range(brokers)]
+        answers = [self._client.describe_configs([one], request_timeout=REQUEST_TIMEOUT_S)[one] for one in resources]
+        return {str(answer.result()[_DEFAULT_FLUSH].value) for answer in answers}
 
     def _flush_messages(self, topic: str) -> str | None:
         """Return the topic's flush.messages, or None if the broker does not know the topic yet."""

@@ -1,0 +1,1 @@
+"""The same programs for Kafka on Penstock and on Kafka: see `__main__`."""
