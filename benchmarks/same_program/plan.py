@@ -12,6 +12,9 @@ TURN_S = 1.5
 """The measured time that a turn aims at."""
 LEAST_COUNT = 10
 RECENT_TURNS = 3
+MOST_WARM_TURNS = 12
+WARMING_GAIN = 1.1
+"""A JVM is still compiling if one of its last two turns beats all earlier ones by this factor."""
 
 
 def order(systems: Collection[str], round_number: int) -> list[str]:
@@ -31,6 +34,13 @@ def next_count(first: int, rates: Sequence[float], scale: float) -> int:
     Turns of equal length lose the same share of their time to a program's start and end, which equal work would not.
     """
     return scaled(round(median(rates[-RECENT_TURNS:]) * TURN_S) if rates else first, scale)
+
+
+def is_warm(speeds: Sequence[float], least: int) -> bool:
+    """Whether Kafka has had enough turns of warm-up, given their speeds."""
+    if len(speeds) < max(least, 3):
+        return False
+    return len(speeds) >= MOST_WARM_TURNS or max(speeds[-2:]) <= WARMING_GAIN * max(speeds[:-2])
 
 
 def passes(count: int, filled: int) -> list[int]:

@@ -10,7 +10,7 @@ from statistics import median
 
 from benchmarks.registry import BASELINE, CONTROL, PRODUCT
 from benchmarks.same_program.plan import KAFKA, KAFKA_SYNCED
-from benchmarks.same_program.results import RowResult, Turn
+from benchmarks.same_program.results import RowResult
 from benchmarks.summary import Spread, spread
 
 HEADINGS = {
@@ -37,12 +37,12 @@ class Figures:
 def figures(row: RowResult) -> dict[str, Figures]:
     """Return the figures of each system that has a good turn, Penstock's first."""
     good = {name: [t for t in row.turns if t.system == name and not t.error] for name in (PRODUCT, *HEADINGS)}
-    ours = {turn.round_number: _speed(turn) for turn in good[PRODUCT]}
+    ours = {turn.round_number: turn.speed for turn in good[PRODUCT]}
     found = {}
     for system, turns in good.items():
         if turns:
             latencies = [turn.latency_ms for turn in turns if turn.latency_ms is not None]
-            ratios = (ours[turn.round_number] / _speed(turn) for turn in turns if turn.round_number in ours)
+            ratios = (ours[turn.round_number] / turn.speed for turn in turns if turn.round_number in ours)
             found[system] = Figures(
                 median(turn.count / turn.seconds for turn in turns),
                 median(latencies) if latencies else None,
@@ -82,10 +82,6 @@ def markdown(rows: Sequence[RowResult]) -> Iterator[str]:
     if failed := [f"{turn.system} in {row.name}" for row in rows for turn in row.turns if turn.error]:
         yield ""
         yield f"Turns that failed, and do not count: {', '.join(failed)}."
-
-
-def _speed(turn: Turn) -> float:
-    return turn.count / turn.seconds if turn.latency_ms is None else 1 / turn.latency_ms
 
 
 def _value(own: Figures) -> str:

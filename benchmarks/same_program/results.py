@@ -23,6 +23,13 @@ class Turn:
     error: str = ""
     """Why the turn failed. It then has no figures."""
 
+    @property
+    def speed(self) -> float:
+        """What is compared: the rate, or the inverse of the latency. 0 if the turn failed."""
+        if self.error:
+            return 0.0
+        return self.count / self.seconds if self.latency_ms is None else 1 / self.latency_ms
+
 
 @dataclass(slots=True)
 class RowResult:

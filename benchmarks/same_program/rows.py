@@ -35,7 +35,7 @@ class Row:
     check: Callable[[Work], None] | None = None
     """Runs after the measurement, and raises TurnError."""
     warm_turns: int = 3
-    """Kafka's turns before the first round. A JVM compiles code by its calls, so rows with few requests need more."""
+    """Kafka's least turns of warm-up. A JVM compiles code by its calls, so rows with few requests need more."""
 
     @property
     def needs_java(self) -> bool:
@@ -48,7 +48,7 @@ def _python(program: Callable[..., Done], **options: object) -> Program:
 
 
 ROWS = (
-    Row("java-1k", "Java, records of 1 kB", partial(java_tools.produce, size=1000), 30_000, bulky=True),
+    Row("java-1k", "Java, records of 1 kB", partial(java_tools.produce, size=1000), 30_000, bulky=True, warm_turns=6),
     Row("java-100b", "Java, records of 100 B", partial(java_tools.produce, size=100), 200_000, bulky=True),
     Row(
         "java-transactions",
@@ -65,8 +65,8 @@ ROWS = (
         "java-streams",
         "Kafka Streams, counting exactly once",
         streams.count,
-        100_000,
-        filled=100_000,
+        60_000,
+        filled=60_000,
         filled_bytes=100,
         whole=True,
         outputs={streams.OUTPUT: {}, streams.CHANGELOG: {"cleanup.policy": "compact"}},
@@ -119,7 +119,5 @@ ROWS = (
         80,
         warm_turns=8,
     ),
-    Row(
-        "rdkafka-transactions", "librdkafka, the same with one producer", _python(librdkafka.transact), 15, warm_turns=1
-    ),
+    Row("rdkafka-transactions", "librdkafka, the same with one producer", _python(librdkafka.transact), 15),
 )

@@ -40,13 +40,16 @@ class RowRun:
         """Each system's topic for all turns, once it is ready."""
 
     def warm_up(self) -> None:
-        """Give each system a turn that does not count, and Kafka more."""
-        on_jvm = [system for system in (plan.KAFKA, plan.KAFKA_SYNCED) if system in self._sites]
-        rounds = [on_jvm[:1]] * (self._row.warm_turns - 1) if on_jvm else []
-        for systems in (*rounds, plan.order(self._sites, 1)):
-            for turn in self._turns(systems, -1):
-                if turn.error:
-                    sys.stderr.write(f"{self._row.name}: the warm-up of {turn.system} failed: {turn.error}\n")
+        """Give Kafka turns until it gets no faster, and then each other system one. They do not count."""
+        on_jvm = [system for system in (plan.KAFKA, plan.KAFKA_SYNCED) if system in self._sites][:1]
+        turns: list[Turn] = []
+        while on_jvm and not plan.is_warm([turn.speed for turn in turns], self._row.warm_turns):
+            turns += self._turns(on_jvm, -1)
+        if others := [system for system in plan.order(self._sites, 1) if system not in on_jvm]:
+            turns += self._turns(others, -1)
+        for turn in turns:
+            if turn.error:
+                sys.stderr.write(f"{self._row.name}: the warm-up of {turn.system} failed: {turn.error}\n")
 
     def round(self, number: int) -> list[Turn]:
         """Give each system a turn."""

@@ -30,6 +30,14 @@ def test_a_turn_gets_the_work_that_fills_it_at_the_recent_rates():
     assert plan.next_count(500, [0.1], 1.0) == plan.LEAST_COUNT
 
 
+def test_kafka_is_warm_when_it_gets_no_faster():
+    assert not plan.is_warm([10, 10, 10], 4)
+    assert not plan.is_warm([10, 20, 30, 19], 3)
+    assert plan.is_warm([10, 20, 30, 19, 32], 3)
+    assert plan.is_warm([0, 0, 0], 3)  # turns that failed
+    assert plan.is_warm([2**number for number in range(plan.MOST_WARM_TURNS)], 3)
+
+
 def test_no_pass_reads_more_than_the_topic_has():
     assert plan.passes(700, 0) == [700]
     assert plan.passes(150, 200) == [150]
