@@ -171,9 +171,10 @@ class Trial:
 
 
 @asynccontextmanager
-async def _load(arguments: argparse.Namespace, servers: str) -> AsyncIterator[Load]:
+async def steady_load(servers: str, partitions: int, rate: float, record_bytes: int) -> AsyncIterator[Load]:
+    """Write `rate` records a second to TOPIC, until the block ends."""
     async with Producer(servers, linger_ms=1) as producer:
-        load = Load(producer, arguments.partitions, arguments.rate, b"x" * arguments.record_bytes)
+        load = Load(producer, partitions, rate, b"x" * record_bytes)
         await producer.send_and_wait(TOPIC, load.value)
         load.metadata.listeners.append(load.learned)
         writing = asyncio.create_task(load.run())
@@ -189,7 +190,7 @@ async def measure(arguments: argparse.Namespace, cluster: DevCluster) -> tuple[l
     tries = []
     async with Admin(cluster.bootstrap) as admin:
         await admin.create_topic(TOPIC, arguments.partitions, len(cluster.node_ids))
-        async with _load(arguments, cluster.bootstrap) as load:
+        async with steady_load(cluster.bootstrap, arguments.partitions, arguments.rate, arguments.record_bytes) as load:
             trial = Trial(cluster, admin, load)
             for number in range(arguments.tries):
                 tries.append(await trial.once(controller=number % 2 == 1))
