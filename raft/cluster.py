@@ -52,7 +52,7 @@ from penstock.raft.machine import (
 )
 from penstock.raft.membership import Voter, VoterSet, VoterSetChange
 from penstock.raft.outbox import RaftOutbox
-from penstock.raft.transport import Credentials, RaftInbox, RaftServicer, RaftTransport
+from penstock.raft.transport import Credentials, OpenChannel, RaftInbox, RaftServicer, RaftTransport, grpcio_channel
 from penstock.raft.twins import NodeIdClaims
 
 __all__ = ["AppliedRaftEntry", "OutcomeUnknown", "RaftConfig", "RaftNode", "ReplicatedStateMachine", "SubmitRefused"]
@@ -109,6 +109,7 @@ class RaftConfig:
     address: str = ""  # the advertised address of this node's peer listener
     registered_start: Callable[[int], bytes] = lambda _: b""
     """Returns the start id of a node's registration, if the state machine is current. Called on the event loop."""
+    open_channel: OpenChannel = grpcio_channel
 
 
 class _RaftStatus(NamedTuple):
@@ -276,6 +277,7 @@ class RaftNode:
         if (self.config.data_dir / OUTDATED_FILE).exists():
             journal.abandon()
             raise self._outdated(f"an earlier start has found that, and left the file {OUTDATED_FILE!r} there")
+        self._transport.open_channel = self.config.open_channel
         self._transport.on_gone = self._tell_gone
         self._transport.newer_addresses = self._newer_addresses
         self._transport.cluster_uuid = lambda: self._cluster_uuid

@@ -52,7 +52,7 @@ REQUEST_BYTES = 1024 * 1024  # the size limit of the messages that are sent toge
 KEEPALIVE_S = 0.9
 DEAD_S = 2.0  # a stream is closed when nothing was received for this long
 NEVER_S = float("inf")
-HANDSHAKE_S = 1.0
+HANDSHAKE_S = 1.0  # the time to connect, and then again for the greeting
 MISSES = 3  # after this many failed attempts to connect to a peer, its own stream to this node is used
 BACKOFF_S = (0.02, 0.2)  # pause between two attempts to connect: first, longest; with jitter
 _OF_LEADERS_AND_CANDIDATES = frozenset({"request_vote", "timeout_now", "append_entries", "snapshot_chunk"})
@@ -66,9 +66,18 @@ _OPTIONS = (
 
 Credentials = Callable[[], grpc.ChannelCredentials | None] | None
 """Called for each new channel, because certificates are renewed. If it is or returns None, there is no TLS."""
+OpenChannel = Callable[[str, grpc.ChannelCredentials | None], grpc.aio.Channel]
+"""Opens a channel to "host:port" that has a connection of its own, with TLS if it is given credentials."""
 Batch = raft_pb2.ExchangeRequest | raft_pb2.ExchangeResponse
 
 log = logging.getLogger("penstock.raft.transport")
+
+
+def grpcio_channel(address: str, credentials: grpc.ChannelCredentials | None) -> grpc.aio.Channel:
+    """Open a channel of grpcio. See OpenChannel."""
+    if credentials is None:
+        return grpc.aio.insecure_channel(grpc_target(address), options=_OPTIONS)
+    return grpc.aio.secure_channel(grpc_target(canonical(address)), credentials, options=_OPTIONS)
 
 
 class HandshakeError(Exception):
@@ -275,6 +284,7 @@ class OutboundPeerStream:
         async with asyncio.timeout(HANDSHAKE_S):
             with contextlib.suppress(asyncio.InvalidStateError):  # it has refused already, and the read says why
                 await call.write(raft_pb2.ExchangeRequest(hello=hello))
+        async with asyncio.timeout(HANDSHAKE_S):
             answer = await call.read()
             if answer is grpc.aio.EOF:
                 raise HandshakeError(await call.details() or "the peer closed the stream")
@@ -333,6 +343,7 @@ class RaftTransport:
         self._stopped = False
         self._refused = ""  # why a stream was refused last
         self.claims = NodeIdClaims()
+        self.open_channel: OpenChannel = grpcio_channel
         self.start_id, self.address = b"", ""  # this process's, for its greetings
         self.on_replaced: Callable[[str], None] = lambda _: None  # a peer says that another process is this node
         self.on_gone: Callable[[int], None] = lambda _: None  # called when no stream with a peer is left
@@ -409,10 +420,7 @@ class RaftTransport:
 
     def channel(self, address: str) -> grpc.aio.Channel:
         """Open a channel to a peer's listener, with the credentials of this moment."""
-        credentials = None if self._credentials is None else self._credentials()
-        if credentials is None:
-            return grpc.aio.insecure_channel(grpc_target(address), options=_OPTIONS)
-        return grpc.aio.secure_channel(grpc_target(canonical(address)), credentials, options=_OPTIONS)
+        return self.open_channel(address, None if self._credentials is None else self._credentials())
 
     def addressee(self, peer: int) -> NodeAddressee:
         """Return how a call names a peer."""

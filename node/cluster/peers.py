@@ -26,6 +26,7 @@ from penstock.protocol.keepalive import (
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
 from penstock.raft.addressee import IdentityCheckedPeerChannel, NodeAddressee, addressed
 from penstock.raft.metadata.image import MetadataImage
+from penstock.raft.transport import HANDSHAKE_S
 
 LAST_CALLS_S = 30.0
 """How long calls in progress may go on when their channel is replaced by one to the same address."""
@@ -90,6 +91,12 @@ def channel_to(
     if credentials is None:
         return grpc.aio.insecure_channel(grpc_target(str(endpoint)), options)
     return grpc.aio.secure_channel(grpc_target(canonical(str(endpoint))), credentials, options)
+
+
+def consensus_channel(address: str, credentials: grpc.ChannelCredentials | None) -> grpc.aio.Channel:
+    """Open a channel on the event loop for a stream of Raft, which has its own timeout for connecting."""
+    overrides = (("grpc.min_reconnect_backoff_ms", int(1000 * HANDSHAKE_S)),)
+    return channel_to(Endpoint.parse(address), credentials, overrides, on_loop=True)
 
 
 async def is_connected(channel: grpc.aio.Channel, timeout_s: float) -> bool:

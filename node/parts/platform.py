@@ -13,6 +13,7 @@ import secrets
 import signal
 import uuid
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Protocol, TypeVar
 
@@ -20,7 +21,7 @@ import grpc
 
 from penstock._build import commit
 from penstock.client.backup.locations.object_store import ObjectStore, open_store
-from penstock.node.cluster.peers import channel_to, refuses
+from penstock.node.cluster.peers import channel_to, consensus_channel, refuses
 from penstock.node.network.http2.library import MissingLibraryError, load_nghttp2
 from penstock.node.partitions.cleanup.log_compactor import CompactionPlanner, CompactionProcess
 from penstock.node.partitions.scrub import findings
@@ -140,12 +141,12 @@ class HostPlatform:
 
     def consensus(self, config: RaftConfig, machine: ReplicatedStateMachine) -> RaftNode:
         """Return this node's member of the Raft cluster. It is not started yet."""
-        return RaftNode(config, machine)
+        return RaftNode(replace(config, open_channel=consensus_channel) if self._is_grpc_on_loop else config, machine)
 
     # ---- network
 
     def choose_grpc(self, library: str) -> None:
-        """Decide what `server` and `channel` return from now on, by the setting `grpc_library`, and log it."""
+        """Choose the gRPC of `server`, `channel` and `consensus`, by the setting `grpc_library`, and log it."""
         self._is_grpc_on_loop = False
         if library == "grpcio":
             _log.info("gRPC runs on grpcio %s, as grpc_library says", grpc.__version__)

@@ -14,6 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.internal.v1 import raft_pb2, raft_pb2_grpc
+from penstock.node.cluster.peers import consensus_channel
 from penstock.node.services.rpc.addressee_check import at_both_paths
 from penstock.raft import messages, transport
 from penstock.raft.addressee import wrong_addressee
@@ -22,8 +23,17 @@ from penstock.raft.machine import Event, PeerConnected, PeerDisconnected, Receiv
 from penstock.raft.snapshot import SnapshotChunk
 from penstock.raft.transport import RaftInbox, RaftServicer, RaftTransport
 from tests.lost_status import refusing_during_a_write
+from tests.nghttp2 import LIBRARIES
 from tests.nodes import BEHIND_A_DEAD_PROXY
+from tests.simulation.kernel.loop import SimLoop
+from tests.simulation.kernel.scheduler import Scheduler
 from tests.waiting import until
+
+
+@pytest.fixture(autouse=True, params=LIBRARIES)
+def _library(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    if request.param == "nghttp2":
+        monkeypatch.setattr(transport, "grpcio_channel", consensus_channel)
 
 
 class End:
@@ -212,6 +222,30 @@ async def test_a_link_outlives_whatever_ends_its_stream() -> None:
         one.transport.set_voters({2: f"127.0.0.1:{port}"})
         await until(lambda: calls >= 5)
     await server.stop(None)
+
+
+@pytest.mark.parametrize(("connect_s", "answer_s", "ended_s"), [(0.9, 0.9, None), (9, 0, 1.0), (0, 9, 1.0)])
+def test_connecting_and_the_greeting_have_a_second_each(connect_s, answer_s, ended_s) -> None:
+    """On a busy event loop, connecting takes many turns."""
+    scheduler, ended = Scheduler(1), []
+    began_s = scheduler.now
+    loop = SimLoop(scheduler, "node", lambda: 1e-5)
+    link: Any = SimpleNamespace(peer=2, _transport=SimpleNamespace(hello=lambda _: raft_pb2.RaftHello()))
+    call = SimpleNamespace(
+        write=lambda _: asyncio.sleep(connect_s), read=lambda: asyncio.sleep(answer_s, raft_pb2.ExchangeResponse())
+    )
+
+    async def greet() -> None:
+        try:
+            await transport.OutboundPeerStream._greet(link, call)
+            ended.append(None)
+        except TimeoutError:
+            ended.append(round(scheduler.now - began_s, 1))
+
+    loop.run(loop.create_task, greet())
+    scheduler.run_until(began_s + 20)
+    loop.close()
+    assert ended == [ended_s]
 
 
 async def test_the_log_has_a_refusal_that_has_crossed_the_greeting(caplog) -> None:
