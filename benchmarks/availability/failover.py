@@ -66,11 +66,12 @@ class Load:
         while True:
             due = int((time.perf_counter() - began_s) * self.rate)
             for number in range(sent, due):
-                self._send(number % self.partitions)
+                self.send(number % self.partitions)
             sent = due
             await asyncio.sleep(max(SHORTEST_SLEEP_S, 1 / self.rate))
 
-    def _send(self, partition: int) -> None:
+    def send(self, partition: int) -> None:
+        """Write one record, without waiting for it."""
         sent_s, killed_s, histogram = time.time(), self.killed_s, self.histogram
 
         def settled(_: Delivery | None, error: BaseException | None) -> None:
@@ -132,6 +133,8 @@ class Trial:
         led = {p.partition for t in described.topics if t.name == TOPIC for p in t.partitions if p.leader == node_id}
         read = {n: self._cluster.log_path(n).stat().st_size for n in self._cluster.node_ids if n != node_id}
         self._load.kill(lambda: self._cluster.signal(node_id, signal.SIGKILL))
+        for partition in led:  # at a low rate, its next turn may come later than its new leader
+            self._load.send(partition)
         await self._load.written_to(led)
         slowest = max(led, key=self._load.written.__getitem__)
         lines = [line for n, start in read.items() for line in self._log_from(n, start)]

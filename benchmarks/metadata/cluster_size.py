@@ -37,6 +37,7 @@ from penstock.client.bench.machine import interpreter
 from penstock.client.local.cluster import PENSTOCKD, DevCluster
 from penstock.client.local.plan import HOST, make_plan
 from penstock.client.local.ports import free_ports, ports_from
+from penstock.node.listeners.metrics.exporter import FRESH_S
 
 PARTITIONS = 48
 REPLICAS = 3
@@ -141,6 +142,7 @@ async def work(cluster: DevCluster, producer: Producer, seconds: float, at_once:
     began_s, cpu_s = time.perf_counter(), _cpu_s(cluster)
     await asyncio.gather(asyncio.sleep(seconds), _write(producer, records, at_once))
     seconds, cpu_s = time.perf_counter() - began_s, _cpu_s(cluster) - cpu_s
+    await asyncio.sleep(FRESH_S - seconds)  # until then, the nodes would repeat their metrics
     return Work(seconds, cpu_s, await asyncio.to_thread(_commits, cluster) - commits, records)
 
 
