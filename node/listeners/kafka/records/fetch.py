@@ -9,10 +9,8 @@ docs/internals/replication-rules.md.
 """
 
 import asyncio
-import contextlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any
 
 from penstock.node.listeners.kafka.api import KafkaApi, RequestContext, StateKey
 from penstock.node.listeners.kafka.errors import ErrorCode, expected
@@ -52,7 +50,7 @@ from penstock.node.listeners.kafka.shared_limits import (
 from penstock.node.listeners.kafka.throttling import charge_fetched, fetch_bytes
 from penstock.node.listeners.kafka.topic_lookup import LeaderHint, code_for, endpoints, leader_after, topic_of
 from penstock.node.partitions import Partition, PartitionReadRequest
-from penstock.node.process.clock import loop_s
+from penstock.node.process.clock import loop_s, wait_with_timeout
 from penstock.node.process.counters import OTHER_RACK, SAME_RACK, TopicTrafficCounters
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_TOPIC_NAME
@@ -106,6 +104,8 @@ class _DelayedFetch:
         self._responses = context.connection.limits.responses  # the memory budget of all responses
         self._is_urgent = False  # an error or a redirect must not wait
         self._changed = asyncio.Event()
+        self._may_wait = request.max_wait_ms > 0 and context.connection.may_wait
+        self._unsubscribers: list[Callable[[], None]] = []  # one for each partition that is watched
         self._ready: dict[FetchPartitionKey, None] = {}  # the partitions that have progressed since they were read
         self._sent: dict[FetchPartitionKey, tuple[TopicTrafficCounters, int, int]] = {}
         """For each partition with results: its traffic counters, and the number and bytes of the records."""
@@ -126,21 +126,15 @@ class _DelayedFetch:
             rest_s = min(REST_S + PARTITION_REST_S * len(self._wanted), MAX_REST_S, deadline - loop_s())
             connection.rest_s = 0.0 if connection.queued else rest_s
             return
-        unsubscribers = self._watch()
         connection.on_next = self._changed.set
         try:
-            await self._read([key for key in self._wanted if not self.found[key].records])
             while not self._is_enough() and not connection.queued and (left_s := deadline - loop_s()) > 0:
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(min(left_s, LOOK_S) if self._bytes else left_s):
-                        await self._changed.wait()
+                await wait_with_timeout(self._changed, min(left_s, LOOK_S) if self._bytes else left_s)
                 self._changed.clear()
                 ready, self._ready = list(self._ready), {}
                 await self._read(ready)
         finally:
             connection.on_next = None
-            for unsubscribe in unsubscribers:
-                unsubscribe()
 
     def count(self) -> None:
         """Add the records that were found to the traffic metrics and the client's quota."""
@@ -157,18 +151,16 @@ class _DelayedFetch:
         return bool(self._bytes) and self._responses.used > SHORT_RESPONSE_BYTES
 
     def release(self) -> None:
-        """Release the records' memory when this task ends. The connection then counts what it cannot send at once."""
+        """Stop watching the partitions, and release the records' memory when this task ends.
+
+        The connection then counts what it cannot send at once.
+        """
+        for unsubscribe in self._unsubscribers:
+            unsubscribe()
+        self._unsubscribers.clear()
         task = asyncio.current_task()
         if task is not None and self in self._responses.held:
             task.add_done_callback(lambda _: self._responses.hold(self, 0))
-
-    def _watch(self) -> list[Any]:
-        """Subscribe to new records in the partitions. Return the functions that unsubscribe."""
-        unsubscribers = []
-        for key in self._wanted:
-            with contextlib.suppress(PenstockError):
-                unsubscribers.append(self._partition(key).on_progress(partial(self._on_progress, key)))
-        return unsubscribers
 
     def _on_progress(self, key: FetchPartitionKey) -> None:
         self._ready[key] = None
@@ -214,6 +206,8 @@ class _DelayedFetch:
 
     async def _read_one(self, key: FetchPartitionKey, wanted: FetchPartition) -> PartitionData:
         replica = self._partition(key)
+        if self._may_wait and key not in self.found:  # before the first read, so that no progress is missed
+            self._unsubscribers.append(replica.on_progress(partial(self._on_progress, key)))
         epoch, last_epoch = wanted.current_leader_epoch, wanted.last_fetched_epoch
         if epoch > replica.leader_epoch:
             return PartitionData(key.partition, ErrorCode.UNKNOWN_LEADER_EPOCH, -1)
@@ -232,7 +226,9 @@ class _DelayedFetch:
             return PartitionData(key.partition, ErrorCode.NONE, *ends, preferred_read_replica=follower)
         buffers: list[bytes] = []
         records = 0
-        if self._may_read and (self._bytes < self._room or not self._bytes):
+        if replica.is_leader and request.offset >= replica.high_watermark:  # nothing is new
+            replica.check_position(request)
+        elif self._may_read and (self._bytes < self._room or not self._bytes):
             buffers, records = await self._buffers(replica, request)
         if not buffers and not replica.is_leader:  # the read, which checks the position, may have been skipped
             replica.check_position(request)
@@ -256,7 +252,8 @@ class _DelayedFetch:
         buffers: list[bytes] = []
         size = records = empty_reads = 0
         while size < request.max_bytes:
-            held_bytes, read_bytes = self._bytes + size, min(MAX_READ_BYTES, request.max_bytes - size)
+            rest_bytes = request.max_bytes - size
+            held_bytes, read_bytes = self._bytes + size, min(MAX_READ_BYTES, rest_bytes)
             if (
                 self._responses.used > SHORT_RESPONSE_BYTES
                 and (read_bytes := min(read_bytes, SMALL_RESPONSE_BYTES - held_bytes)) <= 0
@@ -281,11 +278,22 @@ class _DelayedFetch:
             records += sum(batch.header.record_count for batch in batches)
             empty_reads += not kafka_buffers
             last = batches[-1]
-            may_end = empty_reads >= MAX_EMPTY_READS or last.last_offset + 1 >= _end_for(replica, request)
+            is_at_end = last.last_offset + 1 >= _end_for(replica, request)
+            may_end = is_at_end or empty_reads >= MAX_EMPTY_READS
             if may_end and (passing := await past_gap(last, buffers, self._context.version)):
                 return buffers + passing, records
+            if is_at_end or (read_bytes == rest_bytes and self._is_filled(size, request)):
+                break
             request = request._replace(offset=last.last_offset + 1, last_fetched_epoch=None)
         return buffers, records
+
+    def _is_filled(self, size: int, request: PartitionReadRequest) -> bool:
+        """Whether a partition's records suffice after a read that was offered all the remaining room.
+
+        If they fill more than half, that read has most likely ended at a batch that does not fit. Another read would
+        load this batch from the store in vain.
+        """
+        return 2 * size > request.max_bytes and self._bytes + size >= self._request.min_bytes
 
     def _refused(self, key: FetchPartitionKey, error: PenstockError) -> PartitionData:
         code = expected("Fetch", error, code_for(error, by_id=self._by_id))

@@ -5,6 +5,7 @@ from unittest import mock
 
 import pytest
 
+from penstock.node.listeners.kafka.messages.fetch import FetchRequest
 from penstock.node.listeners.kafka.records import fetch
 from penstock.node.listeners.kafka.shared_limits import SharedLimits
 from penstock.node.partitions import PartitionReadRequest
@@ -51,7 +52,7 @@ async def sent(
     context = mock.Mock(version=version)
     context.services.converted, context.connection.limits = BatchConversionCache(), SharedLimits()
     isolation = ISOLATION_READ_COMMITTED if stable is None else ISOLATION_READ_UNCOMMITTED
-    delayed = fetch._DelayedFetch(mock.Mock(), {}, context, 1 << 20)
+    delayed = fetch._DelayedFetch(FetchRequest(), {}, context, 1 << 20)
     buffers, _ = await delayed._buffers(replica, PartitionReadRequest(offset, 1 << 20, isolation))
     headers = map(check_kafka, buffers[1::2])
     kinds = ["control" if one.control else "records" if one.record_count else "empty" for one in headers]

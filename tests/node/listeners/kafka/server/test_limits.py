@@ -201,7 +201,6 @@ def empty(server: Server, monkeypatch) -> Server:
         return PartitionData(place.partition)
 
     monkeypatch.setattr(fetch._DelayedFetch, "_read_one", read_nothing)
-    monkeypatch.setattr(fetch._DelayedFetch, "_watch", lambda _: [])
     monkeypatch.setattr(fetch, "endpoints", lambda *_: [])
     server.shared.services.image = None
     server.shared.services.locator.locality_of = lambda _: UNKNOWN_RACK
