@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -39,6 +40,17 @@ def usage(pid: int, proc: Path = PROC) -> Usage:
     fields = stat.rpartition(")")[2].split()
     ticks = int(fields[11]) + int(fields[12])
     return Usage(ticks / os.sysconf("SC_CLK_TCK"), **memory)
+
+
+def threads_cpu_s(pid: int, names: tuple[str, ...], proc: Path = PROC) -> float:
+    """Return the CPU time so far of a process's present threads whose names begin with one of `names`."""
+    ticks = 0
+    for path in (proc / str(pid)).glob("task/*/stat"):
+        with suppress(FileNotFoundError, ProcessLookupError):  # the thread has ended
+            name, _, rest = path.read_text().partition("(")[2].rpartition(")")
+            if name.startswith(names):
+                ticks += sum(map(int, rest.split()[11:13]))
+    return ticks / os.sysconf("SC_CLK_TCK")
 
 
 def page_faults(pid: int) -> int:

@@ -12,9 +12,9 @@ TURN_S = 1.5
 """The measured time that a turn aims at."""
 LEAST_COUNT = 10
 RECENT_TURNS = 3
-MOST_WARM_TURNS = 12
-WARMING_GAIN = 1.1
-"""A JVM is still compiling if one of its last two turns beats all earlier ones by this factor."""
+MOST_WARM_TURNS = 16
+COMPILING_SHARE = 0.1
+"""The brokers are warm when their compilers take less than this share of their CPU time."""
 
 
 def order(systems: Collection[str], round_number: int) -> list[str]:
@@ -36,11 +36,13 @@ def next_count(first: int, rates: Sequence[float], scale: float) -> int:
     return scaled(round(median(rates[-RECENT_TURNS:]) * TURN_S) if rates else first, scale)
 
 
-def is_warm(speeds: Sequence[float], least: int) -> bool:
-    """Whether Kafka has had enough turns of warm-up, given their speeds."""
-    if len(speeds) < max(least, 3):
-        return False
-    return len(speeds) >= MOST_WARM_TURNS or max(speeds[-2:]) <= WARMING_GAIN * max(speeds[:-2])
+def is_warm(compiling_shares: Sequence[float], least: int) -> bool:
+    """Whether Kafka has had enough turns of warm-up, given `Turn.compiling_share` of each.
+
+    A steady rate would not show it: with few cores, the compilers keep the rate low for as long as they work.
+    """
+    turns = len(compiling_shares)
+    return turns >= least and (turns >= MOST_WARM_TURNS or compiling_shares[-1] < COMPILING_SHARE)
 
 
 def passes(count: int, filled: int) -> list[int]:

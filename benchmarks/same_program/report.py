@@ -30,6 +30,7 @@ class Figures:
     servers_cpu_us: float
     """For each record or transaction, as is the next."""
     client_cpu_us: float
+    compiling_share: float
     ratio: Spread | None
     """Penstock over this system."""
 
@@ -48,6 +49,7 @@ def figures(row: RowResult) -> dict[str, Figures]:
                 median(latencies) if latencies else None,
                 median(turn.servers_cpu_s / turn.count * 1e6 for turn in turns),
                 median(turn.client_cpu_s / turn.count * 1e6 for turn in turns),
+                median(turn.compiling_share for turn in turns),
                 None if system == PRODUCT else spread(ratios),
             )
     return found
@@ -63,6 +65,7 @@ def text(row: RowResult) -> Iterator[str]:
     yield f"{row.name}: {row.title} (took {row.seconds:.0f} s)"
     for system, own in figures(row).items():
         cpu = f"CPU for each: servers {own.servers_cpu_us:,.1f} us, client {own.client_cpu_us:,.1f} us"
+        cpu += f"; the JVMs compiled for {own.compiling_share:.0%} of theirs" if own.compiling_share else ""
         ratio = f"; penstock over it {_ratio(own.ratio)}" if own.ratio else ""
         yield f"  {system:<18}{_value(own):>12}  {cpu}{ratio}"
     for turn in row.turns:

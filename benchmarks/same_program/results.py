@@ -20,14 +20,14 @@ class Turn:
     client_cpu_s: float = 0.0
     resting_cpu_s: float = 0.0
     """Of the other systems' servers."""
+    compiling_share: float = 0.0
+    """The share of `servers_cpu_s` that the JVMs' compilers took."""
     error: str = ""
     """Why the turn failed. It then has no figures."""
 
     @property
     def speed(self) -> float:
-        """What is compared: the rate, or the inverse of the latency. 0 if the turn failed."""
-        if self.error:
-            return 0.0
+        """What is compared: the rate, or the inverse of the latency."""
         return self.count / self.seconds if self.latency_ms is None else 1 / self.latency_ms
 
 

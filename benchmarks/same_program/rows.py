@@ -60,7 +60,7 @@ ROWS = (
     Row(
         "java-consume", "Java, reading records of 1 kB", java_tools.consume, 400_000, filled=400_000, filled_bytes=1000
     ),
-    Row("java-end-to-end", "Java, one record there and back, mean", java_tools.end_to_end, 200, warm_turns=8),
+    Row("java-end-to-end", "Java, one record there and back, mean", java_tools.end_to_end, 200, warm_turns=6),
     Row(
         "java-streams",
         "Kafka Streams, counting exactly once",
@@ -110,14 +110,14 @@ ROWS = (
         300,
         filled=10_000,
         filled_bytes=100,
-        warm_turns=8,
+        warm_turns=6,
     ),
     Row(
         "rdkafka-transactions-8",
         "librdkafka, transactions of ten records, eight producers",
         _python(librdkafka.transact, producers=8),
         80,
-        warm_turns=8,
+        warm_turns=6,
     ),
     Row("rdkafka-transactions", "librdkafka, the same with one producer", _python(librdkafka.transact), 15),
 )

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from confluent_kafka import KafkaException
 
-from benchmarks.common.procfs import PROC, usage
+from benchmarks.common.procfs import PROC, threads_cpu_s, usage
 from benchmarks.common.quiet import Patience, wait_quiet
 from benchmarks.same_program import librdkafka, plan
 from benchmarks.same_program.jvm import Jvm
@@ -22,6 +22,8 @@ from benchmarks.same_program.work import TurnError, Work, require
 
 FAILURES = (TurnError, KafkaException, OSError)
 """What fails a turn, and not the run."""
+COMPILERS = ("C1 Compiler", "C2 Compiler")
+"""How the names of the threads begin that compile in a JVM."""
 BRIEF = Patience(share=0.03, step_s=0.1, timeout_s=1.0)
 """The wait for what the last turn has left to do, such as deleting or compiling."""
 
@@ -40,10 +42,10 @@ class RowRun:
         """Each system's topic for all turns, once it is ready."""
 
     def warm_up(self) -> None:
-        """Give Kafka turns until it gets no faster, and then each other system one. They do not count."""
+        """Give Kafka turns until its code is compiled, and then each other system one. They do not count."""
         on_jvm = [system for system in (plan.KAFKA, plan.KAFKA_SYNCED) if system in self._sites][:1]
         turns: list[Turn] = []
-        while on_jvm and not plan.is_warm([turn.speed for turn in turns], self._row.warm_turns):
+        while on_jvm and not plan.is_warm([turn.compiling_share for turn in turns], self._row.warm_turns):
             turns += self._turns(on_jvm, -1)
         if others := [system for system in plan.order(self._sites, 1) if system not in on_jvm]:
             turns += self._turns(others, -1)
@@ -105,20 +107,22 @@ class RowRun:
             row.program(self._jvm, replace(work, name=f"{work.name}-{again}" if again else work.name, count=count))
             for again, count in enumerate(plan.passes(work.count, self._filled))
         ]
-        servers, client, resting = (now - then for now, then in zip(self._cpu_s(site), before, strict=True))
+        servers, client, resting, compiling = (now - then for now, then in zip(self._cpu_s(site), before, strict=True))
         if not self._filled:
             require(site.topics.records(work.topic, work.partitions) - had, work.count, "records are in the topic")
         if row.check:
             row.check(work)
         count, seconds = sum(run.count for run in runs), sum(run.seconds for run in runs)
         self._rates[system].append(count / seconds)
-        return Turn(system, number, count, seconds, runs[0].latency_ms, servers, client, resting)
+        share = max(0.0, compiling) / servers if servers else 0.0
+        return Turn(system, number, count, seconds, runs[0].latency_ms, servers, client, resting, share)
 
-    def _cpu_s(self, site: Site) -> tuple[float, float, float]:
-        """Return the CPU time so far of the site's servers, of the clients, and of all other servers."""
+    def _cpu_s(self, site: Site) -> tuple[float, float, float, float]:
+        """Return the CPU time so far of the site's servers, the clients, all other servers, and its compilers."""
         own = sum(usage(pid).cpu_s for pid in site.pids.values())
         others = sum(usage(pid).cpu_s for pid in self._living().values() if pid not in site.pids.values())
-        return own, time.process_time() + self._jvm.cpu_s(), others
+        compiling = sum(threads_cpu_s(pid, COMPILERS) for pid in site.pids.values())
+        return own, time.process_time() + self._jvm.cpu_s(), others, compiling
 
     def _living(self) -> dict[str, int]:
         """Return all servers that still run, so that one that has ended fails only its own system's turns."""

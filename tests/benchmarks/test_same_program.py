@@ -1,12 +1,14 @@
 """The benchmark that runs the same programs on Penstock and on Kafka."""
 
 import json
+import os
 import subprocess
 import sys
 from dataclasses import replace
 
 import pytest
 
+from benchmarks.common.procfs import threads_cpu_s
 from benchmarks.programs import HERE
 from benchmarks.same_program import java_tools, plan, report, streams, turns
 from benchmarks.same_program.__main__ import main
@@ -30,12 +32,18 @@ def test_a_turn_gets_the_work_that_fills_it_at_the_recent_rates():
     assert plan.next_count(500, [0.1], 1.0) == plan.LEAST_COUNT
 
 
-def test_kafka_is_warm_when_it_gets_no_faster():
-    assert not plan.is_warm([10, 10, 10], 4)
-    assert not plan.is_warm([10, 20, 30, 19], 3)
-    assert plan.is_warm([10, 20, 30, 19, 32], 3)
-    assert plan.is_warm([0, 0, 0], 3)  # turns that failed
-    assert plan.is_warm([2**number for number in range(plan.MOST_WARM_TURNS)], 3)
+def test_kafka_is_warm_when_it_compiles_little():
+    assert not plan.is_warm([0.0, 0.0], 3)
+    assert not plan.is_warm([0.0, 0.5, 0.2], 3)
+    assert plan.is_warm([0.5, 0.5, 0.05], 3)
+    assert plan.is_warm([0.5] * plan.MOST_WARM_TURNS, 3)
+
+
+def test_only_the_compilers_threads_count_as_compiling(tmp_path):
+    for thread, name in enumerate(["C1 CompilerThre", "C2 CompilerThre", "data-plane (1)"]):
+        (tmp_path / f"7/task/{thread}").mkdir(parents=True)
+        (tmp_path / f"7/task/{thread}/stat").write_text(f"{thread} ({name}) S{' 0' * 10} 30 20 9 9")
+    assert threads_cpu_s(7, turns.COMPILERS, tmp_path) == 100 / os.sysconf("SC_CLK_TCK")
 
 
 def test_no_pass_reads_more_than_the_topic_has():
