@@ -1,6 +1,6 @@
 """Measures what grows with the number of nodes: CPU at rest, CPU for a record, and the time of a failover.
 
-    python -m benchmarks.cluster_size [--nodes 3 12 24] [--seconds 6] [--kills 3] [--baseline DIR] [--path DIR]
+    python -m benchmarks.cluster_size [--nodes 3 12 24] [--seconds 5] [--kills 3] [--baseline DIR] [--path DIR]
 
 Each row is a new cluster on this machine, with one topic of 48 partitions and three replicas. So the leaders are spread
 evenly, 16 on each of 3 nodes and 2 on each of 24. The columns:
@@ -165,7 +165,7 @@ def main() -> None:
     """Entry point."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", type=int, nargs="+", default=[3, 12, 24], help=f"from {REPLICAS} to {PARTITIONS}")
-    parser.add_argument("--seconds", type=float, default=6, help="the length of each measurement of CPU")
+    parser.add_argument("--seconds", type=float, default=5, help="the length of each measurement of CPU")
     parser.add_argument("--kills", type=int, default=3, help="failovers of each kind")
     parser.add_argument("--baseline", type=Path, metavar="DIR", help="another checkout, installed in its own .venv")
     parser.add_argument("--path", type=Path, help="directory on the disk to measure")
