@@ -24,6 +24,13 @@ def spawn(work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
     return loop.create_task(work) if loop.get_task_factory() is None else asyncio.Task(work, loop=loop)
 
 
+def spawn_now(work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
+    """Make a task that runs at once, until its first wait. With Python 3.11 it begins in the loop's next turn."""
+    if sys.version_info >= (3, 12):
+        return asyncio.Task(work, loop=asyncio.get_running_loop(), eager_start=True)
+    return spawn(work)
+
+
 async def let_grpc_catch_up() -> None:
     """Yield to the event loop several times. Call it from code that repeatedly blocks the loop for milliseconds.
 

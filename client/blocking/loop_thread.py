@@ -12,7 +12,7 @@ import threading
 import weakref
 from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError, Future
-from contextlib import ExitStack, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from contextvars import Context
 from functools import partial
 from operator import attrgetter, call
@@ -85,18 +85,32 @@ def shared_condition() -> SignalSafeCondition:
     return condition
 
 
-def unlocked() -> ExitStack:
+class _CatchUp:
+    """The context of `unlocked` for a caller that holds none of the locks."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, *_: object) -> None:
+        log_relay.catch_up()
+
+
+def unlocked() -> AbstractContextManager[object]:
     """Return a context in which to wait for the background thread.
 
     It releases the locks which that thread needs, and which the caller may hold if it is a signal handler. On exit it
     takes them back, and waits until the thread's log lines have reached their handlers (see `log_relay`).
     """
-    on_exit = ExitStack()
     # Calling a weak reference gives its condition. `logging.config.dictConfig` holds logging's lock while it closes
     # handlers, and a handler may close a producer.
-    for condition in (*map(call, _shared_conditions.copy()), vars(logging)["_lock"]):
-        if condition is not None and condition._is_owned():  # noqa: SLF001 - as in Condition.wait
-            on_exit.callback(condition._acquire_restore, condition._release_save())  # noqa: SLF001 - as above
+    locks = (*map(call, _shared_conditions.copy()), vars(logging)["_lock"])
+    held = [lock for lock in locks if lock is not None and lock._is_owned()]  # noqa: SLF001 - as in Condition.wait
+    if not held:
+        log_relay.before_wait(EventLoopThread.wait_for_turn)
+        return _CatchUp()
+    on_exit = ExitStack()
+    for lock in held:
+        on_exit.callback(lock._acquire_restore, lock._release_save())  # noqa: SLF001 - as above
     with on_exit:
         log_relay.before_wait(EventLoopThread.wait_for_turn)
         on_exit.callback(log_relay.catch_up)

@@ -8,11 +8,11 @@ The queue is the intake of the asyncio producer's ledger, so its `flush` and its
 import asyncio
 import contextlib
 import logging
+import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
-from dataclasses import dataclass
 from functools import partial
 from itertools import repeat, starmap
 from types import CodeType
@@ -24,7 +24,7 @@ from penstock.client.blocking.futures import FutureCompleter
 from penstock.client.blocking.loop_thread import EventLoopThread, protect, shared_condition, unlocked
 from penstock.client.errors import BufferFullError, ClientClosedError, OutcomeUnknownError
 from penstock.client.producer import record_sender
-from penstock.client.producer.deliveries import FutureSetter
+from penstock.client.producer.deliveries import FutureSetter, NoLingerCallback
 from penstock.client.producer.options import OnDelivery
 from penstock.client.producer.record_sender import ending
 from penstock.client.producer.record_types import (
@@ -36,7 +36,7 @@ from penstock.client.producer.record_types import (
 )
 from penstock.client.records import NO_OFFSET, Delivery, Headers, K, V
 from penstock.client.schemas.serdes import NotRegisteredError, RecordSerializer
-from penstock.client.tasks import let_grpc_catch_up, spawn
+from penstock.client.tasks import let_grpc_catch_up, spawn_now
 from penstock.client.tracing import RecordTracer
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -154,13 +154,14 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         """See penstock.client.Producer.send_and_wait."""
         if self._thread is None or uwsgi.IS_HOST:
             self._begin()
-        protect(future := _DeliveryFuture())
+        awaited = _AwaitedDelivery(self._inner)
         stamp = time.time_ns() // 1_000_000 if timestamp_ms is None else timestamp_ms
-        waiter = _NoLingerCallback(partial(_settle, self, future))
-        record = topic, value, key, headers, stamp, partition, request_id, waiter
-        if self._defers(self._deliver, record, future):
-            return _NOT_AWAITED
-        return self._deliver(record, future)
+        record = topic, value, key, headers, stamp, partition, request_id, NoLingerCallback(awaited.settle)
+        if EventLoopThread.is_here():
+            if self._defers(self._deliver, record, awaited):
+                return _NOT_AWAITED
+            EventLoopThread.check_here()
+        return self._deliver(record, awaited)
 
     def _defers(self, send: Callable[..., object], record: UncheckedRecord, *arguments: object) -> bool:
         """See EventLoopThread.defers. The other thread gets the record as it is now, or raises its error."""
@@ -176,12 +177,11 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         record = topic, value, key, *fixed_fields(headers, stamp, partition), request_id, waiter
         return EventLoopThread.defers(send, record, *arguments)
 
-    def _deliver(self, record: UncheckedRecord, future: "_DeliveryFuture") -> Delivery:
-        EventLoopThread.check_here()
+    def _deliver(self, record: UncheckedRecord, awaited: "_AwaitedDelivery") -> Delivery:
         with self._changed:  # so the background thread does not take the record in between
             self._hand_over(record, wait=True)
             self._awaited += 1
-        return future.result()
+        return awaited.result()
 
     def send_nowait(  # noqa: PLR0913 - the fields of a record, by keyword
         self,
@@ -339,8 +339,8 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         check_record(topic, None, None, headers)
         span, headers = tracing.begin_sending(topic, headers)
         traced_waiter = ending(tracing, span, waiter) if callable(waiter) else None
-        if type(waiter) is _NoLingerCallback and traced_waiter is not None:
-            traced_waiter = _NoLingerCallback(traced_waiter)
+        if type(waiter) is NoLingerCallback and traced_waiter is not None:
+            traced_waiter = NoLingerCallback(traced_waiter)
         try:
             hand_over((topic, value, key, headers, stamp, partition, request_id, traced_waiter), wait=wait)
         except BufferFullError:
@@ -388,7 +388,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         """Start to empty the queue, on the event loop. There is one task as long as the queue has records."""
         if self._drainer is None or self._drainer.done():
             self._drain_due = True
-            self._drainer = spawn(self._drain())
+            self._drainer = spawn_now(self._drain())
 
     async def _drain(self) -> None:
         while True:
@@ -413,8 +413,8 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
                 self._end_linger(passed_turn)
             if len(passed_turn) == RECORDS_A_TURN:
                 await let_grpc_catch_up()
-            elif passed_turn:
-                await asyncio.sleep(0)
+            elif passed_turn and (self._handed or type(passed_turn[-1][-1]) is not NoLingerCallback):
+                await asyncio.sleep(0)  # more may follow, unless the only sender waits for its delivery
             with self._changed:
                 # Pop the next turn's records in one call into C, which a signal handler cannot interrupt.
                 self._turn = list(starmap(self._handed.popleft, repeat((), min(RECORDS_A_TURN, len(self._handed)))))
@@ -428,7 +428,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
 
     def _end_linger(self, batch: Sequence[QueuedRecord]) -> None:
         for topic, _, key, _, _, partition, _, waiter in batch:
-            if type(waiter) is _NoLingerCallback:
+            if type(waiter) is NoLingerCallback:
                 try:
                     if not waiter.is_settled:  # a record that was refused has no batch
                         self._inner.end_linger(topic, key, partition)
@@ -473,8 +473,8 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         with self._changed:
             target_count = self._taken + len(self._handed)  # later records do not count: other threads may never pause
         while self._passed < target_count:
+            self._has_passed.clear()  # first, since a drain may end within the next line
             self._begin_drain()  # a signal handler may be waiting in the middle of `_hand_over`
-            self._has_passed.clear()
             await self._has_passed.wait()
 
 
@@ -513,16 +513,40 @@ class _DeliveryFuture(Future[Delivery]):
             raise
 
 
-@dataclass(eq=False, slots=True)
-class _NoLingerCallback:
-    """The callback of a record whose caller waits for the delivery. So the batch does not linger."""
+class _AwaitedDelivery:
+    """The outcome of a `send_and_wait`. Only its caller waits for it, so a lock does a future's job for less."""
 
-    settle: OnDelivery
-    is_settled: bool = False
+    __slots__ = ("_outcome", "_sender", "_unsettled", "is_asked")
+    _outcome: Any
+    """The delivery or the error, once the record is settled."""
 
-    def __call__(self, delivery: Delivery | None, error: PenstockError | None) -> None:
-        self.is_settled = True
-        self.settle(delivery, error)
+    def __init__(self, sender: record_sender.RecordSender) -> None:
+        self.is_asked = False
+        """The application has its result, or waits for it."""
+        self._sender = sender
+        self._unsettled = threading.Lock()
+        self._unsettled.acquire()
+
+    def settle(self, delivery: Delivery | None, error: PenstockError | None) -> None:
+        """Wake the caller. Called once, on the background thread."""
+        if error is not None:
+            self._sender._dispatcher.ledger.deliveries.watch(self, error)  # noqa: SLF001 - applications must not call it
+        self._outcome = delivery if error is None else error
+        self._unsettled.release()
+
+    def result(self) -> Delivery:
+        """Wait, and return the delivery or raise its error."""
+        try:
+            self.is_asked = True
+            with unlocked():
+                self._unsettled.acquire()
+        except BaseException as interrupt:
+            self.is_asked = False
+            interrupt.__traceback__ = None  # after Ctrl-C, the wait's frames are only noise
+            raise
+        if isinstance(self._outcome, Delivery):
+            return self._outcome
+        raise self._outcome
 
 
 def _settle(

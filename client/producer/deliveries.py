@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
+from dataclasses import dataclass
 from functools import partial
 from itertools import count, repeat
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
@@ -17,7 +18,7 @@ from typing import NamedTuple, Protocol
 from penstock.client import contexts, log_relay
 from penstock.client.errors import error_of, is_unknown
 from penstock.client.producer.accumulator import PartitionBatchQueue, PendingBatch, RequestBatch, Waiter
-from penstock.client.producer.options import OnBatch
+from penstock.client.producer.options import OnBatch, OnDelivery
 from penstock.client.producer.record_types import never_runs
 from penstock.client.records import NO_LEADER_EPOCH, NO_OFFSET, BatchDelivery, Delivery, DuplicateDelivery
 from penstock.protocol.errors import PenstockError
@@ -50,6 +51,19 @@ class ObservableDeliveryFuture(Protocol):
 
 class FutureSetter(partial[None]):
     """The client's own callback that completes a blocking producer's future. It needs no scopes of Sentry."""
+
+
+@dataclass(eq=False, slots=True)
+class NoLingerCallback:
+    """The callback of a record whose caller waits for the delivery. So the batch does not linger."""
+
+    settle: OnDelivery
+    is_settled: bool = False
+
+    def __call__(self, delivery: Delivery | None, error: PenstockError | None) -> None:
+        """Pass the result on."""
+        self.is_settled = True
+        self.settle(delivery, error)
 
 
 class UnreportedFailures:

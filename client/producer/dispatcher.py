@@ -31,6 +31,7 @@ from penstock.client.network.catalog import CachedTopicMetadata, LeaderAndEpoch
 from penstock.client.network.retry import Backoff, CallRetryPolicy
 from penstock.client.network.session import ClientSession
 from penstock.client.producer.accumulator import PartitionBatchQueue, PendingBatch, RecordAccumulator, Waiter
+from penstock.client.producer.deliveries import NoLingerCallback
 from penstock.client.producer.first_burst import FirstBurst
 from penstock.client.producer.held_records import Held, HeldRecord, MetadataWaitQueue
 from penstock.client.producer.ledger import RecordLedger, SingleRecord
@@ -216,12 +217,14 @@ class BatchDispatcher:
         if lane.closed:
             self.wants_turn = True
             self._mark(lane)
-        if self._config.linger_ms:
+        is_awaited = lane.open is not None and type(lane.open.waiters[0]) is NoLingerCallback
+        if self._config.linger_ms and not is_awaited:
             self._arm(self._clock.monotonic_ms() + self._config.linger_ms)
             return
         self._flush_lanes([lane])
-        if self._timer is None:  # else it checks the deadlines already
-            self._arm(self._next_expiry_ms)
+        # The timer checks the deadline later. For a lane without a leader it is needed sooner, to ask for metadata.
+        has_leader = lane.stream is not None and lane.stream.trouble is None
+        self._arm(self._clock.monotonic_ms() + EXPIRY_INTERVAL_MS if has_leader else self._next_expiry_ms)
 
     def append(self, route: TopicPartitioner, record: Held) -> PartitionSendQueue:
         """Add a record to its lane, and return the lane. Raises the errors of `lane_of` and `append_record`."""

@@ -307,7 +307,7 @@ class LeaderProduceStream:
         while True:
             await self._wake.wait()
             self._wake.clear()
-            while not self._is_disowned and self._may_send() and (request := self._collect()) is not None:
+            while self._dirty and not self._is_disowned and self._may_send() and (request := self._collect()):
                 await call.write(request)
                 if not self._acked:
                     self._all_written()

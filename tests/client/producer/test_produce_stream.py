@@ -1,7 +1,9 @@
 """Which batches a stream puts into its next request. Without a network."""
 
+import asyncio
 import random
 from collections.abc import AsyncIterator
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -12,6 +14,7 @@ from penstock.client.producer.accumulator import AccumulatorLimits, RecordAccumu
 from penstock.client.producer.dispatcher import STUCK_MS
 from penstock.client.producer.produce_stream import HOLD_MS, IN_LINE_MS, LeaderProduceStream, PartitionSendQueue
 from penstock.client.producer.sequencing import InFlightBatchWindow
+from penstock.client.tasks import end_tasks
 from penstock.protocol.reasons import Reason
 from penstock.v1 import common_pb2, record_pb2
 from penstock.v1 import producer_service_pb2 as pb
@@ -114,6 +117,20 @@ async def test_an_answer_that_does_not_come_holds_up_nobody_for_long(bench: Benc
     assert bench.collect() == []  # an answer to an older request changes nothing
     bench.stream._take(3)
     assert bench.collect() == [3]
+
+
+async def test_no_timer_ends_the_wait_for_an_answer_unless_a_batch_waits() -> None:
+    bench, written = Bench(2), asyncio.Queue[bytes]()
+    writer = asyncio.create_task(bench.stream._write(SimpleNamespace(write=written.put)))
+    bench.due(bench.lanes[0])
+    await written.get()
+    assert bench.stream._hold is None
+    bench.due(bench.lanes[1])
+    await asyncio.sleep(0)
+    assert bench.stream._hold is not None
+    bench.clock.now_ms += HOLD_MS
+    await written.get()
+    await end_tasks([writer])
 
 
 async def test_what_waits_goes_when_the_request_is_lost_or_its_lanes_have_gone(bench: Bench) -> None:

@@ -1,6 +1,7 @@
 """`send_and_wait` returns the delivery or raises the error, does not linger, and keeps the order of the calls."""
 
 import asyncio
+import sys
 import threading
 from typing import Any
 
@@ -14,6 +15,8 @@ from penstock.client import (
     UnknownTopicError,
     blocking,
 )
+from penstock.client.blocking import record_sender
+from penstock.client.producer.dispatcher import EXPIRY_INTERVAL_MS, BatchDispatcher
 from tests.client.conftest import ServedCluster
 from tests.client.reference_server import Cluster
 from tests.waiting import until
@@ -78,6 +81,69 @@ def test_the_blocking_face_keeps_the_order_and_does_not_linger(served: ServedClu
             assert [future.result().offset for future in futures] == list(range(delivery.offset - 700, delivery.offset))
         with pytest.raises(UnknownTopicError):
             producer.send_and_wait("nope", b"x")
+
+
+def test_a_blocking_wait_sets_a_timer_only_for_its_deadline(
+    served: ServedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    served.cluster.create("orders")
+    arm, delays_ms = BatchDispatcher._arm, []
+
+    def noted(self: BatchDispatcher, at_ms: float) -> None:
+        delays_ms.append(at_ms - self._clock.monotonic_ms())
+        arm(self, at_ms)
+
+    monkeypatch.setattr(BatchDispatcher, "_arm", noted)
+    with blocking.Producer(served.cluster.bootstrap(), linger_ms=FOREVER_MS) as producer:
+        for _ in range(3):
+            producer.send_and_wait("orders", b"x")
+        assert len(delays_ms) >= 3
+        assert max(delays_ms) <= EXPIRY_INTERVAL_MS
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="tasks cannot start at once")
+@pytest.mark.parametrize("method", ["send_and_wait", "send"])
+def test_a_lone_record_is_taken_in_one_step_and_more_are_expected_unless_its_caller_waits(
+    served: ServedCluster, monkeypatch: pytest.MonkeyPatch, method: str
+) -> None:
+    served.cluster.create("orders")
+    begin, seen, has_begun = blocking.Producer._begin_drain, [], threading.Event()
+
+    def noted(self: Any) -> None:
+        begin(self)
+        seen.append((self._queued_records(), self._drainer.done()))
+        has_begun.set()
+
+    monkeypatch.setattr(blocking.Producer, "_begin_drain", noted)
+    with blocking.Producer(served.cluster.bootstrap()) as producer:
+        getattr(producer, method)("orders", b"x")
+        assert has_begun.wait(30)
+    assert seen == [(0, method == "send_and_wait")]
+
+
+def test_a_flush_takes_the_records_of_a_send_that_has_not_woken_the_background_thread(served: ServedCluster) -> None:
+    """A signal handler may flush in the middle of a `send`."""
+    served.cluster.create("orders")
+    with blocking.Producer(served.cluster.bootstrap()) as producer:
+        producer._drain_due = True
+        producer.send_nowait("orders", b"x")
+        producer.flush(10)
+        assert len(served.cluster.records("orders")) == 1
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_a_failure_is_logged_only_if_the_wait_for_it_was_interrupted(
+    served: ServedCluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, is_interrupted: bool
+) -> None:
+    def interrupt() -> None:
+        raise KeyboardInterrupt
+
+    with blocking.Producer(served.cluster.bootstrap()) as producer, monkeypatch.context() as patch:
+        if is_interrupted:
+            patch.setattr(record_sender, "unlocked", interrupt)
+        with pytest.raises(KeyboardInterrupt if is_interrupted else UnknownTopicError):
+            producer.send_and_wait("nope", b"x")
+    assert ("gave up 1 record that nobody waited for" in caplog.text) is is_interrupted
 
 
 def test_a_refused_record_does_not_stop_the_blocking_producer(served: ServedCluster) -> None:
