@@ -8,6 +8,7 @@ import os
 import signal
 import sys
 import threading
+import warnings
 from collections.abc import Callable
 from pathlib import Path
 
@@ -137,6 +138,8 @@ def in_use() -> None:
 
 def again_and_again(children: str) -> None:
     """Threads send all the time, and others fork. Each child forks too. The parent prints how many it has sent."""
+    # Python 3.14 warns of each such fork. A child that is forked during that warning hangs when it forks itself.
+    warnings.simplefilter("ignore", DeprecationWarning)
     numbers, has_ended = itertools.count(), threading.Event()
 
     def send() -> None:
