@@ -1,14 +1,15 @@
 /* Prepares a usual append: as changes.check_append and changes.append_batches do in Python.
 
-   An append is usual if its batches continue the log in its last epoch, have a record for each offset, belong to no
-   transaction, and have no producer or one whose state is in memory, in the same epoch. For anything else, valid or
-   not, `prepare_append` returns None, and the caller does the work in Python. So this file refuses nothing. It writes
-   nothing to the store, changes none of its arguments, and keeps nothing between calls. Rows are defined in layout.py. */
+   An append is usual if its batches continue the log in its last epoch, have a record for each offset, neither begin
+   nor end a transaction, and have no producer or one whose state is in memory, in the same epoch. For anything else,
+   valid or not, `prepare_append` returns None, and the caller does the work in Python. So this file refuses nothing. It
+   writes nothing to the store, changes none of its arguments, and keeps nothing between calls. Rows are defined in
+   layout.py. */
 
 #include "compiled_parts.h"
 
 /* The indexes of fields in the named tuples. */
-enum { ROW_KEY, DATA, STATE, END_POSITION, ROW_FIELDS = 7 };
+enum { ROW_KEY, DATA, STATE, END_POSITION, OPEN = 6, ROW_FIELDS };
 enum { LOG_END = 1, LAST_EPOCH = 3, ACTED_EPOCH, SIZE_BYTES, RECORDS = 7, STATE_FIELDS = 10 };
 enum { BASE_OFFSET, LAST_OFFSET, LEADER_EPOCH, APPEND_TIME, HEADER, PAYLOAD, TIMESTAMP_TYPE, BATCH_FIELDS };
 enum {
@@ -25,7 +26,7 @@ enum { KEY_BYTES = 12, CRC_BYTES = 4, HEAD_BYTES = 89, MOST_UNDO_BYTES = 33 };
 #define FAR ((int64_t)1 << 62) /* no sum in this file overflows for values below this */
 
 typedef struct {
-    PyObject *tools, *changed, *cache, *data_id;
+    PyObject *tools, *changed, *cache, *data_id, *open;
     int64_t data, epoch, end, position, records;
     PyObject *batch_rows, *producers; /* the results */
 } Append;
@@ -43,6 +44,12 @@ typedef struct {
 static int number_at(PyObject *tuple, int slot, int64_t lowest, int64_t highest, int64_t *number)
 {
     return number_of(PyTuple_GetItem(tuple, slot), number) && *number >= lowest && *number <= highest;
+}
+
+/* Whether the batch's producer has an open transaction, so that transactions.follow would change nothing. */
+static int is_open(const Append *append, PyObject *header)
+{
+    return PyDict_Check(append->open) && PyDict_Contains(append->open, PyTuple_GetItem(header, PRODUCER_ID)) > 0;
 }
 
 static int take_batch(const Append *append, PyObject *given, Batch *batch)
@@ -67,7 +74,8 @@ static int take_batch(const Append *append, PyObject *given, Batch *batch)
            number_at(fields, PRODUCER_ID, NO_PRODUCER, INT64_MAX, &header[PRODUCER_ID]) &&
            number_at(fields, PRODUCER_EPOCH, INT32_MIN, INT32_MAX, &header[PRODUCER_EPOCH]) &&
            number_at(fields, BASE_SEQUENCE, INT32_MIN, INT32_MAX, &header[BASE_SEQUENCE]) &&
-           number_at(fields, TRANSACTIONAL, 0, 0, &header[TRANSACTIONAL]) && number_at(fields, CONTROL, 0, 0, &header[CONTROL]);
+           number_at(fields, TRANSACTIONAL, 0, 1, &header[TRANSACTIONAL]) &&
+           number_at(fields, CONTROL, 0, 0, &header[CONTROL]) && (!header[TRANSACTIONAL] || is_open(append, fields));
 }
 
 static PyObject *item_of(PyObject *tuple, Py_ssize_t slot)
@@ -217,7 +225,7 @@ static int take_row(Append *append, PyObject *row, PyObject *leader_epoch, int64
         return 0;
     PyObject *state = PyTuple_GetItem(row, STATE);
     int64_t epoch = append->epoch, same;
-    append->data_id = PyTuple_GetItem(row, DATA);
+    append->data_id = PyTuple_GetItem(row, DATA), append->open = PyTuple_GetItem(row, OPEN);
     return is_tuple(state, STATE_FIELDS) && number_at(state, LAST_EPOCH, epoch, epoch, &same) &&
            number_at(state, ACTED_EPOCH, epoch, epoch, &same) && number_at(state, LOG_END, 0, FAR, &append->end) &&
            number_at(state, SIZE_BYTES, 0, FAR, size_bytes) && number_at(state, RECORDS, 0, FAR, &append->records) &&

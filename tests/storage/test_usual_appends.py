@@ -8,7 +8,8 @@ from unittest import mock
 import google_crc32c
 import pytest
 
-from penstock.protocol.batch import MAX_SEQUENCE, NOT_STAMPED, ProducerStamp
+from penstock.protocol.batch import MAX_SEQUENCE, NOT_STAMPED, ProducerStamp, header_of
+from penstock.protocol.markers import marker
 from penstock.storage import (
     ActIn,
     Append,
@@ -24,7 +25,7 @@ from penstock.storage import (
 )
 from penstock.storage.layout import LogRow
 from penstock.storage.producers import ProducerBatch, ProducerState
-from penstock.storage.types import LogState
+from penstock.storage.types import LogState, OpenTransaction
 from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND, TIMESTAMP_TYPE_CREATE
 from tests.protocol.leaks import check_for_leaks
 from tests.storage.support import as_kafka, batch, commit, key, new_log, new_store, settle
@@ -46,8 +47,13 @@ def drawn_batch(base: int, epoch: int, rng: random.Random) -> LogBatch:
         stamp=stamp if has_producer else NOT_STAMPED,
         append_time_ms=rng.randrange(9_000),
         timestamp_type=rng.choice((TIMESTAMP_TYPE_CREATE, TIMESTAMP_TYPE_APPEND)),
-        transactional=has_producer and stamp.producer_id >= 0 and rng.random() < 0.02,
+        transactional=has_producer
+        and stamp.producer_id >= 0
+        and rng.random() < (0.8 if stamp.producer_id == 0 else 0.02),
     )
+    if made.header.transactional and rng.random() < 0.2:
+        message = marker(stamp.producer_id, stamp.producer_epoch, committed=rng.random() < 0.5, now_ms=1)
+        return made._replace(last_offset=base, header=header_of(message), payload=message.SerializeToString())
     made = as_kafka(made) if stamp.producer_id >= 0 and rng.random() < 0.2 else made
     return made._replace(last_offset=made.last_offset + (rng.random() < 0.03))  # as compaction leaves it
 
@@ -121,3 +127,14 @@ def test_nothing_is_kept(next_offset: int) -> None:
     call = partial(changes.prepare_append, row, 0, batches, {}, {(1_000, 5): known}, tools)
     assert (call() is not None) == (next_offset == 1_001)
     check_for_leaks(call, row, state, row.key, known, known.batches[0], *batches, batches[0].payload)
+
+
+@pytest.mark.parametrize("open_producer", [5, 6])
+def test_a_transactional_batch_is_usual_if_its_transaction_is_open(open_producer: int) -> None:
+    transactions = {open_producer: OpenTransaction(open_producer, 0, 999)}
+    row = LogRow(key(1), 1_000, LogState(log_end_offset=1_000, last_epoch=0, acted_epoch=0), 1_000, open=transactions)
+    known = ProducerState(0, (ProducerBatch(0, 0, 999, 999),), 1_000)
+    batches = (batch(1_000, stamp=ProducerStamp(5, 0, 1), transactional=True),)
+    call = partial(changes.prepare_append, row, 0, batches, {}, {(1_000, 5): known}, changes._TOOLS)
+    assert (call() is not None) == (open_producer == 5)
+    check_for_leaks(call, row, transactions, batches[0].header)
