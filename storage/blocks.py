@@ -65,11 +65,6 @@ class BlockIndexEntry(NamedTuple):
         """The block's weight in its segment: its stored bytes, or in the legacy file its number of offsets."""
         return self.end - self.base if self.segment == LEGACY else self.heads_bytes + self.payload_bytes
 
-    @property
-    def is_one_large_batch(self) -> bool:
-        """Whether the block is too large to have several batches."""
-        return self.payload_bytes >= 2 * BLOCK_BYTES
-
 
 class EncodedBlock(NamedTuple):
     """A block that is yet to be stored."""

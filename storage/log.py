@@ -111,7 +111,7 @@ class Log:
         batches: list[LogBatch] = []
         bytes_left = max_bytes
         check_read(start, snapshot.state)
-        for batch, _ in snapshot.batches.whole(start, end, max_bytes):
+        for batch, _ in snapshot.batches.whole(start, end):
             bytes_left -= len(batch.payload)
             if batches and bytes_left < 0:
                 break

@@ -11,7 +11,6 @@ A commit of the state store becomes visible in LMDB a moment before rows and mem
 this gap waits until it is over, and begins again. It never waits for the disk then, because the commit is over.
 """
 
-import math
 import threading
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
@@ -121,14 +120,9 @@ class LogBatchReader:
         for key, row, _ in self._pending_rows(start, end):
             yield OFFSET_KEY.unpack(key)[1], layout.head_of(row)
 
-    def whole(self, start: int, end: int, max_bytes: float = math.inf) -> Iterator[tuple[LogBatch, BatchHead]]:
-        """Yield batches with their heads. Stop before a large batch, unread, if the index shows that it would take the
-        payloads beyond `max_bytes`. The first batch is always yielded."""
+    def whole(self, start: int, end: int) -> Iterator[tuple[LogBatch, BatchHead]]:
+        """Yield batches with their heads."""
         for block in self.blocks(start, end):
-            if block.base >= start:
-                max_bytes -= block.payload_bytes
-            if max_bytes < 0 and block.base > start and block.is_one_large_batch:
-                return
             with self._reading(block) as length:
                 if block.segment == LEGACY:
                     yield from self._files.legacy().whole(self._row.data, max(start, block.base), min(end, block.end))

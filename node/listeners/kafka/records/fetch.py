@@ -252,8 +252,7 @@ class _DelayedFetch:
         buffers: list[bytes] = []
         size = records = empty_reads = 0
         while size < request.max_bytes:
-            rest_bytes = request.max_bytes - size
-            held_bytes, read_bytes = self._bytes + size, min(MAX_READ_BYTES, rest_bytes)
+            held_bytes, read_bytes = self._bytes + size, min(MAX_READ_BYTES, request.max_bytes - size)
             if (
                 self._responses.used > SHORT_RESPONSE_BYTES
                 and (read_bytes := min(read_bytes, SMALL_RESPONSE_BYTES - held_bytes)) <= 0
@@ -282,18 +281,10 @@ class _DelayedFetch:
             may_end = is_at_end or empty_reads >= MAX_EMPTY_READS
             if may_end and (passing := await past_gap(last, buffers, self._context.version)):
                 return buffers + passing, records
-            if is_at_end or (read_bytes == rest_bytes and self._is_filled(size, request)):
+            if is_at_end:
                 break
             request = request._replace(offset=last.last_offset + 1, last_fetched_epoch=None)
         return buffers, records
-
-    def _is_filled(self, size: int, request: PartitionReadRequest) -> bool:
-        """Whether a partition's records suffice after a read that was offered all the remaining room.
-
-        If they fill more than half, that read has most likely ended at a batch that does not fit. Another read would
-        load this batch from the store in vain.
-        """
-        return 2 * size > request.max_bytes and self._bytes + size >= self._request.min_bytes
 
     def _refused(self, key: FetchPartitionKey, error: PenstockError) -> PartitionData:
         code = expected("Fetch", error, code_for(error, by_id=self._by_id))

@@ -4,15 +4,12 @@ import asyncio
 from typing import Any
 from unittest import mock
 
-import pytest
-
 from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.records import fetch
 from penstock.node.partitions import PartitionReadRequest
 from penstock.storage import LogBatch
 from tests.node.partitions.followers.pair import Pair, pair_with
 from tests.node.partitions.followers.test_rules import is_done
-from tests.node.partitions.replica import COMMITTED, request
+from tests.node.partitions.replica import COMMITTED
 
 KIB = 1024
 WAITING = {"min_bytes": 1, "max_wait_ms": 60_000}
@@ -27,14 +24,6 @@ async def fetched(pair: Pair, offset: int = 0, **fields: Any) -> tuple[int, int]
     return len(data.records) // 2, read.call_count
 
 
-async def pair_of(*sizes_kib: int) -> Pair:
-    pair = await pair_with(0)
-    for size_kib in sizes_kib:
-        pair.leader.send(request(value=b"v" * size_kib * KIB))
-        pair.settle()
-    return pair
-
-
 async def test_a_partition_without_news_is_not_read_but_its_position_is_checked() -> None:
     pair = await pair_with(2)
     assert await fetched(pair, 2) == (0, 0)
@@ -44,19 +33,6 @@ async def test_a_partition_without_news_is_not_read_but_its_position_is_checked(
 
 async def test_no_read_follows_the_one_that_reaches_the_end() -> None:
     assert await fetched(await pair_with(2)) == (2, 1)
-
-
-async def test_no_read_follows_one_that_fills_most_of_the_room() -> None:
-    assert await fetched(await pair_of(400, 400, 400)) == (2, 1)
-
-
-async def test_reading_goes_on_while_the_client_wants_more_bytes() -> None:
-    assert await fetched(await pair_of(400, 400, 400), min_bytes=900 * KIB) == (2, 2)
-
-
-async def test_a_response_that_is_read_in_pieces_is_filled(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fetch, "MAX_READ_BYTES", 250 * KIB)
-    assert await fetched(await pair_of(*[200] * 6)) == (5, 5)
 
 
 async def test_a_waiting_fetch_reads_once_when_a_record_comes_and_leaves_no_watcher() -> None:
