@@ -80,8 +80,6 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         self._futures = FutureCompleter()
         self._handed: deque[QueuedRecord] = deque()
         self._handed_bytes = 0
-        self._awaited = 0
-        """How many records in `_handed` have a caller that waits for the delivery."""
         self._drainer: asyncio.Task[None] | None = None
         self._turn: list[QueuedRecord] = []
         """The records that the background thread has taken last."""
@@ -94,7 +92,9 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         self._has_passed = asyncio.Event()
         """Set whenever `_passed` is updated."""
         self._drain_due = False
-        """Whether the task that drains the queue is running or scheduled."""
+        """Whether the task that drains the queue is running or scheduled, or a sender is scheduling it."""
+        self._is_waking = False
+        """Whether a sender is scheduling that task. A signal handler that sends meanwhile must not wait for it."""
         self._registering: set[str] = set()
         """The topics whose schemas are being registered."""
 
@@ -178,9 +178,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         return EventLoopThread.defers(send, record, *arguments)
 
     def _deliver(self, record: UncheckedRecord, awaited: "_AwaitedDelivery") -> Delivery:
-        with self._changed:  # so the background thread does not take the record in between
-            self._hand_over(record, wait=True)
-            self._awaited += 1
+        self._hand_over(record, wait=True)
         return awaited.result()
 
     def send_nowait(  # noqa: PLR0913 - the fields of a record, by keyword
@@ -297,9 +295,10 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
                 self._handed_bytes += size
                 try:
                     self._handed.append(record)
-                    if not self._drain_due and self._handed:
-                        self._drain_due = True
+                    if (not self._drain_due or self._is_waking) and self._handed:
+                        self._drain_due = self._is_waking = True
                         thread.call_soon(self._begin_drain)
+                        self._is_waking = False
                 except BaseException as error:
                     if not thread.loop.is_closed():  # a signal handler has raised
                         thread.call_soon(self._begin_drain)
@@ -409,8 +408,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
             self._passed = self._taken
             self._has_passed.set()
             passed_turn, self._turn = self._turn, []
-            if self._awaited:
-                self._end_linger(passed_turn)
+            self._end_linger(passed_turn)
             if len(passed_turn) == RECORDS_A_TURN:
                 await let_grpc_catch_up()
             elif passed_turn and (self._handed or type(passed_turn[-1][-1]) is not NoLingerCallback):
@@ -428,14 +426,11 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
 
     def _end_linger(self, batch: Sequence[QueuedRecord]) -> None:
         for topic, _, key, _, _, partition, _, waiter in batch:
-            if type(waiter) is NoLingerCallback:
+            if type(waiter) is NoLingerCallback and not waiter.is_settled:  # a record that was refused has no batch
                 try:
-                    if not waiter.is_settled:  # a record that was refused has no batch
-                        self._inner.end_linger(topic, key, partition)
+                    self._inner.end_linger(topic, key, partition)
                 except Exception:  # noqa: BLE001 - one record must not stop those after it
                     _LOG.exception("a record of topic %s lingers although its caller waits", topic)
-                with self._changed:
-                    self._awaited -= 1
 
     async def _take_over(self, record: QueuedRecord) -> None:
         """Give one record to the asyncio producer, waiting for room. If it is refused, its callback gets the error."""

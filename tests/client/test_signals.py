@@ -1,4 +1,4 @@
-"""A signal handler may raise, flush or close at any step of a blocking producer's `send`."""
+"""A signal handler may raise, flush, close or wait for a record at any step of a blocking producer's `send`."""
 
 import concurrent.futures
 import contextlib
@@ -49,6 +49,7 @@ def at_step(producer: blocking.Producer, action: str, step: int) -> bool:
             future.add_done_callback(id)
 
     handlers: dict[str, Callable[[], object]] = {"exit": sys.exit, "flush": producer.flush, "close": producer.close}
+    handlers["send"] = lambda: producer.send_and_wait("orders", b"from the handler %d" % step)
     with producer:
         producer.send_and_wait("orders", b"before %d" % step)
         return interrupt(lambda: send(str(step)), step, handlers[action])
@@ -64,7 +65,7 @@ def run(served: ServedCluster, program: Callable[..., None], *arguments: str) ->
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("action", ["exit", "flush", "close"])
+@pytest.mark.parametrize("action", ["exit", "flush", "close", "send"])
 def test_nothing_hangs_and_each_record_that_was_taken_arrives_once(served: ServedCluster, action: str) -> None:
     taken, stored = run(served, at_each_step, action), [record.value for record in served.cluster.records("orders")]
     assert taken

@@ -101,7 +101,6 @@ def test_a_blocking_wait_sets_a_timer_only_for_its_deadline(
         assert max(delays_ms) <= EXPIRY_INTERVAL_MS
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="tasks cannot start at once")
 @pytest.mark.parametrize("method", ["send_and_wait", "send"])
 def test_a_lone_record_is_taken_in_one_step_and_more_are_expected_unless_its_caller_waits(
     served: ServedCluster, monkeypatch: pytest.MonkeyPatch, method: str
@@ -118,7 +117,8 @@ def test_a_lone_record_is_taken_in_one_step_and_more_are_expected_unless_its_cal
     with blocking.Producer(served.cluster.bootstrap()) as producer:
         getattr(producer, method)("orders", b"x")
         assert has_begun.wait(30)
-    assert seen == [(0, method == "send_and_wait")]
+    tasks_start_at_once = sys.version_info >= (3, 12)
+    assert seen == [(0, method == "send_and_wait") if tasks_start_at_once else (1, False)]
 
 
 def test_a_flush_takes_the_records_of_a_send_that_has_not_woken_the_background_thread(served: ServedCluster) -> None:
@@ -144,6 +144,27 @@ def test_a_failure_is_logged_only_if_the_wait_for_it_was_interrupted(
         with pytest.raises(KeyboardInterrupt if is_interrupted else UnknownTopicError):
             producer.send_and_wait("nope", b"x")
     assert ("gave up 1 record that nobody waited for" in caplog.text) is is_interrupted
+
+
+def test_a_wait_does_not_linger_after_an_interrupted_one(
+    served: ServedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    served.cluster.create("orders")
+    with blocking.Producer(served.cluster.bootstrap(), linger_ms=FOREVER_MS) as producer:
+        hand_over = producer._hand_over
+
+        def interrupted(record: Any, *, wait: bool) -> None:
+            hand_over(record, wait=wait)
+            raise KeyboardInterrupt
+
+        with producer._changed:  # so the background thread takes both records together
+            monkeypatch.setattr(producer, "_hand_over", interrupted)
+            with pytest.raises(KeyboardInterrupt):
+                producer.send_and_wait("orders", b"interrupted")
+            monkeypatch.undo()
+            producer.send_and_wait("orders", b"second")
+        producer.send_nowait("orders", b"lingers")
+        assert producer.send_and_wait("orders", b"last").offset == 3
 
 
 def test_a_refused_record_does_not_stop_the_blocking_producer(served: ServedCluster) -> None:
