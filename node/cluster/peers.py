@@ -26,7 +26,6 @@ from penstock.protocol.keepalive import (
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
 from penstock.raft.addressee import IdentityCheckedPeerChannel, NodeAddressee, addressed
 from penstock.raft.metadata.image import MetadataImage
-from penstock.raft.transport import HANDSHAKE_S
 
 LAST_CALLS_S = 30.0
 """How long calls in progress may go on when their channel is replaced by one to the same address."""
@@ -94,9 +93,8 @@ def channel_to(
 
 
 def consensus_channel(address: str, credentials: grpc.ChannelCredentials | None) -> grpc.aio.Channel:
-    """Open a channel on the event loop for a stream of Raft, which has its own timeout for connecting."""
-    overrides = (("grpc.min_reconnect_backoff_ms", int(1000 * HANDSHAKE_S)),)
-    return channel_to(Endpoint.parse(address), credentials, overrides, on_loop=True)
+    """Open a channel on the event loop for a stream of Raft."""
+    return channel_to(Endpoint.parse(address), credentials, on_loop=True)
 
 
 async def is_connected(channel: grpc.aio.Channel, timeout_s: float) -> bool:
