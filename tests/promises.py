@@ -24,7 +24,7 @@ PROMISES = {
     "Queues.": ("simulation/test_queues.py::test_the_same_holds_in_whole_clusters", chaos("queues")),
     "Errors.": ("simulation/test_outcomes.py::test_a_world_ends_well",),
     "Backups.": ("cluster/backups/test_restore_points.py",),
-    "Restores.": ("client/backup/test_restoring_metadata.py", "cluster/mirrors/test_lineage.py"),
+    "Restores.": ("client/backup/restore/test_restoring_metadata.py", "cluster/mirrors/test_lineage.py"),
     "If one node of three": (LASTING,),
     "Health is never": (LASTING,),
     "processes are killed": (ROWS, KILLED),

@@ -33,7 +33,7 @@ IS_ROOT = os.geteuid() == 0
 NEEDS_ROOT = "only root can mount a file system, or load a loop device"
 LISTED = (
     Skip("client/test_uwsgi.py", "pip install uwsgi", "uWSGI has no wheel, and takes a minute to compile"),
-    Skip("client/backup/test_folder_owner.py", "needs root", "only root can give files away", not IS_ROOT),
+    Skip("client/backup/locations/test_folder_owner.py", "needs root", "only root can give files away", not IS_ROOT),
     Skip("client/test_start.py", "starts no thread", "Python 3.12 cannot do it", sys.version_info[:2] == (3, 12)),
     Skip("deploy/test_container.py", "systemd-analyze is not installed", "it needs a system with systemd"),
     Skip("deploy/test_stable_abi.py", "two versions of Python", "a runner has only one Python"),

@@ -72,7 +72,7 @@ LONG = (
     "client/producer/test_closing.py",
     "simulation/kernel/test_rpc_contract.py",
     # Many worlds, mutants, random or large inputs.
-    "client/backup/test_formats.py",
+    "client/backup/formats/test_formats.py",
     "client/consumer/test_fetched.py",
     "client/keys/test_counting.py",
     "client/producer/test_sequencing.py::TestLossyPartition",
@@ -129,10 +129,10 @@ LONG = (
     # Quick one by one, but too many for the few minutes of `make test`.
     "chaos/",
     "client/admin/",
-    "client/backup/test_expiry.py",
-    "client/backup/test_foreign_objects.py",
-    "client/backup/test_pruning_safety.py",
-    "client/backup/test_s3_faults.py",
+    "client/backup/plans/test_expiry.py",
+    "client/backup/create/test_foreign_objects.py",
+    "client/backup/create/test_pruning_safety.py",
+    "client/backup/locations/test_s3_faults.py",
     "client/bench/",
     "client/cli/",
     "client/consumer/processing/test_stops.py",

@@ -65,7 +65,8 @@ def test_the_tests_and_mutants_that_rules_name_exist() -> None:
     beside_tests.append(ROOT / "tests/node/cluster/controller/test_restarts.py")
     beside_tests.append(ROOT / "tests/node/partitions/followers/mutants.py")
     beside_tests.append(ROOT / "tests/node/partitions/tier/test_mutants.py")
-    beside_tests += [ROOT / "tests/client/backup" / name for name in ("test_expiry.py", "test_pruning_safety.py")]
+    beside_tests.append(ROOT / "tests/client/backup/plans/test_expiry.py")
+    beside_tests.append(ROOT / "tests/client/backup/create/test_pruning_safety.py")
     mutants = "".join(path.read_text() for path in [*MUTANTS, *beside_tests])
     missing = []
     for rule in SECTIONS:

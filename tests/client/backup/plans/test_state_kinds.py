@@ -50,4 +50,4 @@ def row_of(kind):
 
 
 def test_the_manual_shows_the_table():
-    assert "\n".join(map(row_of, STATE_KINDS)) in (Path(__file__).parents[3] / "docs/reference/backups.md").read_text()
+    assert "\n".join(map(row_of, STATE_KINDS)) in (Path(__file__).parents[4] / "docs/reference/backups.md").read_text()

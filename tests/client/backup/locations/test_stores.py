@@ -13,7 +13,7 @@ from penstock.client.backup.locations.folder_store import FolderObjectStore
 from penstock.client.backup.locations.object_store import DryRunStore, open_store
 from penstock.client.backup.locations.repository import BackupRepository
 from penstock.client.cli import run
-from tests.client.backup.steps import creates, keeps_objects, reads_ranges, scanned, scans
+from tests.client.backup.locations.steps import creates, keeps_objects, reads_ranges, scanned, scans
 
 
 async def test_a_folder_keeps_objects(tmp_path: Path) -> None:

@@ -25,8 +25,8 @@ from penstock.client.backup.restore.restore_job import RestoreOptions
 from penstock.client.cli import run
 from penstock.client.local.ports import free_ports
 from tests.client.backup.bucket import Answer, Bucket, Fault, Request, error, serving
-from tests.client.backup.steps import creates, reads_ranges, scanned, scans
-from tests.client.backup.test_restoring import FIRST, NEW, SECOND, MemoryCluster, restored
+from tests.client.backup.locations.steps import creates, reads_ranges, scanned, scans
+from tests.client.backup.restore.test_restoring import FIRST, NEW, SECOND, MemoryCluster, restored
 from tests.client.backup.world import write_backup
 
 SECRET, TOKEN = "wJal/rXUt+nFEMI", "FwoGZXIvYXdz"

@@ -14,7 +14,7 @@ from penstock.client.backup.locations.repository import NOTICE, BackupRepository
 from penstock.client.backup.plans.backup_plan import KEPT_MS, StoredObjectInfo, pruning, unneeded_in_tiers
 from penstock.v1.backup_service_pb2 import ListTiersResponse
 from tests.client.backup.bucket import serving
-from tests.client.backup.test_restoring import FIRST, NEW, OLD, SECOND
+from tests.client.backup.restore.test_restoring import FIRST, NEW, OLD, SECOND
 from tests.client.backup.world import write_backup
 
 SHA, TOPIC_ID = name_of(b"any"), "ab" * 16

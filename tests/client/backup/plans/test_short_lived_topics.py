@@ -14,8 +14,8 @@ from penstock.client.backup.plans import expiry as plans
 from penstock.client.backup.plans.backup_plan import DAY_MS
 from penstock.client.backup.plans.expiry import HOUR_MS, BackupOutline, KeptBackups, TopicOutline
 from penstock.protocol.backup_reports import MAX_FAILURE_CHARACTERS
-from tests.client.backup.test_expiry import RUN_MS, SHIPPED, with_orders
-from tests.client.backup.test_pruning_safety import NAMES, filled, now_ms, whole_backups
+from tests.client.backup.create.test_pruning_safety import NAMES, filled, now_ms, whole_backups
+from tests.client.backup.plans.test_expiry import RUN_MS, SHIPPED, with_orders
 from tests.mutation import SourceMutant
 from tests.node.services.health.test_backup_health import image, monitor
 

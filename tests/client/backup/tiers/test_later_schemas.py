@@ -21,7 +21,7 @@ from penstock.client.schemas.codec import head_of
 from penstock.raft.metadata.command import encode
 from penstock.raft.metadata.recreation import commands_of
 from penstock.v1.backup_service_pb2 import ListTiersResponse, RestoreMetadataRequest
-from tests.client.backup.test_restoring_metadata import SOME, WHOLE, Target, live, purge, registry
+from tests.client.backup.restore.test_restoring_metadata import SOME, WHOLE, Target, live, purge, registry
 from tests.node.partitions.tier.world import KEY, REFUSALS, World, refuse
 from tests.raft.metadata.access_world import user, users
 from tests.raft.metadata.schema_world import configure, register

@@ -24,7 +24,7 @@ from penstock.raft.metadata.recreation import commands_of, supports_prefix_quota
 from penstock.raft.metadata.schemas import replaced_subject
 from penstock.v1.backup_service_pb2 import ReadMetadataResponse, RestoreMetadataRequest
 from penstock.v1.schema_service_pb2 import ImportSchemasResponse
-from tests.client.backup.test_restoring import NEW, MemoryCluster
+from tests.client.backup.restore.test_restoring import NEW, MemoryCluster
 from tests.client.backup.world import write_backup
 from tests.node.cluster.test_metadata_restore import CountingNode
 from tests.raft.metadata.access_world import acl, acls, user, users
